@@ -11,6 +11,7 @@ DESTDIR :=
 PREFIX := /opt/mount-enforcer
 SERIES := 6.12 6.18 newest
 EVERYTHING := $(filter-out 0 no,$(ALL))
+FLEETS := $(filter-out 0 no,$(FLEET))
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -44,8 +45,9 @@ mutants: root packages-all tested ## Break one thing after the other and watch i
 chaos: root packages-all tested ## Faults at random in virtual machines, and who wrote when; SEED=N STEPS=N
 	@exec $(VENV)/bin/python -m tools.chaos $(if $(SEED),--seed $(SEED)) $(if $(STEPS),--steps $(STEPS))
 
-bench: root packages-all tested ## What a verdict costs, each figure beside its counterpart of the same run
-	@exec $(VENV)/bin/python -m tools.bench
+bench: root tested ## What a verdict costs, beside its counterpart of the same run; FLEET=1 for a thousand nodes on one etcd
+	@$(PYTHON) -m tools.lab.prerequisites $(if $(FLEETS),build stores)
+	@exec $(VENV)/bin/python -m tools.$(if $(FLEETS),scaling.fleet,bench)
 
 build: packages-build ready ## The compiled kernel programs, and the wheel in dist/
 	@echo "build: the wheel in dist/"

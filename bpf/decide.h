@@ -60,4 +60,19 @@ static inline __attribute__((always_inline)) int enf_decide(const struct enf_que
 	return ENF_REFUSE; /* guarded and no live lease of ours */
 }
 
+/* The name that the eight bytes at its beginning hold, as one number; 0 if it is longer.  What lies behind its end is not
+ * part of it. */
+static inline __attribute__((always_inline)) __u64 enf_short_name(__u64 bytes)
+{
+	__u64 ends = (bytes - 0x0101010101010101ULL) & ~bytes & 0x8080808080808080ULL; /* the lowest bit is the first zero byte's */
+
+	return ends ? bytes & (((ends & -ends) >> 7) - 1) : 0;
+}
+
+/* Where the table short_types has a name. */
+static inline __attribute__((always_inline)) __u32 enf_short_slot(__u64 name)
+{
+	return name * 0x9e3779b97f4a7c15ULL >> 54;
+}
+
 #endif

@@ -35,3 +35,4 @@ struct enf_constants {
 
 const struct enf_constants *abi_constants __attribute__((unused));
 const struct enf_event *abi_event __attribute__((unused)); /* keeps the ring buffer's record in the BTF */
+const struct enf_missing *abi_missing __attribute__((unused));

@@ -8,6 +8,7 @@
 
 #define ENF_PATH_BYTES 1024 /* a longer source or target is flagged, not guessed: PATH_MAX would cost 8 KiB a task */
 #define ENF_FSTYPE_BYTES 32 /* longest name in /proc/filesystems is under 16 */
+#define ENF_SHORT_TYPES 1024 /* places for names that are looked up by one word; two names seldom share a place */
 #define ENF_COMM_BYTES 16   /* TASK_COMM_LEN, include/linux/sched.h */
 #define ENF_FRAMES 4        /* vfs_get_tree nests: btrfs subvolume, automount inside the path walk */
 #define ENF_OPENS 4         /* block device opens nest: a driver's open that opens its lower device */
@@ -22,6 +23,7 @@ enum enf_op { /* which gate asks */
 	ENF_OP_FILE_IOCTL = 4,
 	ENF_OP_PARTITION = 5, /* BLKPG; dev: the disk */
 	ENF_OP_LOOP = 6,      /* a loop device gets a file; dev: the device that the file is */
+	ENF_OP_UMOUNT = 7,    /* arg: id of the mount in mountinfo; the answer refuses nothing */
 };
 
 enum enf_state { /* of one dev_t in the guard table */
@@ -69,6 +71,7 @@ enum enf_event_kind {
 	ENF_EV_UMOUNT = 9,
 	ENF_EV_NO_ANSWER = 10, /* a gate asked and nobody answered: the fail-mode decided */
 	ENF_EV_ALARM = 11,     /* something that must not happen did; mode holds enum enf_alarm */
+	ENF_EV_NO_DEVICE = 12, /* the source of a mount is not there; struct enf_missing */
 };
 
 enum enf_alarm {
@@ -159,6 +162,11 @@ struct enf_event {
 	char fstype[ENF_FSTYPE_BYTES];
 };
 
+struct enf_missing {
+	struct enf_event event;
+	char source[ENF_PATH_BYTES];
+};
+
 struct enf_guard { /* written by user space, except that the kernel forgets or copies it at birth of a device */
 	__u32 state;
 	__u32 flags;
@@ -222,7 +230,7 @@ struct enf_config {
 	__u32 unknown_allow; /* what an unclassified device gets while nobody answers */
 	__u32 enforce;       /* 0: everything passes, nothing is asked, all is counted (start, detach) */
 	__u32 types_asked;   /* some type without a device is asked for */
-	__u32 pad;
+	__u32 umounts_asked; /* a rule is about umounts; 0 in the pinned element of an older version */
 };
 
 struct enf_deadline { /* written by the keeper only */
@@ -237,7 +245,7 @@ struct enf_stats {
 	__u64 events_lost;
 	__u64 guard_refused;
 	__u64 alarms;
-	__u64 notes_skipped; /* superblocks whose note was skipped: the guard decided alone */
+	__u64 notes_skipped; /* superblocks refused because their note was skipped, and a rule is about such types */
 	__u64 passed_types; /* superblocks of types that pass without an upcall */
 };
 
@@ -264,7 +272,6 @@ enum enf_frame_flag {
 };
 
 enum enf_permit_flag {
-	ENF_PERMIT_PASS = 2, /* a type that passes without an ask */
 	ENF_PERMIT_CLUSTER = 4, /* of a cluster filesystem */
 	ENF_PERMIT_NO_ANSWER = 1, /* sb_mount asked and nobody answered: the guard decides */
 };

@@ -20,6 +20,19 @@ static __always_inline __u32 fs_handling(const char *name)
 	return how ? *how : 0;
 }
 
+/* True for nearly every mount of a type that touches no device, and that no rule names.  fs_handling() knows the others. */
+static __always_inline bool passes_at_once(const char *type)
+{
+	__u64 name = 0, *passing;
+	__u32 slot;
+
+	bpf_probe_read_kernel(&name, sizeof(name), type);
+	name = enf_short_name(name);
+	slot = enf_short_slot(name);
+	passing = bpf_map_lookup_elem(&short_types, &slot);
+	return name && passing && *passing == name;
+}
+
 static __always_inline void remember_gate(__u64 intent, bool no_answer)
 {
 	struct enf_task *t = this_task_made();
@@ -30,7 +43,7 @@ static __always_inline void remember_gate(__u64 intent, bool no_answer)
 	t->gate_no_answer = no_answer;
 }
 
-static __always_inline void leave_permit(struct enf_ask *a, __u64 intent, __u32 dev, __u32 flags)
+static __always_inline void leave_permit(const char *fstype, __u64 intent, __u32 dev, __u32 flags)
 {
 	struct enf_task *t = this_task_made();
 
@@ -40,20 +53,13 @@ static __always_inline void leave_permit(struct enf_ask *a, __u64 intent, __u32 
 	t->permit_ns = bpf_ktime_get_boot_ns();
 	t->permit_dev = dev;
 	t->permit_flags = flags;
-	__builtin_memcpy(t->permit_fstype, a->fstype, sizeof(t->permit_fstype));
-}
-
-/* CAP_SYS_ADMIN in the initial user namespace, which every mount of a block device takes. */
-static __always_inline bool may_mount_devices(void)
-{
-	struct task_struct *me = (void *)bpf_get_current_task();
-
-	return !BPF_CORE_READ(me, cred, user_ns, parent) && BPF_CORE_READ(me, cred, cap_effective.val) & 1ULL << CAP_SYS_ADMIN;
+	__builtin_memcpy(t->permit_fstype, fstype, sizeof(t->permit_fstype));
 }
 
 SEC("lsm.s/sb_mount")
 int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const char *type, unsigned long flags, void *data, int ret)
 {
+	char fstype[ENF_FSTYPE_BYTES] = {};
 	struct enf_ask *a;
 	__u32 how;
 	int error = 0, answer;
@@ -61,6 +67,8 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 
 	if (ret)
 		return ret; /* another module has refused already */
+	if (type && passes_at_once(type))
+		return 0; /* a type that touches no device, and no rule names it */
 	if (!enforcing())
 		return 0; /* switched off by the administrator */
 	if (!may_mount_devices())
@@ -69,17 +77,14 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 		return 0; /* no new superblock: nothing new touches a disk */
 	if (!type)
 		return 0; /* the kernel answers EINVAL itself (do_new_mount, fs/namespace.c) */
+	bpf_probe_read_kernel_str(fstype, sizeof(fstype), type);
+	how = fs_handling(fstype);
+	if (how == ENF_FS_PASS)
+		return 0; /* the same, with a long name, or with one of a type and a subtype */
 	a = new_ask(ENF_OP_SB_MOUNT);
 	if (!a)
-		return 0; /* no room to ask: sb_alloc_security and the guard stand behind this hook */
-	bpf_probe_read_kernel_str(a->fstype, sizeof(a->fstype), type);
-	how = fs_handling(a->fstype);
-	if (how == ENF_FS_PASS) {
-		COUNT(passed_types);
-		leave_permit(a, 0, 0, ENF_PERMIT_PASS);
-		drop_ask();
-		return 0; /* a type that touches no device, and no rule names it */
-	}
+		return how ? -EBUSY : 0; /* no room to ask: the guard stands behind this hook, but not for a type without a device */
+	__builtin_memcpy(a->fstype, fstype, sizeof(a->fstype));
 	n = bpf_probe_read_kernel_str(a->source, sizeof(a->source), dev_name);
 	a->flags = (n == sizeof(a->source) ? ENF_ASK_SOURCE_CUT : 0) | (flags & MS_RDONLY ? ENF_ASK_READ_ONLY : 0);
 	if (data && bpf_probe_read_kernel_str(a->options, sizeof(a->options), data) == sizeof(a->options))
@@ -88,18 +93,11 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 	if (bpf_d_path((struct path *)path, a->target, sizeof(a->target)) < 0)
 		a->target[0] = 0; /* too long: its tail must not pass for the whole */
 	answer = put_ask(a);
-	if (answer == INTERRUPTED) {
-		error = interrupted();
-	} else if (answer == NO_ANSWER) {
-		error = how == ENF_FS_ASK_DENY_DEAD ? -EBUSY : 0; /* 0: the guard refuses guarded devices by itself */
-		report_no_answer(a, error);
-		if (!error)
-			leave_permit(a, a->intent, 0, ENF_PERMIT_NO_ANSWER);
-	} else {
-		error = a->reply.verdict;
-		if (!error)
-			leave_permit(a, a->reply.intent, a->reply.dev, a->reply.flags & ENF_REPLY_CLUSTER ? ENF_PERMIT_CLUSTER : 0);
-	}
+	error = errno_of(a, answer, how == ENF_FS_ASK_DENY_DEAD ? -EBUSY : 0); /* 0: the guard refuses guarded devices itself */
+	if (!error && answer == ANSWERED)
+		leave_permit(fstype, a->reply.intent, a->reply.dev, a->reply.flags & ENF_REPLY_CLUSTER ? ENF_PERMIT_CLUSTER : 0);
+	else if (!error && answer == NO_ANSWER)
+		leave_permit(fstype, a->intent, 0, ENF_PERMIT_NO_ANSWER);
 	drop_ask();
 	return bounded(error); /* 0: permitted, and the guard checks the dev_t again */
 }
@@ -175,10 +173,12 @@ int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 			t->permit_ns = 0;
 			return 0; /* its note was skipped, but sb_mount has asked; the guard checks each dev_t */
 		}
-		COUNT(notes_skipped);
 		c = the_config();
-		if (c && !c->types_asked)
-			return 0; /* its note was skipped: the guard claims, and refuses, every device without a lease */
+		if ((c && !c->types_asked) || judged_by_sb_mount()) {
+			COUNT(passed_types);
+			return 0; /* needs_no_note(); if one was skipped, the guard claims, and refuses, every device without a lease */
+		}
+		COUNT(notes_skipped);
 		return -EAGAIN; /* perhaps a type that a rule names: this one try fails, the next will do */
 	}
 	has_dev = f->fs_flags & FS_REQUIRES_DEV;
@@ -272,18 +272,13 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	a->dev = dev;
 	a->flags = (write ? 0 : ENF_ASK_READ_ONLY) | (exclusive ? ENF_ASK_EXCLUSIVE : 0);
 	answer = put_ask(a);
-	if (answer == INTERRUPTED) {
-		error = interrupted();
-	} else if (answer == NO_ANSWER) {
-		error = silence;
-		report_no_answer(a, error);
-	} else {
-		error = a->reply.verdict;
+	error = errno_of(a, answer, silence);
+	if (answer == ANSWERED && !error) {
 		cluster = a->reply.flags & ENF_REPLY_CLUSTER;
-		t = cluster && !error ? this_task_made() : NULL;
+		t = cluster ? this_task_made() : NULL;
 		if (t)
 			t->heartbeat_dev = dev;
-		if (!error && !usable(dev, cluster))
+		if (!usable(dev, cluster))
 			error = -EBUSY; /* the permit came too late: what it stood for has been given back since */
 	}
 	drop_ask();
@@ -368,14 +363,7 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 	a->cmd = cmd;
 	a->arg = arg;
 	answer = put_ask(a);
-	if (answer == INTERRUPTED) {
-		error = interrupted();
-	} else if (answer == NO_ANSWER) {
-		error = unanswered_table(); /* 0: the guard judges each disk that a new map opens */
-		report_no_answer(a, error);
-	} else {
-		error = a->reply.verdict;
-	}
+	error = errno_of(a, answer, answer == NO_ANSWER ? unanswered_table() : 0); /* 0: the guard judges each lower disk */
 	remember_gate(a->intent, answer == NO_ANSWER);
 	t = this_task();
 	if (t && answer == ANSWERED && !error && a->reply.flags & ENF_REPLY_CARRIER)

@@ -28,6 +28,7 @@ struct dentry { struct super_block *d_sb; struct inode *d_inode; };
 struct vfsmount { struct super_block *mnt_sb; };
 struct path { struct vfsmount *mnt; struct dentry *dentry; };
 struct nameidata { struct path path; }; /* fs/namei.c */
+struct mount { struct vfsmount mnt; int mnt_id; }; /* fs/mount.h */
 struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; };
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
 struct address_space { struct inode *host; };
@@ -73,6 +74,9 @@ struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };
 #define SB_RDONLY 1
 #define MS_RDONLY 1
 #define MS_REMOUNT 32
+#define MNT_FORCE 1 /* include/linux/fs.h */
+#define MNT_DETACH 2
+#define MNT_EXPIRE 4
 #define MS_BIND 4096
 #define MS_MOVE 8192
 #define MS_PROPAGATION ((1 << 17) | (1 << 18) | (1 << 19) | (1 << 20)) /* unbindable, private, slave, shared */
@@ -91,6 +95,7 @@ struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };
 #define NSEC_PER_TICK 10000000 /* USER_HZ is 100 on every architecture: include/asm-generic/param.h */
 
 #define EPERM 1
+#define ENOENT 2
 #define EINTR 4
 #define EAGAIN 11
 #define EBUSY 16
@@ -113,6 +118,8 @@ struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };
 #define DM_TABLE_LOAD_CMD 9
 #define NR_WRITE 1
 #define NR_IOCTL 16 /* arch/x86/entry/syscalls/syscall_64.tbl */
+#define NR_MOUNT 165
+#define NR_MOUNT_COMPAT 21 /* arch/x86/entry/syscalls/syscall_32.tbl */
 #define NR_FSCONFIG 431
 #define FSCONFIG_CMD_CREATE 6 /* include/uapi/linux/mount.h */
 

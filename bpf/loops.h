@@ -51,7 +51,7 @@ static __always_inline struct file *open_file(__u32 fd)
 static __always_inline int judge_loop(struct file *file, unsigned int cmd, unsigned long arg, bool waits)
 {
 	__u32 fd = arg, dev; /* in struct loop_config it comes first */
-	int error, answer, silence;
+	int error, silence;
 	struct file *below;
 	struct enf_guard *g;
 	struct enf_ask *a;
@@ -79,15 +79,7 @@ static __always_inline int judge_loop(struct file *file, unsigned int cmd, unsig
 	a->cmd = cmd;
 	a->arg = arg;
 	a->flags = BPF_CORE_READ(below, f_mode) & FMODE_WRITE ? 0 : ENF_ASK_READ_ONLY;
-	answer = waits ? put_ask(a) : NO_ANSWER;
-	if (answer == INTERRUPTED) {
-		error = interrupted();
-	} else if (answer == NO_ANSWER) {
-		error = silence;
-		report_no_answer(a, error);
-	} else {
-		error = a->reply.verdict;
-	}
+	error = errno_of(a, waits ? put_ask(a) : NO_ANSWER, silence);
 	drop_ask();
 	return error; /* 0: permitted, under the lease that the open file keeps */
 }

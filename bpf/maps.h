@@ -16,6 +16,8 @@
 		__type(value, value_);                                                                           \
 	} name_ SEC(".maps")
 
+#define MARKED 4096
+
 struct enf_fstype_key { char name[ENF_FSTYPE_BYTES]; };
 
 TABLE(config, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_config);
@@ -28,7 +30,9 @@ TABLE(closes, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_close);	/* by dev_t */
 TABLE(uses, BPF_MAP_TYPE_HASH, 32768, __u64, struct enf_use);		/* by struct file * */
 TABLE(supers, BPF_MAP_TYPE_HASH, 8192, __u64, struct enf_super);	/* by struct super_block * */
 TABLE(fstypes, BPF_MAP_TYPE_HASH, 1024, struct enf_fstype_key, __u32);	/* enum enf_fs_handling */
+TABLE(short_types, BPF_MAP_TYPE_ARRAY, ENF_SHORT_TYPES, __u32, __u64);	/* names by enf_short_slot(): each has ENF_FS_PASS in fstypes */
 TABLE(tasks, BPF_MAP_TYPE_HASH, 8192, __u32, struct enf_task);		/* by TID: cgroup/dev has no task storage */
+TABLE(marked, BPF_MAP_TYPE_ARRAY, MARKED, __u32, __u32);		/* how many elements of tasks may be there, by the end of their TID */
 TABLE(asks, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_ask);		/* by TID */
 TABLE(params, BPF_MAP_TYPE_LRU_HASH, 1024, __u64, struct enf_params);	/* by struct fs_context * */
 TABLE(blank_params, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_params);

@@ -14,11 +14,15 @@
 SEC("fentry/vfs_get_tree")
 int BPF_PROG(note_get_tree, struct fs_context *fc)
 {
-	struct enf_task *t = this_task_made();
+	struct enf_task *t = this_task();
 	struct enf_frame *f;
 	__u64 name;
 	__u32 i;
 
+	if (!t && needs_no_note(fc))
+		return 0; /* as gate_sb_alloc knows; inside another mount there is a note, or it would take that one's */
+	if (!t)
+		t = this_task_made();
 	if (!t)
 		return 0; /* no room: as if this note had been skipped */
 	if (!t->depth)
@@ -44,6 +48,25 @@ int BPF_PROG(note_lookup, const char *pathname, dev_t *dev, int ret)
 
 	if (f && !ret && !f->dev)
 		bpf_probe_read_kernel(&f->dev, sizeof(f->dev), dev);
+	return 0;
+}
+
+/* fsconfig(2) looks the device up before any hook that could wait for it.  So user space only hears of it. */
+static __noinline int report_missing(struct fs_context *fc, struct enf_frame *f)
+{
+	struct enf_missing *m = bpf_ringbuf_reserve(&events, sizeof(*m), 0);
+	struct pt_regs *regs = call_registers();
+
+	if (!m) {
+		COUNT(events_lost);
+		return 0;
+	}
+	begin_event(&m->event, ENF_EV_NO_DEVICE);
+	m->event.syscall_nr = regs ? (int)regs->orig_ax : -1;
+	__builtin_memcpy(m->event.fstype, f->fstype, sizeof(m->event.fstype));
+	if (bpf_probe_read_kernel_str(m->source, sizeof(m->source), fc->source) < 0)
+		m->source[0] = 0;
+	bpf_ringbuf_submit(m, 0);
 	return 0;
 }
 
@@ -80,6 +103,8 @@ int BPF_PROG(note_got_tree, struct fs_context *fc, int ret)
 			__builtin_memcpy(e->fstype, f->fstype, sizeof(e->fstype));
 			bpf_ringbuf_submit(e, 0);
 		}
+		if (ret == -ENOENT && !f->dev)
+			report_missing(fc, f);
 	}
 	t->depth--;
 	drop_idle_task(t);
@@ -134,6 +159,8 @@ int BPF_PROG(note_param, struct fs_context *fc, struct fs_parameter *param, int 
 {
 	char key[16] = {};
 
+	if (!(fc->fs_type->fs_flags & FS_REQUIRES_DEV))
+		return 0; /* its options name no device */
 	bpf_probe_read_kernel_str(key, sizeof(key), param->key);
 	if (matters(key))
 		keep_param((__u64)fc, param);
@@ -145,6 +172,8 @@ int BPF_PROG(forget_params, struct fs_context *fc)
 {
 	__u64 key = (__u64)fc;
 
+	if (!(fc->fs_type->fs_flags & FS_REQUIRES_DEV))
+		return 0; /* nothing was kept */
 	bpf_map_delete_elem(&params, &key); /* skipped: a later context here asks for a device too many */
 	return 0;
 }
@@ -152,12 +181,16 @@ int BPF_PROG(forget_params, struct fs_context *fc)
 SEC("lsm/task_free")
 int BPF_PROG(note_task_gone, struct task_struct *task)
 {
-	__u32 tid = BPF_CORE_READ(task, pid);
-	struct enf_task *t = bpf_map_lookup_elem(&tasks, &tid);
+	__u32 tid = task->pid;
+	__u32 *marks = marks_of(tid);
+	struct enf_task *t;
 
-	if (!t || t->start_ns != BPF_CORE_READ(task, start_boottime))
+	if (marks && !*marks)
+		return 0; /* nearly every task */
+	t = bpf_map_lookup_elem(&tasks, &tid);
+	if (!t || t->start_ns != task->start_boottime)
 		return 0;
-	bpf_map_delete_elem(&tasks, &tid);
+	forget_task(tid);
 	return 0;
 }
 

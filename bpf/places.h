@@ -40,16 +40,9 @@ static __always_inline int judge_partition(struct file *file, unsigned int cmd, 
 	a->cmd = cmd;
 	a->arg = arg;
 	answer = waits ? put_ask(a) : NO_ANSWER;
-	if (answer == INTERRUPTED) {
-		error = interrupted();
-	} else if (answer == NO_ANSWER) {
-		error = silence;
-		report_no_answer(a, error);
-	} else {
-		error = a->reply.verdict;
-		if (!error && a->reply.dev && !usable(dev, false))
-			error = -EBUSY; /* the permit came too late: the disk's lease has been given back since */
-	}
+	error = errno_of(a, answer, silence);
+	if (answer == ANSWERED && !error && a->reply.dev && !usable(dev, false))
+		error = -EBUSY; /* the permit came too late: the disk's lease has been given back since */
 	drop_ask();
 	return bounded(error); /* 0: it will lie where the table on the disk has it, or the whole disk is ours */
 }

@@ -3,18 +3,19 @@
 #ifndef SUPERS_H
 #define SUPERS_H
 
+#include "gate.h"
 #include "ledger.h"
 
 /* A superblock on a guarded device without a live lease is neither handed out nor attached. */
 static __always_inline int check_superblock(struct super_block *sb)
 {
-	struct block_device *bdev = BPF_CORE_READ(sb, s_bdev);
+	struct block_device *bdev = sb->s_bdev;
 	struct enf_guard *g;
 	__u32 dev;
 
 	if (!bdev || !enforcing())
 		return 0; /* no device of its own: the gate has judged it */
-	dev = BPF_CORE_READ(bdev, bd_dev);
+	dev = bdev->bd_dev;
 	g = bpf_map_lookup_elem(&guard, &dev);
 	if (!g || g->state == ENF_UNGUARDED || g->state == ENF_UNKNOWN || g->flags & ENF_GUARD_AUDIT || live(g))
 		return 0; /* unguarded, only watched, or ours; an unknown one could not have been opened */
@@ -45,7 +46,7 @@ int BPF_PROG(check_move_mount, const struct path *from_path, const struct path *
 {
 	if (ret)
 		return ret; /* another module has refused already */
-	return check_superblock(BPF_CORE_READ(from_path, mnt, mnt_sb));
+	return check_superblock(from_path->mnt->mnt_sb);
 }
 
 SEC("lsm.s/sb_remount")
@@ -58,11 +59,27 @@ int BPF_PROG(check_remount, struct super_block *sb, void *mnt_opts, int ret)
 	return check_superblock(sb); /* s_umount is held: the table decides, nobody is asked */
 }
 
+/* A rule may want somebody stopped first, or named.  The umount itself goes on, whatever the answer is. */
+static __noinline int ask_umount(struct vfsmount *mnt, __u32 dev)
+{
+	struct mount *m = (void *)mnt - bpf_core_field_offset(struct mount, mnt);
+	struct enf_ask *a = new_ask(ENF_OP_UMOUNT);
+
+	if (!a)
+		return 0; /* no room to ask */
+	a->dev = dev;
+	a->arg = BPF_CORE_READ(m, mnt_id);
+	put_ask(a);
+	drop_ask();
+	return 0;
+}
+
 SEC("lsm.s/sb_umount")
 int BPF_PROG(note_umount, struct vfsmount *mnt, int flags, int ret)
 {
 	struct super_block *sb = mnt->mnt_sb;
 	struct block_device *bdev = BPF_CORE_READ(sb, s_bdev);
+	struct enf_config *c = the_config();
 	struct enf_guard *g;
 	struct enf_event *e;
 	__u32 dev;
@@ -72,6 +89,8 @@ int BPF_PROG(note_umount, struct vfsmount *mnt, int flags, int ret)
 	if (!bdev)
 		return 0; /* no device of its own */
 	dev = BPF_CORE_READ(bdev, bd_dev);
+	if (c && c->enforce && c->umounts_asked && !(flags & (MNT_FORCE | MNT_DETACH | MNT_EXPIRE)) && may_mount_devices())
+		ask_umount(mnt, dev);
 	g = bpf_map_lookup_elem(&guard, &dev);
 	if (!g || g->state == ENF_UNGUARDED)
 		return 0; /* nothing of ours */

@@ -16,21 +16,14 @@
 
 static __always_inline __u64 task_start_ns(void)
 {
-	struct task_struct *me = (void *)bpf_get_current_task();
-
-	return BPF_CORE_READ(me, start_boottime);
+	return bpf_get_current_task_btf()->start_boottime;
 }
 
-static __always_inline struct enf_event *new_event(__u32 kind)
+static __always_inline void begin_event(struct enf_event *e, __u32 kind)
 {
 	struct task_struct *me = (void *)bpf_get_current_task();
-	struct enf_event *e = bpf_ringbuf_reserve(&events, sizeof(*e), 0);
 	__u64 id = bpf_get_current_pid_tgid();
 
-	if (!e) {
-		COUNT(events_lost);
-		return NULL;
-	}
 	__builtin_memset(e, 0, sizeof(*e));
 	e->kind = kind;
 	e->at_ns = bpf_ktime_get_boot_ns();
@@ -40,6 +33,16 @@ static __always_inline struct enf_event *new_event(__u32 kind)
 	e->start_ns = BPF_CORE_READ(me, start_boottime);
 	e->mount_ns = BPF_CORE_READ(me, nsproxy, mnt_ns, ns.inum);
 	bpf_get_current_comm(e->comm, sizeof(e->comm));
+}
+
+static __always_inline struct enf_event *new_event(__u32 kind)
+{
+	struct enf_event *e = bpf_ringbuf_reserve(&events, sizeof(*e), 0);
+
+	if (e)
+		begin_event(e, kind);
+	else
+		COUNT(events_lost);
 	return e;
 }
 
@@ -63,7 +66,7 @@ static __always_inline struct pt_regs *call_registers(void)
 {
 	struct pt_regs *regs = (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
 
-	return BPF_CORE_READ(regs, ax) == (unsigned long)-ENOSYS ? regs : NULL;
+	return regs->ax == (unsigned long)-ENOSYS ? regs : NULL;
 }
 
 /* A number for the system call that this task is in, from its arguments; 0 outside of one.  Two calls in a row may have
@@ -75,18 +78,38 @@ static __always_inline __u64 this_call(void)
 
 	if (!regs)
 		return 0;
-	mixed = BPF_CORE_READ(regs, orig_ax);
-	mixed = mixed * CALL_MIX + BPF_CORE_READ(regs, di);
-	mixed = mixed * CALL_MIX + BPF_CORE_READ(regs, si);
-	return mixed * CALL_MIX + BPF_CORE_READ(regs, dx);
+	mixed = regs->orig_ax;
+	mixed = mixed * CALL_MIX + regs->di;
+	mixed = mixed * CALL_MIX + regs->si;
+	return mixed * CALL_MIX + regs->dx;
+}
+
+/* Counts the elements of "tasks", before one is made and after one is gone.  A look at the count is much cheaper than one
+ * at that table, and nearly always all that is needed. */
+static __always_inline __u32 *marks_of(__u32 tid)
+{
+	__u32 slot = tid & (MARKED - 1);
+
+	return bpf_map_lookup_elem(&marked, &slot);
+}
+
+static __always_inline void forget_task(__u32 tid)
+{
+	__u32 *marks = marks_of(tid);
+
+	if (!bpf_map_delete_elem(&tasks, &tid) && marks)
+		__sync_fetch_and_add(marks, -1);
 }
 
 static __always_inline struct enf_task *this_task(void)
 {
-	__u32 tid = bpf_get_current_pid_tgid();
-	struct enf_task *t = bpf_map_lookup_elem(&tasks, &tid);
+	__u32 tid = bpf_get_current_pid_tgid(), *marks = marks_of(tid);
+	struct enf_task *t;
 	__u64 call;
 
+	if (marks && !*marks)
+		return NULL;
+	t = bpf_map_lookup_elem(&tasks, &tid);
 	if (!t || t->start_ns != task_start_ns())
 		return NULL;
 	call = this_call();
@@ -100,11 +123,16 @@ static __always_inline struct enf_task *this_task_made(void)
 {
 	__u32 zero = 0, tid = bpf_get_current_pid_tgid();
 	struct enf_task *t = this_task(), *blank;
+	__u32 *marks = marks_of(tid);
 
 	if (t)
 		return t;
 	blank = bpf_map_lookup_elem(&blank_task, &zero);
-	if (!blank || bpf_map_update_elem(&tasks, &tid, blank, BPF_ANY)) {
+	if (marks)
+		__sync_fetch_and_add(marks, 1);
+	if (!blank || bpf_map_update_elem(&tasks, &tid, blank, BPF_ANY)) { /* what it replaces stays counted */
+		if (marks)
+			__sync_fetch_and_add(marks, -1);
 		alarm(ENF_ALARM_TASKS_FULL, 0);
 		return NULL;
 	}
@@ -121,7 +149,7 @@ static __always_inline void drop_idle_task(struct enf_task *t)
 	__u32 tid = bpf_get_current_pid_tgid();
 
 	if (!t->depth && !t->open_depth && !t->permit_ns && !t->late_refusal && !t->carrier_arg && !t->heartbeat_dev)
-		bpf_map_delete_elem(&tasks, &tid);
+		forget_task(tid);
 }
 
 static __always_inline struct enf_frame *top_frame(struct enf_task *t)
@@ -303,6 +331,37 @@ static __always_inline bool walks_path(void)
 	struct task_struct *me = (void *)bpf_get_current_task();
 
 	return BPF_CORE_READ(me, nameidata);
+}
+
+/* CAP_SYS_ADMIN in the initial user namespace, which every mount of a block device takes. */
+static __always_inline bool may_mount_devices(void)
+{
+	const struct cred *cred = bpf_get_current_task_btf()->cred;
+
+	return !cred->user_ns->parent && cred->cap_effective.val & 1ULL << CAP_SYS_ADMIN;
+}
+
+/* True while this task mounts what gate_sb_mount has judged, by the very name of its type.  What an automount brings in
+ * while the task walks a path is something else. */
+static __always_inline bool judged_by_sb_mount(void)
+{
+	struct task_struct *me = bpf_get_current_task_btf();
+	struct pt_regs *regs = call_registers();
+
+	return regs && regs->orig_ax == (me->thread_info.status & TS_COMPAT ? NR_MOUNT_COMPAT : NR_MOUNT) && !me->nameidata &&
+	       may_mount_devices();
+}
+
+/* A filesystem that uses no device needs no note if nobody will ask what it is: no rule is about any such type, or
+ * gate_sb_mount has judged it. */
+static __always_inline bool needs_no_note(struct fs_context *fc)
+{
+	struct enf_config *c;
+
+	if (fc->fs_type->fs_flags & FS_REQUIRES_DEV)
+		return false;
+	c = the_config();
+	return (c && !c->types_asked) || judged_by_sb_mount();
 }
 
 #endif

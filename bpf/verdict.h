@@ -74,4 +74,15 @@ static __always_inline int unanswered(const struct enf_guard *g)
 	return g->error ? g->error : -EBUSY;
 }
 
+/* The errno that an answer stands for.  silence: the errno if the daemon has not answered, which the record then tells. */
+static __always_inline int errno_of(struct enf_ask *a, int answer, int silence)
+{
+	if (answer == INTERRUPTED)
+		return interrupted();
+	if (answer == ANSWERED)
+		return a->reply.verdict;
+	report_no_answer(a, silence);
+	return silence;
+}
+
 #endif

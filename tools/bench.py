@@ -2,8 +2,9 @@
 """``make bench``: what a verdict costs, in two tables for people and one line of JSON.
 
 First the parts of a verdict that need no kernel, on this machine: they say which part could ever be the slow one, and
-no more, for what a caller waits for is more than these. Then the whole (:mod:`tools.figures`), in two virtual machines
-with Debian's kernel: it takes a gate in force and a second node, so this machine's own kernel would not do.
+no more, for what a caller waits for is more than these. Then how the cost of each part grows with a site
+(:mod:`tools.scaling`). Then the whole (:mod:`tools.figures`), in two virtual machines with Debian's kernel: it takes a
+gate in force and a second node, so this machine's own kernel would not do.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
+from tools.scaling import audit, daemon, first_lease, fleet, policy, views
+from tools.scaling.curve import Curve
 
 ROOT = Path(__file__).resolve().parent.parent
 MANY_RULES = 200
@@ -70,9 +73,9 @@ def _decisions(seconds: float) -> Iterator[Result]:
     caller = Caller(pid=1, tid=1, uid=0, comm="mount", exe="/usr/bin/mount", unit="session-1.scope")
     intent = Intent(1, UseKind.MOUNT, caller, "ext4", "/dev/sdb1", "/srv/db", dev=device.dev, device=device)
     few, many = _policies()
-    for policy in (few, many):
-        assert decide(policy, intent).action is PolicyVerdict.LEASE
-        yield timed(f"policy decision, {len(policy.rules)} rules", partial(decide, policy, intent), seconds)
+    for rules in (few, many):
+        assert decide(rules, intent).action is PolicyVerdict.LEASE
+        yield timed(f"policy decision, {len(rules.rules)} rules", partial(decide, rules, intent), seconds)
 
 
 def _upcall(seconds: float) -> Result:
@@ -126,6 +129,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--kernel", default="6.12", metavar="SERIES", help="kernel of the virtual machines")
     parser.add_argument("--no-machines", action="store_true", help="only what needs no kernel")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the line of JSON there too")
+    parser.add_argument("--no-curves", action="store_true", help="not how the cost grows with a site")
     options = parser.parse_args(arguments)
     results = measure()
     print(f"{'':<44}{'per second':>12}{'us each':>12}")
@@ -138,6 +142,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "python": platform.python_version(),
         "results": [asdict(result) for result in results],
     }
+    if not options.no_curves:
+        found["curves"] = [asdict(curve) | {"tenfold": curve.tenfold} for curve in _curves()]
+        views.main()
+    found["lease"] = _first_lease()
     if not options.no_machines:
         found |= _in_machines(options.kernel)
     line = json.dumps(found)
@@ -147,17 +155,40 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
+def _curves() -> Iterator[Curve]:
+    """Draw each as it is taken. Raises OSError, EtcdError."""
+    print("\nCPU time in ms, and what ten times as many cost")
+    for part in (policy, audit, daemon, fleet):
+        for curve in part.curves():
+            sizes = "".join(f"{size:>8,}: {cpu_s * 1e3:<9.3g}" for size, cpu_s in curve.points)
+            print(f"{curve.what:<44}{curve.unit:<13}{sizes:<72}x {curve.tenfold:.1f}", flush=True)
+            yield curve
+
+
+def _first_lease() -> object:
+    """Measure and draw it; for the line of JSON. Raises OSError, EtcdError."""
+    from rich.console import Console
+
+    from tools import figures
+
+    taken = [first_lease.figure()]
+    print()
+    Console().print(figures.table(taken, "a lease on etcd"))
+    return figures.as_json(taken)
+
+
 def _in_machines(series: str) -> dict[str, object]:
     """Boot a lab, measure, draw; what there is for the line of JSON. Raises LostVM, CommandFailed."""
     from rich.console import Console
 
-    from tools import figures
+    from tools import figures, path_length
     from tools.lab.cluster import Cluster
 
     print(f"\ntwo virtual machines with Debian's kernel {series} boot", flush=True)
     with Cluster(series) as cluster:
         kernel, accel = cluster.lab.kernel.version, cluster.nodes[0].accel
         taken = figures.measure(cluster, lambda what: print(f"  {what}", flush=True))
+    taken += path_length.measure(series).figures()
     emulated = ", CPUs emulated: only the ratios mean something" if accel.startswith("tcg") else ""
     print()
     Console().print(figures.table(taken, f"Linux {kernel}{emulated}"))

@@ -1,57 +1,117 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.draw [LOG] [SVG]``: the README's picture, from records that a node has written.
+"""``python -m tools.draw``: the pictures of the README and the manual, from records that nodes have written.
 
-What is drawn is what the product itself prints: the line on the refused caller's terminal and the table of
-``enforcer audit``. Only the commands before them are typed here. rich asks for a font from the network in its
-drawings; that is taken out, so that the picture shows the same without one.
+What is drawn is what the product itself prints. Only the commands before it are typed here. rich asks for a font from
+the network in its drawings; that is taken out, so that a picture shows the same without one.
 """
 
 from __future__ import annotations
 
+import importlib
 import io
+import json
+import os
 import re
-import sys
-from collections.abc import Sequence
-from datetime import UTC
+import tempfile
+import time
+from collections.abc import Mapping
 from pathlib import Path
 
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
 from enforcer.audit import reader, tell
-from enforcer.audit.view import Record
-from enforcer.cli import render
-from enforcer.model.intent import Effect
+from enforcer.cli.arguments import parser
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.cli.render import cell
+from enforcer.cli.viewer.now import Looks
+from enforcer.cli.viewer.top_screen import Screen
+from tools.lab import browser
 
-ROOT = Path(__file__).resolve().parent.parent
-LOG, PICTURE = ROOT / "docs/refusal.jsonl", ROOT / "docs/refusal.svg"
-WIDTH = 144
-
-
-def draw(records: Sequence[Record]) -> str:
-    """The SVG of a terminal in which the first refused mount of ``records`` happens. Raises ValueError without one."""
-    refused = next((r for r in records if r.effect == Effect.REFUSE and r.kind == "mount" and r.target), None)
-    if refused is None:
-        raise ValueError("there is no refused mount among the records")
-    console = Console(record=True, width=WIDTH, file=io.StringIO(), markup=False, emoji=False, highlight=False)
-    prompt = render.cell(f"root@{refused.node}:~# ", "bold")
-    console.print(prompt + render.cell(f"mount {refused.source_path} {refused.target}"))
-    console.print(render.cell(tell.line(refused, UTC), "bold red"))
-    name = f"{refused.source_path} already mounted or mount point busy."  # mount(8)'s word for EBUSY
-    console.print(render.cell(f"mount: {refused.target}: {name}"))
-    console.print(prompt + render.cell("enforcer audit --since today"))
-    console.print(render.audit_table([r for r in records if r.effect], WIDTH, zone=UTC))
-    svg = console.export_svg(title="mount-enforcer", theme=MONOKAI, unique_id="refusal")
-    return re.sub(r"\s*(@font-face \{.*?\}|<!--.*?-->)", "", svg, flags=re.S)
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+DAY, PICTURES = DOCS / "day", DOCS / "pictures"
+BOTH = (DAY / "node-1.jsonl", DAY / "node-2.jsonl")
+SCREENS = {  # name -> columns, command, logs
+    "table-80": (80, "audit", BOTH[:1]),
+    "table-120": (120, "audit --effect refuse --effect would-refuse", BOTH),
+    "table-200": (200, "audit --effect refuse --effect would-refuse", BOTH),
+    "summary": (80, "audit summary", BOTH),
+    "timeline": (80, "audit timeline wwn-0x5000c50015ea71ac", BOTH),
+    "ready": (80, "audit ready no-9p", BOTH),
+}
+TONES = {"title": "reverse", "heading": "bold", "good": "green", "warning": "yellow", "bad": "bold red"}
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code."""
-    log, picture = [Path(given) for given in arguments] + [LOG, PICTURE][len(arguments) :]
-    picture.write_text(draw(list(reader.read(log))))
-    print(picture)
-    return 0
+class Picture(Output):
+    """A terminal that keeps what is printed."""
+
+    def __init__(self, width: int) -> None:
+        super().__init__(io.StringIO())
+        self._console = Console(record=True, width=width, file=io.StringIO(), markup=False, highlight=False)
+
+    def line(self, text: str = "", *, at_once: bool = False) -> None:
+        self.draw(cell(text))
+
+    def typed(self, command: str, logs: tuple[Path, ...], prompt: str = "# ") -> None:
+        """Run a verb of ``enforcer`` on these logs."""
+        self.draw(cell(f"{prompt}enforcer {command}", "bold"))
+        options = parser().parse_args([*command.split(), "--no-pager", *(f"--file={log}" for log in logs)])
+        importlib.import_module(f"enforcer.cli.verbs.{options.verb}").run(options, self)
+
+    def save(self, file: Path) -> None:
+        """As SVG."""
+        svg = self.console.export_svg(title="mount-enforcer", theme=MONOKAI, unique_id=file.stem)
+        file.write_text(re.sub(r"\s*(@font-face \{.*?\}|<!--.*?-->)", "", svg, flags=re.S))
+
+
+class Recorded(Client):
+    """Answers as the daemon did on the recorded day."""
+
+    def ask(self, verb: str, fields: Mapping[str, object] | None = None) -> Mapping[str, object]:
+        return dict(json.loads((DAY / "replies.json").read_text())[verb])
+
+
+def refusal() -> Picture:
+    """A mount is refused."""
+    log, picture = DOCS / "refusal.jsonl", Picture(124)
+    refused = next(reader.read(log, wanted=reader.ALL.by_refusal()))
+    prompt = f"root@{refused.node}:~# "
+    picture.draw(cell(f"{prompt}mount {refused.source_path} {refused.target}", "bold"))
+    picture.draw(cell(tell.line(refused), "bold red"))
+    picture.line(f"mount: {refused.target}: {refused.source_path} already mounted or mount point busy.")  # for EBUSY
+    picture.typed("audit -n 3", (log,), prompt)
+    return picture
+
+
+def page() -> None:
+    """The HTML page, and how a browser shows it on a desk and on a phone."""
+    file = PICTURES / "page.html"
+    Picture(80).typed(f"audit --html {file}", BOTH)
+    frames = f'<body style="margin:0">{browser.frame(file, 900, 1500)} {browser.frame(file, 375, 1500)}'
+    with tempfile.NamedTemporaryFile("w", suffix=".html") as both:
+        both.write(frames)
+        both.flush()
+        for name, more in (("light", ()), ("dark", (browser.DARK,))):
+            browser.run(Path(both.name), f"--screenshot={PICTURES}/page-{name}.png", "--window-size=1300,1500", *more)
+
+
+def main() -> None:
+    """Raises CalledProcessError if Chromium fails."""
+    os.environ["TZ"] = "UTC"
+    time.tzset()
+    PICTURES.mkdir(exist_ok=True)
+    refusal().save(DOCS / "refusal.svg")
+    for name, (width, command, logs) in SCREENS.items():
+        picture = Picture(width)
+        picture.typed(command, logs)
+        picture.save(PICTURES / f"{name}.svg")
+    top = Picture(80)
+    lines = Screen().lines(Looks(Recorded(), BOTH[0]).look(), 80, 20)
+    top.draw(*(cell(line.text, TONES.get(line.tone, "")) for line in lines))
+    top.save(PICTURES / "top.svg")
+    page()
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main()

@@ -10,6 +10,7 @@ refusal must not pass for a fast mount.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
 STORM = 1000  # tmpfs mounts
+TURNS = 40  # in which they are done
 CROWD = 32  # mounts at once, so that the daemon's memory is that of a busy one
 VERDICTS, ROUNDS = 100, 3  # both sides take turns: a slow second of the machine hits both
 FIRST_MOUNTS, REFUSALS, READS = 5, 10, 50
@@ -133,6 +135,7 @@ class Figure:
     counterpart: str
     beside: float
     source: str  # how both were taken
+    within: tuple[float, float] | None = None  # the ratio's 95 % confidence interval
 
     @property
     def ratio(self) -> float:
@@ -169,10 +172,11 @@ def p99(values: Iterable[float]) -> float:
     return ordered[-(-len(ordered) * 99 // 100) - 1]
 
 
-def calm(values: Sequence[float], parts: int = 5) -> float:
-    """The lowest median of ``parts`` stretches: of two sides that cannot take turns, the least disturbed moments."""
-    size = -(-len(values) // parts)
-    return min(median(values[at : at + size]) for at in range(0, len(values), size))
+def interval(values: Sequence[float]) -> tuple[float, float]:
+    """The 95 % confidence interval of a median, whatever the distribution: two of the values, by their places."""
+    ordered, half = sorted(values), 1.96 * len(values) ** 0.5 / 2
+    middle = (len(values) - 1) / 2
+    return ordered[max(0, math.floor(middle - half))], ordered[min(len(values) - 1, math.ceil(middle + half))]
 
 
 def timed(node: Node, what: str, count: int, *arguments: str, errno: int = 0, timeout_s: float = 120) -> list[float]:
@@ -336,25 +340,35 @@ def start_times(cluster: Cluster, node: Node) -> list[Figure]:
     ]
 
 
-def tmpfs(cluster: Cluster, node: Node) -> Storm:
-    """A storm of mounts that touch no device, as containers cause it; then the same without the gate."""
+def tmpfs(cluster: Cluster) -> Storm:
+    """A storm of mounts that touch no device, as containers cause it, beside the same without the gate.
 
-    def counted() -> tuple[int, int]:
+    Two nodes take turns, one of them without the gate, and then change places. So both sides have the same share of the
+    machine, whatever else it does.
+    """
+
+    def counted(node: Node) -> tuple[int, int]:
         counters = cluster.ask(node, "status")["counters"]
         return counters["kernel_asks"], counters["passed_without_upcall"]
 
-    asks, passed = counted()
-    ours = timed(node, "mount", STORM, "none", ways.MOUNT_POINT, "tmpfs")
-    asks_after, passed_after = counted()
-    node.run(GATE_DOWN, check=True)
-    try:
-        bare = timed(node, "mount", STORM, "none", ways.MOUNT_POINT, "tmpfs")
-    finally:
-        cluster.start_daemon(node)
-        cluster.ready(node)
-    source = f"lowest of 5 medians, {STORM} mount(2) each"
-    cost = Figure("mount of a tmpfs", calm(ours) / 1e3, "us", "the gate out of force", calm(bare) / 1e3, source)
-    return Storm(STORM, asks_after - asks, passed_after - passed, cost)
+    def mounts(node: Node) -> float:
+        return median(timed(node, "mount", STORM // TURNS, "none", ways.MOUNT_POINT, "tmpfs"))
+
+    asks, passed, sides = 0, 0, list[tuple[float, float]]()
+    for gated, free in (cluster.nodes[:2], cluster.nodes[1::-1]):
+        before = counted(gated)
+        free.run(GATE_DOWN, check=True)
+        try:
+            sides += [(mounts(gated), mounts(free)) for _ in range(TURNS // 2)]
+        finally:
+            cluster.start_daemon(free)
+            cluster.ready(free)
+        after = counted(gated)
+        asks, passed = asks + after[0] - before[0], passed + after[1] - before[1]
+    ours, bare = (median(side) / 1e3 for side in zip(*sides, strict=True))
+    source = f"{STORM} mount(2) on each side, in turns"
+    within = interval([gated / free for gated, free in sides])
+    return Storm(STORM, asks, passed, Figure("mount of a tmpfs", ours, "us", "without the gate", bare, source, within))
 
 
 def measure(cluster: Cluster, say: Callable[[str], None] = lambda _: None) -> list[Figure]:
@@ -365,7 +379,7 @@ def measure(cluster: Cluster, say: Callable[[str], None] = lambda _: None) -> li
         "first mounts": lambda: first_mount(cluster, two),
         "refusals": lambda: [refusal(cluster)],
         "memory": lambda: memory(cluster),
-        "tmpfs mounts": lambda: [tmpfs(cluster, two).cost],
+        "tmpfs mounts": lambda: [tmpfs(cluster).cost],
         "start times": lambda: start_times(cluster, two),
     }
     bring(cluster)
@@ -393,5 +407,6 @@ def table(figures: Iterable[Figure], title: str) -> Table:
     drawn.add_column("ratio", justify="right", no_wrap=True)
     for f in figures:
         value, beside = (f"{number:,.0f}" if number >= 100 else f"{number:.3g}" for number in (f.value, f.beside))
-        drawn.add_row(f.what, f"{value} {f.unit}", f.counterpart, f"{beside} {f.unit}", f"{f.ratio:.3g}")
+        ratio = f"{f.ratio:.3g}" + (f" ({f.within[0]:.3g} to {f.within[1]:.3g})" if f.within else "")
+        drawn.add_row(f.what, f"{value} {f.unit}", f.counterpart, f"{beside} {f.unit}", ratio)
     return drawn

@@ -50,6 +50,13 @@ unit enforcerd.service enforcerd.service
 unit enforcer-keeper.service enforcer-keeper.service
 unit enforcer-revoker.service enforcer-revoker.service
 unit enforcer-drain.service enforcer-drain.service
+unit upcall-mount.conf run-enforcer-upcall-served.mount.d/10-enforcer.conf
+unit enforcer-metrics.service enforcer-metrics.service
+unit enforcer-metrics.timer enforcer-metrics.timer
+unit enforcer-prepare@.service enforcer-prepare@.service
+mkdir -p "$root/usr/lib/ocf/resource.d/enforcer"
+sed "s|@PREFIX@|$PREFIX|g" "$here/tools/ocf/lease" > "$root/usr/lib/ocf/resource.d/enforcer/lease"
+chmod 755 "$root/usr/lib/ocf/resource.d/enforcer/lease"
 put 644 "$here/tools/systemd/sysusers.conf" /usr/lib/sysusers.d/mount-enforcer.conf
 put 644 "$here/tools/systemd/tmpfiles.conf" /usr/lib/tmpfiles.d/mount-enforcer.conf
 [ -e "$root/etc/logrotate.d/mount-enforcer" ] ||

@@ -3,7 +3,7 @@
 
 A tier is a list of suites: ``quick`` while something is being changed, ``all`` in CI, ``soak`` before a release.
 Lint, the unit tests and those of the stores keep every CPU busy and run alone. A lab of virtual machines mostly keeps
-one busy, so the suites after them run two at a time, those that take longest first. What failed is told once more at
+one busy, so the suites after them run two at a time, those that may be cut short last. What failed is told once more at
 the end, for it was said among the lines of others long ago. The last line is the whole outcome, alone: ``N passed, N
 failed``.
 
@@ -33,13 +33,15 @@ from tools.children import Children, Terminal
 from tools.lab import debian_programs, kernels, pace
 from tools.lab.debian import RELEASES
 
-WORKERS = "6"  # these tests mostly wait: for servers that start, fall silent and come back
+WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls silent and comes back
+UNIT_WORKERS = "4"  # these wait less, and each process has to load them all
+EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
 SLOW = 1.5  # on a machine whose cores need this much longer, a suite has one pair of nodes
 STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
 UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no case marked "full" begins later
 ALL_S = 45 * 60  # the tier "all" is to take no longer, also on a slow machine; CI ends it after 90 minutes
-ALWAYS_S = 17 * 60  # what always runs of it takes so long on quick cores, after the cases marked "full"
+BESIDES_S = 8 * 60  # on quick cores: installing before it, and what still runs when no case marked "full" begins
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
 AT_THE_END = 3600  # characters for the failures, all together: logs are cut at their beginning; all stands above too
 WHY_LENGTHS = (300, 200, 120, 80, 50, 20)  # of a failure's words: as many as there is room for
@@ -157,12 +159,10 @@ HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 ALONE: dict[str, Suite] = {
     "lint": lint,
-    "unit": pytest("tests/unit", "-n", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"),
+    "unit": pytest("tests/unit", "-n", UNIT_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"),
     "stores": pytest("tests/stores", "-n", WORKERS, "--dist", "worksteal"),  # sanlock's daemons have times to keep
 }
 SIDE_BY_SIDE: dict[str, Suite] = {
-    f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
-    "labs": in_machines(MAIN, "own_lab"),
     "chaos": pytest("tests/chaos"),
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     **{f"vm-{series}": in_machines(series, SHARED, 2) for series in OTHERS},
@@ -173,6 +173,10 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),
     "model": model,
+    "screens": pytest("tests/screens"),
+    # These two can leave cases out, so they come last and take the time that is left.
+    f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
+    "labs": in_machines(MAIN, "own_lab"),
 }
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = ("chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
@@ -181,10 +185,10 @@ TIERS: dict[str, tuple[str, ...]] = {
     "all": (
         *("lint", "unit", "stores", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),
-        *("cluster", "cluster-other", "model"),
+        *("cluster", "cluster-other", "model", "screens"),
     ),
     "soak": tuple(name for name in SUITES if name not in IN_OTHERS and not name.startswith("story-")),
-    "vm": tuple(name for name in SUITES if name.startswith("vm-")),
+    "vm": tuple(f"vm-{series}" for series in kernels.SERIES),
 }
 
 
@@ -298,7 +302,7 @@ def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
 
 def time_for_full(slower: float) -> float:
     """Seconds in which cases marked "full" may begin, on cores that need so many times longer than quick ones."""
-    return max(0.0, ALL_S - ALWAYS_S * slower)
+    return max(0.0, ALL_S - BESIDES_S * slower)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -318,9 +322,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         names = chosen(parser.parse_args(own).suites)
     except ValueError as error:
         parser.error(str(error))
+    if names == ["unit"] and not more:
+        more = ["-m", "not thorough"]  # somebody waits for it after each change
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background jobs begin with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
     if names == list(TIERS["all"]):
+        os.environ.setdefault(EXAMPLES, "all")
         os.environ.setdefault(UNTIL, str(time.time() + time_for_full(min(pace.slower_here() for _ in range(3)))))
     outcomes, began = list[Outcome](), time.monotonic()
     try:

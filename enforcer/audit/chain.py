@@ -14,6 +14,7 @@ import hashlib
 import os
 from dataclasses import dataclass
 
+from enforcer.audit.before import UNKNOWN, Before
 from enforcer.audit.view import Record
 
 _STEP = 64 * 1024
@@ -34,6 +35,7 @@ class Tail:
     damaged: bool = False  # the last line is no record
     torn: bool = False  # the last line lacks its newline
     after: str = ""  # digest of the last good line, if the last one is damaged
+    before: Before = UNKNOWN  # what the next line says of everything before it
 
 
 def read_tail(fd: int) -> Tail:
@@ -45,12 +47,21 @@ def read_tail(fd: int) -> Tail:
     lines = text.split(b"\n") if torn else text[:-1].split(b"\n")
     last = Record.parse(lines[-1])
     if last is not None:
-        return Tail(digest(lines[-1]), last.seq, torn=torn)
+        return Tail(digest(lines[-1]), last.seq, torn=torn, before=_before(last, len(lines[-1]) + (not torn)))
+    size = len(lines[-1]) + (not torn)  # from the beginning of a line to the end of the file
     for line in reversed(lines[:-1]):
+        size += len(line) + 1
         good = Record.parse(line)
         if good is not None:
-            return Tail(digest(lines[-1]), good.seq, damaged=True, torn=torn, after=digest(line))
+            before = _before(good, size)
+            return Tail(digest(lines[-1]), good.seq, damaged=True, torn=torn, after=digest(line), before=before)
     return Tail(digest(lines[-1]), damaged=True, torn=torn)
+
+
+def _before(last: Record, size: int) -> Before:
+    """What is known after the last record, which begins ``size`` bytes before the end."""
+    known = Before.of(last.raw)
+    return known.and_record(last.raw.get("time"), size) if known is not None else UNKNOWN
 
 
 def first_record(fd: int) -> Record | None:

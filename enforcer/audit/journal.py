@@ -15,6 +15,7 @@ from typing import Final
 
 from enforcer.audit.view import Record
 from enforcer.model.escape import for_terminal
+from enforcer.model.events import LEASE_GONE
 from enforcer.model.intent import Effect
 
 SOCKET: Final = Path("/run/systemd/journal/socket")
@@ -30,8 +31,8 @@ _FIELD_LIMIT = 1024
 
 
 def fields(record: Record, message: str, line_digest: str = "") -> dict[str, str]:
-    """The journal's fields of a record; empty for a permit, which is not news."""
-    if record.effect == Effect.PERMIT:
+    """The journal's fields of a record; empty for a permit and for a lease that was given back, which are no news."""
+    if record.effect == Effect.PERMIT or (record.kind == LEASE_GONE and record.raw.get("until")):
         return {}
     if record.effect == Effect.REFUSE:
         event, priority = REFUSED, _WARNING

@@ -14,7 +14,10 @@ from enforcer.model.escape import NAME_LIMIT, for_terminal
 def text(raw: Mapping[str, object], key: str, limit: int = NAME_LIMIT) -> str:
     """A string, escaped; empty for anything else."""
     value = raw.get(key)
-    return for_terminal(value, limit) if isinstance(value, str) else ""
+    if not isinstance(value, str):
+        return ""
+    # The first question of for_terminal, asked here: a log has thirty strings in each of a million records.
+    return value if len(value) <= limit and value.isprintable() else for_terminal(value, limit)
 
 
 def number(raw: Mapping[str, object], key: str) -> int:

@@ -16,7 +16,7 @@ from typing import Final
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import PATH_LIMIT, for_terminal
-from enforcer.model.intent import Caller, Intent, Verdict
+from enforcer.model.intent import Caller, Intent, Judged, Verdict
 from enforcer.model.lease import HeldLease
 
 SCHEMA: Final = 1
@@ -62,8 +62,10 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
         latency_us=_latency(intent, verdict, now_ns),
         remedy=for_terminal(verdict.remedy, 1024),
         veto=for_terminal(verdict.veto),
-        prev="",
     )
+    if verdict.judged is not None:
+        record["judged"] = _judged(verdict.judged, source_cut=intent.source_cut)
+    record["prev"] = ""
     return record
 
 
@@ -154,6 +156,31 @@ def _device(intent: Intent) -> dict[str, object] | None:
         "aliases": _strings(device.aliases, MAX_ALIASES),
         "attached_by": for_terminal(device.attached_by, 64),
     }
+
+
+def _judged(judged: Judged, *, source_cut: bool) -> dict[str, object]:
+    """Without what is empty."""
+    devices = [
+        _filled(
+            resources=_strings(device.resources, MAX_RESOURCES),
+            aliases=_strings(device.aliases, 4 * MAX_RESOURCES),
+            seen_by=_strings(sorted(seen_by), MAX_ALIASES),  # it only matters whether there is one
+            system=for_terminal(device.system),
+            problem=for_terminal(device.problem),
+            unidentified=for_terminal(device.unidentified),
+            twins=[_strings(pair, 2) for pair in (*device.renamed, *device.twins)],
+            backing=[_strings(pair, 2) for pair in device.backing],
+        )
+        for device, seen_by in judged.devices[:MAX_RESOURCES]
+    ]
+    more = _filled(
+        devices=devices, unresolved=for_terminal(judged.unresolved), alone=judged.alone, source_cut=source_cut
+    )
+    return {"verdict": judged.verdict, "mode": judged.mode, **more}
+
+
+def _filled(**values: object) -> dict[str, object]:
+    return {key: value for key, value in values.items() if value}
 
 
 def _strings(values: Iterable[object], most: int) -> list[str]:

@@ -4,16 +4,21 @@
 What the chain cannot show: that lines were cut off at the end, or that a whole file was rewritten. For
 these there are the journal's copies of the hashes, and the next file of a rotation, which begins with the
 hash of this one's end.
+
+Every line has to be hashed and parsed, since a damaged one shows only so. Of what it holds, little is looked at.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import json
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from enforcer.audit.chain import digest
+from enforcer.audit.log_file import MARK
+from enforcer.audit.loose import number as whole
+from enforcer.audit.loose import text as shown
 from enforcer.audit.record import GAP
-from enforcer.audit.view import Record
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +47,10 @@ class Verification:
 
 
 def verify(lines: Iterable[bytes], prev: str | None = None) -> Verification:
-    """Check lines as a binary file yields them. ``prev``: the ``last_digest`` of the file before, if any."""
+    """Check lines as a binary file yields them. ``prev``: the ``last_digest`` of the file before, if any.
+
+    If the first line ends as on Windows, the file is a copy from there, and the other lines may end so too.
+    """
     number = gaps = lost = 0
     first_prev = ""
     last = prev  # digest of the line before, None if unknown
@@ -50,20 +58,24 @@ def verify(lines: Iterable[bytes], prev: str | None = None) -> Verification:
     damaged = 0  # number of the first of the damaged lines just before, 0 if there is none
     found: Break | None = None
     torn = False
+    ending = b"\n"
     for number, text in enumerate(lines, 1):
         torn = not text.endswith(b"\n")
-        line = text.removesuffix(b"\n")
-        record = Record.parse(line)
+        if number == 1:
+            text = text.removeprefix(MARK)
+            ending = b"\r\n" if text.endswith(b"\r\n") else ending
+        line = text.removesuffix(ending).removesuffix(b"\n")
+        record = _parsed(line)
         here = digest(line)
         if record is None:
             damaged = damaged or number
             last = here
             continue
         if number == 1:
-            first_prev = record.prev
-        if record.kind == GAP:
+            first_prev = shown(record, "prev")
+        if record.get("kind") == GAP:
             gaps += 1
-            lost += record.lost
+            lost += whole(record, "lost")
         if found is None:
             found = _check(record, number, last, damaged, good)
         last = good = here
@@ -73,9 +85,19 @@ def verify(lines: Iterable[bytes], prev: str | None = None) -> Verification:
     return Verification(number, gaps, lost, first_prev, last or "", found)
 
 
-def _check(record: Record, number: int, last: str | None, damaged: int, good: str) -> Break | None:
-    if damaged and (record.kind != GAP or record.raw.get("after") != good):
+def _parsed(line: bytes) -> Mapping[str, object] | None:
+    """As ``Record.parse``, without looking at each value."""
+    try:
+        value = json.loads(line)
+    except (ValueError, RecursionError):
+        return None
+    return value if isinstance(value, dict) else None
+
+
+def _check(record: Mapping[str, object], number: int, last: str | None, damaged: int, good: str) -> Break | None:
+    gap = record.get("kind") == GAP
+    if damaged and not (gap and record.get("after") == good):
         return Break(damaged, "the line is damaged, and the record after it does not account for it")
-    if last is not None and record.prev != last and not (record.kind == GAP and record.raw.get("follows") == last):
+    if last is not None and shown(record, "prev") != last and not (gap and record.get("follows") == last):
         return Break(number, "the line does not follow from the one before: one of them was changed, or one removed")
     return None

@@ -21,6 +21,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from enforcer.audit.before import KEY as BEFORE
 from enforcer.audit.buildid import Pending
 from enforcer.audit.chain import Tail, digest, first_record, read_tail
 from enforcer.audit.journal import Journal, fields
@@ -28,6 +29,7 @@ from enforcer.audit.record import GAP, Origin, notice
 from enforcer.audit.sentence import sentence
 from enforcer.audit.view import Record
 from enforcer.model.escape import to_json
+from enforcer.model.intent import Effect
 from enforcer.model.places import AUDIT_LOG
 
 LOG: Final = Path(AUDIT_LOG)
@@ -187,7 +189,7 @@ class AuditLog:
             self._path.rename(aside)
             self._open()
             return
-        dropped = first_record(self._fd)
+        dropped, size = first_record(self._fd), os.fstat(self._fd).st_size
         os.ftruncate(self._fd, 0)
         if self._tail is None or dropped is None:
             return
@@ -195,15 +197,17 @@ class AuditLog:
         count = self._tail.seq - dropped.seq + (dropped.lost if before else 1)
         self._follows = str(before or dropped.prev)
         self._lose(count, f"the log had reached {FULL_BYTES >> 20} MiB")
-        self._tail = Tail(self._tail.prev, self._tail.seq)
+        self._tail = Tail(self._tail.prev, self._tail.seq, before=self._tail.before.and_bytes(-size))
 
     def _append(self, record: dict[str, object]) -> str:
         """One record, one write(2). Returns the digest of the line, or nothing if it is not in the log."""
         tail = self._tail or Tail()
         record["seq"] = tail.seq + 1
         record["prev"] = tail.prev
-        line = to_json(record).encode("ascii")
         start = b"\n" if tail.torn else b""
+        before = tail.before.and_bytes(len(start))
+        record[BEFORE] = before.told()
+        line = to_json(record).encode("ascii")
         text = start + line + b"\n"
         try:
             written = os.write(self._fd, text)
@@ -214,13 +218,14 @@ class AuditLog:
             self._failed(OSError("a line was written in part"))
             self._tail = _after_part(tail, text[:written], start)
             return ""
-        self._tail = Tail(digest(line), tail.seq + 1, torn=written < len(text))
+        known = before.and_record(record.get("time"), written - len(start))
+        self._tail = Tail(digest(line), tail.seq + 1, torn=written < len(text), before=known)
         with self._lock:
             self._counts["written"] += 1
         return self._tail.prev
 
     def _publish(self, record: Mapping[str, object], line_digest: str) -> None:
-        if self._journal:
+        if self._journal and record.get("effect") != Effect.PERMIT:  # most records are permits, and no news
             view = Record.of(record)
             self._journal.send(fields(view, sentence(view), line_digest))
         with self._lock:
@@ -286,8 +291,8 @@ class AuditLog:
 
 def _after_part(tail: Tail, part: bytes, start: bytes) -> Tail:
     """Where the log ends after a write that a full disk cut short."""
-    line = part[len(start) :]
+    line, before = part[len(start) :], tail.before.and_bytes(len(part))
     if not line:
-        return replace(tail, torn=tail.torn and not part)
+        return replace(tail, torn=tail.torn and not part, before=before)
     after = tail.after if tail.damaged else tail.prev
-    return Tail(digest(line), tail.seq, damaged=True, torn=True, after=after)
+    return Tail(digest(line), tail.seq, damaged=True, torn=True, after=after, before=before)

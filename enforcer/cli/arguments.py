@@ -10,7 +10,7 @@ from argparse import SUPPRESS
 
 from enforcer import __version__
 from enforcer.model.effect import Effect
-from enforcer.model.options import Parser, path
+from enforcer.model.options import Parser, count, path
 from enforcer.model.places import AUDIT_LOG, CONTROL_SOCKET
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
@@ -20,8 +20,10 @@ if TYPE_CHECKING:
 _SETTINGS = "/etc/enforcer/enforcer.toml"
 _CONFIRM = "confirm that a node was fenced, so that its leases may be taken over"
 _FENCE = "switch a node off by its fence agent, so that its leases may be taken over"
+_LEASE_RUN = "run a command on one node of the cluster at a time"
 _SANLOCK = "make a shared disk into the lease store of a cluster"
 _DIRS = "in place of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be given again"
+_FILES = f"another log than {AUDIT_LOG}; may be given again"
 
 _USES = ("mount", "swap", "write-open", "dm-load", "loop")  # what ``on`` of a rule may hold
 
@@ -51,27 +53,94 @@ def parser() -> Parser:
     return top
 
 
-def _audit(parser: Parser) -> None:
-    parser.add_argument("-f", "--follow", action="store_true", help="go on with new records as they come")
-    parser.add_argument("-n", "--lines", type=int, metavar="N", help="only the last N that fit")
+def _logs(parser: Parser) -> None:
+    """Which records are read."""
+    parser.add_argument("--file", action="append", type=path, help=_FILES)
+    parser.add_argument("--cluster", action="store_true", help="the logs of all nodes, fetched with ssh")
     parser.add_argument("--since", metavar="TIME", help="2h, 12:00, yesterday, '2026-11-22 12:00'")
-    parser.add_argument("--effect", choices=[str(effect) for effect in Effect])
-    parser.add_argument("--device", metavar="MASK", help="device, path, LUN or alias; * and ? are wild")
-    parser.add_argument("--rule", metavar="ID", help="decided by this rule or default")
-    parser.add_argument("--node-pid", type=int, metavar="PID", help="asked by this process of the node")
-    parser.add_argument("--json", action="store_true", help="the records as they are, one a line")
+    parser.add_argument("--until", metavar="TIME", help="in the same forms")
+
+
+def _audit(parser: Parser) -> None:
+    parser.usage, parser.gathers = "%(prog)s [summary | timeline [LUN] | ready RULE] [OPTION]...", "view"
+    views = "summary: what was stopped; timeline: who held what when; ready: can a rule enforce; none: the records"
+    parser.add_argument("view", nargs="*", metavar="VIEW", help=views)
+    parser.add_argument("-f", "--follow", action="store_true", help="go on with new records as they come")
+    parser.add_argument("-n", "--lines", type=count, metavar="N", help="only the last N that fit")
     parser.add_argument("--verify", action="store_true", help="check the hash chain, rotated files included")
+    _logs(parser)
+    parser.add_argument("--at", metavar="TIME", help="only the minute that begins then")
+    only = parser.add_argument_group("filters", "A record must fit each. Give one again for either value.")
+    only.add_argument("--effect", action="append", type=str.lower, choices=[str(effect) for effect in Effect])
+    only.add_argument("--device", action="append", metavar="MASK", help="device, path, LUN or alias; * and ? are wild")
+    only.add_argument("--rule", action="append", metavar="ID", help="decided by this rule or default")
+    only.add_argument("--holder", action="append", metavar="NODE", help="this node was in the way")
+    only.add_argument("--caller", action="append", metavar="MASK", help="asked by this program or unit")
+    only.add_argument("--kind", action="append", type=str.lower, help="mount, write-open, conflict, 'fence-*' ...")
+    only.add_argument("--node", action="append", help="written by this node")
+    only.add_argument("--node-pid", action="append", type=int, metavar="PID", help="asked by this process")
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--json", action="store_true", help="the records as they are, one a line; a view as one object")
+    form.add_argument("--csv", action="store_true", help="the records for a spreadsheet")
+    form.add_argument("--html", type=path, metavar="FILE", help="write the views into one page")
+    parser.add_argument("--wide", action="store_true", help="more columns, and nothing is cut")
+    parser.add_argument("--columns", metavar="LIST", help="as time,what,holder; +target adds to the usual ones")
+    parser.add_argument("--no-pager", action="store_true", help="do not show it with less")
+
+
+def _top(parser: Parser) -> None:
+    parser.add_argument("--once", action="store_true", help="print it once, as without a terminal")
     parser.add_argument("--file", type=path, default=AUDIT_LOG, help=f"another log than {AUDIT_LOG}")
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _metrics(parser: Parser) -> None:
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--output", type=path, metavar="FILE", help="replace this file in one step")
+    form.add_argument("--json", action="store_true", help="one object")
+
+
+def _events(parser: Parser) -> None:
+    parser.add_argument("--now", action="store_true", help="only what is in use now, then end")
+    parser.add_argument("--json", action="store_true", help="one object a line, as docs/events.md describes them")
 
 
 def _explain(parser: Parser) -> None:
     parser.add_argument("id", metavar="ID", help="the event, as the refused caller was told; or: last")
     parser.add_argument("--json", action="store_true", help="the record as it is")
-    parser.add_argument("--file", type=path, default=AUDIT_LOG, help=f"another log than {AUDIT_LOG}")
+    parser.add_argument("--file", action="append", type=path, help=_FILES)
 
 
 def _who(parser: Parser) -> None:
     parser.add_argument("name", nargs="?", metavar="DEVICE|NAME", help="a device, LUN, alias or node")
+    parser.add_argument(
+        "--cluster", action="store_true", help="what every node has mounted: where, since when, by whom"
+    )
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _uses(parser: Parser) -> None:
+    parser.add_argument(
+        "subject", metavar="PATH|DEVICE", help="a mount point, a path below it, or a device by any name"
+    )
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _umount(parser: Parser) -> None:
+    parser.add_argument("target", metavar="TARGET", help="a mount point, or a device by any name")
+    do = parser.add_mutually_exclusive_group()
+    do.add_argument("--plan", action="store_true", help="print the plan, and do nothing")
+    do.add_argument("--confirm", metavar="DIGEST", help="carry out the plan that has this digest, and no other")
+    parser.add_argument("--migrate", action="store_true", help="have the cluster run its resources on another node")
+    parser.add_argument("--wait", type=float, default=120.0, metavar="SECONDS", help="for each step (default: 120)")
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _mount(parser: Parser) -> None:
+    parser.add_argument("names", nargs="+", metavar="DEVICE|DIRECTORY", help="both, or one that is in fstab")
+    parser.add_argument("-t", "--type", default="", metavar="TYPE", help="as for mount(8)")
+    parser.add_argument("-o", "--options", default="", metavar="OPTIONS", help="as for mount(8)")
+    parser.add_argument("--prepare-only", action="store_true", help="do not mount it then: for a unit before the mount")
     parser.add_argument("--json", action="store_true", help="one object")
 
 
@@ -100,24 +169,42 @@ def _fence(parser: Parser) -> None:
     switch.add_argument("--json", action="store_true", help="one object")
 
 
+def _lease(parser: Parser) -> None:
+    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    run = verbs.add_parser("run", help=_LEASE_RUN, description=f"{_LEASE_RUN}. It ends before another node may begin.")
+    acquire = verbs.add_parser("acquire", help="take a lease, and keep it until you give it back")
+    release = verbs.add_parser("release", help="give a lease back; a command that runs under it ends first")
+    listing = verbs.add_parser("list", help="show which node holds which lease")
+    for verb in (run, acquire, release):
+        verb.add_argument("name", metavar="NAME", help="of your choice, the same on all nodes")
+    for verb in (run, acquire):
+        verb.add_argument("--wait", type=float, default=0.0, metavar="SECONDS", help="for the holder (default: 0)")
+    run.takes_command, run.usage = True, "%(prog)s [-h] [--wait SECONDS] NAME -- COMMAND ..."
+    release.add_argument("--token", type=int, metavar="N", help="only if the lease still has this token")
+    for verb in (acquire, release, listing):
+        verb.add_argument("--json", action="store_true", help="one object")
+
+
 def _sanlock(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     init = verbs.add_parser("init", help=_SANLOCK, description=f"{_SANLOCK}. Once, on one node; sanlock must run.")
     init.add_argument("device", metavar="DEVICE", help="blank, and the same disk on all nodes")
     init.add_argument("--config", metavar="FILE", help="settings, if not /etc/enforcer/enforcer.toml")
     init.add_argument("--sanlock-socket", metavar="PATH", help="of the daemon, if not the usual one")
+    init.add_argument("--json", action="store_true", help="one object")
 
 
 def _policy(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     check = verbs.add_parser("check", help="print every mistake with file and line; exit 6 if any")
     check.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS)
+    check.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help="the same")
     check.add_argument("--strict", action="store_true", help="exit 6 for warnings too")
     test = verbs.add_parser("test", help="run case files: what is asked, and what must come out")
     test.add_argument("cases", nargs="+", type=path, metavar="CASES", help="TOML files or directories")
     test.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
     show = verbs.add_parser("show", help="print the rules in the order in which they are asked")
-    show.add_argument("rule", nargs="?", metavar="ID", help="one rule, in full")
+    show.add_argument("rule", nargs="?", metavar="ID|DIR", help="one rule, in full; or as --dir")
     show.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
     which = verbs.add_parser("which", help="say which rule a use of a device would meet now, and why not the others")
     which.add_argument("device", metavar="DEVICE", help="sdb, /dev/mapper/mpatha, a link to it, vg/lv, or its WWN")
@@ -126,7 +213,17 @@ def _policy(parser: Parser) -> None:
     which.add_argument("--target", default="", metavar="DIR", help="of the mount, as /srv/db")
     which.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=_DIRS)
     reload = verbs.add_parser("reload", help="make the daemon use the files as they are now, all or nothing")
-    for verb in (check, test, show, which, reload):
+    generate = verbs.add_parser("generate", help="print a first policy for this node's disks; it refuses nothing")
+    replay = verbs.add_parser("replay", help="judge recorded requests by another policy, and show what would change")
+    replay.add_argument("places", nargs="*", type=path, metavar="DIR|FILE", help=_DIRS)
+    replay.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help="the same")
+    _logs(replay)
+    promote = verbs.add_parser("promote", help="change a rule from mode audit to enforce, and reload")
+    promote.add_argument("rule", metavar="RULE")
+    promote.add_argument("--dir", action="append", type=path, metavar="DIR|FILE", help=f"{_DIRS}; nothing is reloaded")
+    simulate = verbs.add_parser("simulate", help="say what would become of each lease if a node died now")
+    simulate.add_argument("--down", action="append", required=True, metavar="NODE", help="may be given again")
+    for verb in (check, test, show, which, reload, generate, replay, promote, simulate):
         verb.add_argument("--json", action="store_true", help="one object")
 
 
@@ -161,12 +258,22 @@ def _version(parser: Parser) -> None:
 
 VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order of the help text
     "audit": (
-        "show, follow or verify the audit log",
+        "show, sum up, follow or verify the audit log",
         "enforcer audit --since 2h --effect refuse --device 'wwn-*'",
         _audit,
     ),
+    "top": ("show leases, waiting callers and the latest refusals, live", "enforcer top", _top),
+    "metrics": ("print figures for Prometheus", "enforcer metrics --output enforcer.prom", _metrics),
+    "events": (
+        "tell what is mounted here and which leases are held, then every change as it happens",
+        "enforcer events --json",
+        _events,
+    ),
     "explain": ("say in plain words why an event was decided as it was", "enforcer explain E-1a2b3c-17", _explain),
     "who": ("show who holds which lease; of a device, what every layer says of it", "enforcer who /dev/sdb1", _who),
+    "uses": ("say who is in the way of an umount, or uses a device, on this node", "enforcer uses /srv/db", _uses),
+    "mount": ("have what a rule wants done before a mount, and mount it", "enforcer mount /srv/db", _mount),
+    "umount": ("have everybody stopped who is in the way, and unmount it", "enforcer umount /srv/db", _umount),
     "status": (
         "say whether this node enforces, under which policy, and what troubles it",
         "enforcer status --json",
@@ -182,9 +289,14 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         "enforcer fence confirm node-1 --boot-id 1a2b3c4d-0000-4000-8000-000000000000",
         _fence,
     ),
+    "lease": (
+        "hold a lease for anything that has a name, while a command runs or until you give it back",
+        "enforcer lease run --wait 60 nightly-backup -- /usr/local/bin/backup --all",
+        _lease,
+    ),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
-        "check, test, show or reload the policy files, or say which rule a device meets",
+        "write, check, try out, show or reload the policy files",
         "enforcer policy check && enforcer policy test cases.toml && enforcer policy reload",
         _policy,
     ),

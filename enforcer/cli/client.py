@@ -49,7 +49,11 @@ class Client:
 
     def follow(self, fields: Mapping[str, object] | None = None) -> Iterator[Mapping[str, object]]:
         """Records as they happen, until the daemon stops."""
-        for reply in self._talk("follow", fields or {}, None):
+        return self.stream("follow", fields or {})
+
+    def stream(self, verb: str, fields: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
+        """The objects that the daemon sends for a verb without an end, until it stops. Raises as :meth:`ask` does."""
+        for reply in self._talk(verb, fields, None):
             if "ok" not in reply:
                 yield reply
             elif "data" in _accepted(reply):

@@ -46,7 +46,7 @@ def _number(name: str, root: Path) -> DevNum | None:
         return DevNum.parse(name)
     except ValueError:
         pass
-    for path in _paths(name):
+    for path in paths(name):
         try:
             found = number_of((root / path.lstrip("/")).stat())
         except (OSError, ValueError):
@@ -58,7 +58,7 @@ def _number(name: str, root: Path) -> DevNum | None:
     return None
 
 
-def _paths(name: str) -> list[str]:
+def paths(name: str) -> list[str]:
     """Where a name may stand in /dev; ``UUID=...`` and the like as in fstab."""
     tag, equals, value = name.partition("=")
     if equals and tag in _TAGS:

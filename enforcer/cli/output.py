@@ -35,14 +35,16 @@ class Output:
         self._stream.write(to_json(value) + "\n")
         self._stream.flush()
 
-    def line(self, text: str = "") -> None:
-        """One line of text that is already escaped."""
+    def line(self, text: str = "", *, at_once: bool = False) -> None:
+        """One line of text that is already escaped. ``at_once``: somebody waits for it."""
         self._stream.write(text + "\n")
+        if at_once:
+            self._stream.flush()
 
-    def draw(self, *things: RenderableType) -> None:
-        """Tables and styled text."""
+    def draw(self, *things: RenderableType, crop: bool = True) -> None:
+        """Tables and styled text. ``crop``: what goes beyond the terminal's width is cut off."""
         for thing in things:
-            self.console.print(thing)
+            self.console.print(thing, crop=crop)
         self._stream.flush()
 
     @property

@@ -1,72 +1,27 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tables and panels. Everything goes through ``cell``: escaped, and never taken for markup.
-
-Columns have fixed widths, computed from the width of the terminal, so that a followed log lines up with the
-table above it, and a long name folds in its column instead of pushing the others out.
-"""
+"""Tables and panels. Everything goes through ``cell``: escaped, and never taken for markup."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import tzinfo
 
 from rich.table import Table
 from rich.text import Text
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.sentence import local
-from enforcer.audit.view import Record, parse_time
-from enforcer.cli import words
+from enforcer.audit.view import parse_time
 from enforcer.cli.words import Explanation
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 
 STYLES = {"permit": "green", "refuse": "bold red", "would-refuse": "yellow"}
 _LIVENESS = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
 _STATES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow"}
-_FIXED = {"time": 8, "event": 14, "effect": 6, "rule": 9, "ms": 5}
-_SHARES = {"what": 0.38, "why / holder": 0.30, "caller": 0.32}
-_ORDER = ("time", "event", "effect", "what", "why / holder", "caller", "rule", "ms")
 
 
 def cell(value: object, style: str = "", limit: int = PATH_LIMIT) -> Text:
     """Text that shows what it holds and does nothing."""
     return Text(for_terminal(str(value), limit), style=style, overflow="fold")
-
-
-def audit_table(records: Iterable[Record], width: int, *, header: bool = True, zone: tzinfo | None = None) -> Table:
-    """One row per record, in ``width`` columns."""
-    table = Table(box=None, padding=(0, 1, 0, 0), pad_edge=False, show_header=header, header_style="bold")
-    spare = max(30, width - sum(_FIXED.values()) - len(_ORDER))
-    for name in _ORDER:
-        wide = _FIXED.get(name) or int(spare * _SHARES[name])
-        table.add_column(name, width=wide, overflow="fold", justify="right" if name == "ms" else "left")
-    for record in records:
-        at = local(record.when, zone)
-        total = record.latency_us.get("total", 0)
-        table.add_row(
-            cell(f"{at:%H:%M:%S}" if at else "?"),
-            cell(record.id),
-            _effect(record),
-            cell(words.what(record)),
-            cell(words.why(record, zone)),
-            cell(words.caller(record)),
-            cell(record.rule) if record.rule else cell(record.default.replace("_", " "), "dim"),
-            cell(words.milliseconds(total) if total else ""),
-        )
-    return table
-
-
-def _effect(record: Record) -> Text:
-    """The verdict in six columns; a record without one is a note of the daemon."""
-    if record.effect == "would-refuse":
-        return Text("would-\nrefuse", style=STYLES[record.effect])
-    return cell(record.effect or "note", STYLES.get(record.effect, "magenta"))
-
-
-def day(record: Record, zone: tzinfo | None = None) -> str:
-    """The day of a record, as its rows are headed by."""
-    at = local(record.when, zone)
-    return f"{at:%A, %Y-%m-%d}" if at else ""
 
 
 def explanation(found: Explanation, effect: str) -> list[Table | Text]:

@@ -31,6 +31,7 @@ class ThisNode:
     status: Mapping[str, object] = field(default_factory=dict)  # what the daemon says of itself; empty if it is silent
     alone: bool = False  # the lease store is for this node only
     judged: SeenBy = field(default_factory=dict)  # device number -> the nodes that see it, as the daemon has found out
+    root: Path = Path("/")  # where /dev, /etc, /proc and /sys are
 
 
 def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
@@ -49,10 +50,10 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         seen = _remembered(root / paths.state_dir.lstrip("/") / "seen.json")
     judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
     alone = settings.store.kind is StoreKind.SQLITE
-    return ThisNode(_devices(root, settings), seen, status, alone, {} if seen is None else judged)
+    return ThisNode(devices(root, settings), seen, status, alone, {} if seen is None else judged, root)
 
 
-def _devices(root: Path, settings: Settings) -> tuple[Device, ...]:
+def devices(root: Path, settings: Settings) -> tuple[Device, ...]:
     """All devices, by the names that the daemon gives them too."""
     from enforcer.storage.disk_access import DiskAccess
     from enforcer.storage.given_names import find_names

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from enforcer.model.resource import ResourceId
 
@@ -34,6 +34,22 @@ class Board(Protocol):
 
     async def read(self) -> tuple[DoubleUse, ...]:
         """Everybody's, without those of boots that are proven over. Raises StoreUnavailable."""
+
+
+@runtime_checkable
+class TellsUses(Protocol):
+    """A look at a store (``cluster/store.py``) that saw the board as well."""
+
+    def uses(self) -> tuple[DoubleUse, ...]:
+        """See Board.read."""
+
+
+@runtime_checkable
+class HasBoard(Protocol):
+    """A lease store with a place for it."""
+
+    def board(self) -> Board:
+        """Where this node reads and writes."""
 
 
 class NoBoard:

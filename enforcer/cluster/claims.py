@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
@@ -81,11 +81,28 @@ class Absences:
     """
 
     since_ns: Mapping[tuple[str, str], int] = field(default_factory=dict)  # (node name, boot id) -> boot clock
+    asked_ns: Mapping[tuple[str, str], int] = field(default_factory=dict)  # the same -> when the last read of it began
+    lasts_ns: int | None = None  # how long a session lasts at least; None: every read finds all sessions
 
-    def noted(self, present: Mapping[str, Holder], holders: Iterable[Holder], now_ns: int) -> Absences:
-        """After one more read that found these sessions and these holders of leases."""
-        away = {(h.node, h.boot_id): now_ns for h in holders if h.node not in present}
-        return Absences(away | {who: ns for who, ns in self.since_ns.items() if who[0] not in present})
+    def noted(
+        self, present: Mapping[str, Holder], holders: Iterable[Holder], now_ns: int, asked_ns: int | None = None
+    ) -> Absences:
+        """After one more read that found these sessions and these holders of leases. It began at ``asked_ns``.
+
+        Who was not looked for as long as a session lasts may have been back.
+        """
+        since = {who: ns for who, ns in self.since_ns.items() if who[0] not in present}
+        asked = {who: ns for who, ns in self.asked_ns.items() if who in since}
+        for who in {(h.node, h.boot_id) for h in holders if h.node not in present}:
+            if self.lasts_ns is not None and now_ns - asked.get(who, now_ns) >= self.lasts_ns:
+                since[who] = now_ns
+            since.setdefault(who, now_ns)
+            asked[who] = now_ns if asked_ns is None else asked_ns
+        return replace(self, since_ns=since, asked_ns=asked)
+
+    def unchanged(self, asked_ns: int) -> Absences:
+        """After one more read of everything, which began then and found nothing new."""
+        return replace(self, asked_ns=dict.fromkeys(self.asked_ns, asked_ns))
 
     def gone(self, now_ns: int, deadlines: Deadlines) -> frozenset[tuple[str, str]]:
         """Who has been away for so long that a self-fencing guarantee has done its work."""

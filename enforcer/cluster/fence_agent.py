@@ -35,13 +35,12 @@ import contextlib
 import os
 import re
 import signal
-import stat
 from collections.abc import Awaitable, Callable, Mapping
-from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.programs import Heard, untrusted
 from enforcer.settings import FenceAgent
 
 DONE, IS_ON, IS_OFF = 0, 0, 2  # exit codes of off, and of status
@@ -169,7 +168,7 @@ async def _talk(agent: FenceAgent, node: str, options: Mapping[str, str], keep: 
         ours, theirs = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         stack.callback(os.close, ours)
         os.set_blocking(theirs, True)
-        heard = _Heard(ours, keep, most)
+        heard = Heard(ours, keep, most)
         try:
             child = await _start(options, agent.program, theirs)
         finally:
@@ -226,41 +225,6 @@ def _in_memory(options: Mapping[str, str]) -> BinaryIO:
     return file
 
 
-class _Heard:
-    """What comes out of a pipe: all of it read, its end kept."""
-
-    def __init__(self, fd: int, keep: int, most: int) -> None:
-        self._fd, self._kept, self._read = fd, bytearray(), 0
-        self._keep, self._most = keep, most
-        self.too_much = asyncio.Event()
-
-    def listen(self) -> None:
-        asyncio.get_running_loop().add_reader(self._fd, self._take)
-
-    def stop(self) -> None:
-        asyncio.get_running_loop().remove_reader(self._fd)
-
-    def rest(self) -> bytes:
-        """Everything that is there by now, or its end."""
-        while self._take():
-            pass
-        return bytes(self._kept)
-
-    def _take(self) -> bool:
-        try:
-            piece = os.read(self._fd, 1 << 16)
-        except BlockingIOError:
-            return False
-        self._read += len(piece)
-        self._kept = (self._kept + piece)[-self._keep :]
-        if self._read > self._most:
-            self.too_much.set()
-        if not piece or self._read > self._most:
-            self.stop()
-            return False
-        return True
-
-
 def _last_line(heard: bytes, agent: FenceAgent) -> str:
     lines = [line.strip() for line in heard.decode("utf-8", "replace").splitlines()]
     line = next((line for line in reversed(lines) if line), "")
@@ -269,22 +233,3 @@ def _last_line(heard: bytes, agent: FenceAgent) -> str:
         whole = len(option) < SHORT_CHARS  # the 1 of lanplus = "1" is in every date
         line = re.sub(rf"(?<!\w){value}(?!\w)" if whole else value, "...", line)
     return for_terminal(line, SAID_CHARS)
-
-
-def untrusted(program: str) -> str:
-    """Why root must not run this file, as a clause about it; empty if it may."""
-    try:
-        found = Path(program).stat()
-    except OSError as error:
-        return f"cannot be found: {error.strerror}"
-    if not stat.S_ISREG(found.st_mode) or not os.access(program, os.X_OK):
-        return "is no program"
-    if found.st_uid not in (0, os.geteuid()) or found.st_mode & 0o022:
-        return "can be changed by others than root"
-    for path in Path(program), Path(program).resolve():
-        for place in path.parents:
-            mode = place.stat().st_mode
-            # in a sticky directory nobody can replace it, but a program also loads what lies beside it
-            if mode & stat.S_IWOTH and (place == path.parent or not mode & stat.S_ISVTX):
-                return f"lies below {place}, which everybody may write to"
-    return ""

@@ -292,7 +292,8 @@ class SqliteStore:
     async def _in_thread(self, job: Callable[[], T], budget_s: float) -> T:
         try:
             running = asyncio.get_running_loop().run_in_executor(self._thread, job)
-            return await asyncio.wait_for(running, budget_s)
+            async with asyncio.timeout(budget_s):
+                return await running
         except TimeoutError:
             raise self._late(budget_s) from None
         except (sqlite3.Error, OSError, ValueError, TypeError, RuntimeError) as error:

@@ -98,6 +98,32 @@ class LeaseStore(Protocol):
         """
 
 
+class Telling(Protocol):
+    """Who tells what a lease store holds: the store itself, or one look at it."""
+
+    async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
+        """See LeaseStore.leases."""
+
+    async def last_grants(self) -> Mapping[str, tuple[str, int]]:
+        """See LeaseStore.last_grants."""
+
+    async def nodes(self) -> tuple[NodeRecord, ...]:
+        """See LeaseStore.nodes."""
+
+
+@runtime_checkable
+class TellsAtOnce(Protocol):
+    """A store that answers all these questions from one look at its records."""
+
+    async def look(self) -> Telling:
+        """Look now. What the answer tells is of one moment, which is later than this call. Raises StoreUnavailable."""
+
+
+async def look(store: LeaseStore) -> Telling:
+    """For a caller with several questions: one look, if the store can do that. Raises StoreUnavailable."""
+    return await store.look() if isinstance(store, TellsAtOnce) else store
+
+
 @runtime_checkable
 class HearsOfUses(Protocol):
     """A store that wants to hear, beside all that, when a lease is put to use."""

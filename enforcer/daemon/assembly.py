@@ -18,29 +18,41 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.view import ClusterView
 from enforcer.daemon import status
 from enforcer.daemon.backends import Guarantees, is_multi_attached, make_board, make_store, make_view
-from enforcer.daemon.control import Control, group_id
+from enforcer.daemon.cluster_mounts import ClusterMounts
+from enforcer.daemon.control import Control, Verb, group_id
 from enforcer.daemon.covered_uses import CoveredUses
 from enforcer.daemon.disk_naming import DiskNaming
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.hotplug import Hotplug
 from enforcer.daemon.layers_verb import LayersVerb
+from enforcer.daemon.lease_news import LeaseNews
+from enforcer.daemon.lease_records import LeaseRecords
+from enforcer.daemon.lease_verbs import LeaseVerbs
+from enforcer.daemon.mount_memory import MountMemory
+from enforcer.daemon.mounts import Mounts
 from enforcer.daemon.neighbours import Neighbours, recall
+from enforcer.daemon.news import News, to_all
+from enforcer.daemon.node_news import NodeNews
 from enforcer.daemon.own_devices import OwnDevices
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.policies import tell_fstypes
+from enforcer.daemon.prepare_verbs import PrepareVerbs
 from enforcer.daemon.reactions import Reactions
 from enforcer.daemon.reconcile import Reconciler
 from enforcer.daemon.recorder import Recorder, recording
 from enforcer.daemon.reload import Configuration, Reload
+from enforcer.daemon.rule_commands import RuleCommands
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
 from enforcer.kernel.tables import Tables
@@ -61,14 +73,19 @@ from enforcer.workflow.inspection.readers import Looking
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.fence_agents import Agents
 from enforcer.workflow.leasing.fencing import Fences
+from enforcer.workflow.leasing.in_the_way import InTheWay
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.workflow.leasing.named_leases import NamedLeases
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.shutdown import give_back
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.preparing.commands import Commands
+from enforcer.workflow.preparing.runs import Runs
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
+from enforcer.workflow.requests.clearing import Clearing
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_mode import LeaseMode
@@ -76,6 +93,7 @@ from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.policy_stage import PolicyStage
+from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.resolver import Resolver
 
 
@@ -87,6 +105,7 @@ class Start:
     pinned: bool = True
     audit_only: bool = False
     root: Path = Path("/")  # where /dev, /proc and /sys are
+    disks: DiskAccess | None = None  # for tests; None: the disks of this machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +128,8 @@ class _Base:
     store: LeaseStore
     recorder: Recorder
     disks: DiskAccess
+    news: News
+    lease_news: LeaseNews
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,50 +141,49 @@ class _Leasing:
     session: OwnSession
     store_state: StoreState
     uncounted: UncountedUses
+    client: LeaseClient
 
 
 async def put_together(
     start: Start, gate: AbstractAsyncContextManager[Gate], tasks: Tasks, stack: AsyncExitStack
 ) -> Parts:
     """Start everything; ``stack`` ends it. Raises EnforcerError, OSError."""
-    settings, run_dir = start.settings, Path(start.settings.paths.run_dir)
-    me = holder(node_name(settings.node.name), run_dir)
-    configuration = Configuration(settings, audit_only=start.audit_only)
-    policy = CurrentPolicy(configuration.first_policy)
-    guarantees = Guarantees()
-    store = make_store(settings, me, configuration.access, guarantees)
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
-    outside.push_async_callback(store.close)
-    _make_directories(settings.paths)
-    recorder = stack.enter_context(recording(settings, me, pinned=start.pinned))
-    disks = DiskAccess(start.root / "dev", root=start.root)
-    base = _Base(settings, me, policy, store, recorder, disks)
+    configuration, guarantees = Configuration(start.settings, audit_only=start.audit_only), Guarantees()
+    base = _make_base(start, configuration, guarantees, stack)
+    outside.push_async_callback(base.store.close)
+    settings, run_dir, me = base.settings, Path(base.settings.paths.run_dir), base.me
+    policy, store, recorder, disks = base.policy, base.store, base.recorder, base.disks
 
     kernel = await stack.enter_async_context(gate)
     devices, naming = await _find_devices(base, kernel)
     await store.open()
     view = make_view(settings, devices.resolve, recorder.notice, disks)
     outside.push_async_callback(view.close)
-    fences = Fences(Agents(settings.fencing, me.node), store, view, recorder.notice)
-    stack.push_async_callback(fences.close)
+    fences = _make_fences(base, view, stack)
     leasing = _make_leases(base, devices, kernel.tables)
     leases, session = leasing.leases, leasing.session
-    guarantees.learn_from(leasing.promises)
-    stack.enter_context(closing(Hotplug(devices, leases.partitions, naming.soon)))
+    hotplug = stack.enter_context(closing(Hotplug(devices, leases.partitions, naming.soon)))
     stack.push_async_callback(give_back, leases, devices, leasing.uncounted.find)
 
     consent, fencings = Consent(view, leases), ManagerFencings(view, store, me.node, recorder.notice)
+    names = _make_names(base, leasing, InTheWay(fencings, fences), guarantees)
+    stack.push_async_callback(names.close)
     lease_stage = LeaseStage(me.node, devices, leases, consent, fencings, fences)
-    judge = _make_judge(base, devices, leases, kernel.tables, consent, lease_stage)
-    reactions = Reactions(devices, leases, policy, recorder, store.name)
+    judge = await stack.enter_async_context(_judging(base, devices, leases, kernel.tables, consent, lease_stage))
+    reactions = Reactions(devices, leases, policy, recorder, store.name, hotplug.look_soon)
+    mounts = _make_mounts(base, devices, kernel.tables, leasing.store_state, start.root)
     requests = PendingRequests(kernel.tables, judge, leases, recorder, kernel.answer)
     stack.push_async_callback(requests.close)
-    await kernel.serve(requests, reactions.handle, lost=tasks.fail)
+    stack.push_async_callback(tasks.close)
+    tasks.start(hotplug.run(), naming.run())  # disks come and change while the first round waits for the store
+    await kernel.serve(requests, to_all(reactions.handle, judge.preparation.heard, mounts.own.hear), lost=tasks.fail)
     await kernel.enforce(policy.now)  # before anything is waited for that others could hold up
-    conflicts = Conflicts(make_board(settings, me, configuration.access), devices, me, recorder.notice)
-    covered = CoveredUses(devices, leases, consent, conflicts, recorder.notice)
-    reconciler = _make_reconciler(base, devices, leasing, covered)
+    conflicts = Conflicts(make_board(store), devices, me, recorder.notice)
+    reconciler = _make_reconciler(base, devices, leasing, consent, conflicts)
+    reconciler.also(names.refresh)
     await reconciler.once()
+    await mounts.own.begin()  # whoever subscribes is told of all of them
 
     reload = Reload(configuration, policy, kernel.tables, devices, leasing.uncounted, recorder)
     own = OwnDevices(devices, leases, kernel.tables, session, me.node)
@@ -175,31 +195,75 @@ async def put_together(
         naming.status,
         partial(status.of_store, store, leasing.store_state, conflicts),
         partial(status.of_counters, requests, reactions, recorder.log, kernel.tables),
+        recorder.tally.status,
         kernel.status,
         session.status,
     )
+    reading = {
+        "status": how_it_is.answer,
+        "who": Who(me, own, store, view, conflicts).answer,
+        "layers": LayersVerb(own, store, view, conflicts, looking).answer,
+        "cluster-mounts": mounts.answer,
+    }
+    acting = {**fencing.verbs, **PrepareVerbs(judge.preparation).verbs(), "policy-reload": reload.answer}
+    await _start(_make_control(base, reading, acting, LeaseVerbs(me, store, names)), stack)
+
+    back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
+    tasks.start(leases.run(), reconciler.run(), leasing.promises.run(), names.run(), back.run())
+    tasks.start(fencings.run(), mounts.run(), kernel.watch(), base.lease_news.run(leasing.client.session.live))
+    _say_begun(base, adopted=kernel.adopted)
+    return Parts(devices, policy, session, reload)
+
+
+def _make_fences(base: _Base, view: ClusterView, stack: AsyncExitStack) -> Fences:
+    fences = Fences(Agents(base.settings.fencing, base.me.node), base.store, view, base.recorder.notice)
+    stack.push_async_callback(fences.close)
+    return fences
+
+
+def _make_base(start: Start, configuration: Configuration, guarantees: Guarantees, stack: AsyncExitStack) -> _Base:
+    settings = start.settings
+    me = holder(node_name(settings.node.name), Path(settings.paths.run_dir))
+    policy = CurrentPolicy(configuration.first_policy)
+    store = make_store(settings, me, configuration.access, guarantees)
+    _make_directories(settings.paths)
+    recorder = stack.enter_context(recording(settings, me, pinned=start.pinned))
+    disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
+    news = News(me.node)
+    return _Base(settings, me, policy, store, recorder, disks, news, LeaseNews(news))
+
+
+def _make_names(base: _Base, leasing: _Leasing, in_the_way: InTheWay, guarantees: Guarantees) -> NamedLeases:
+    """With what an earlier daemon has left. Only now the store may be asked for any lease."""
+    notice = to_all(base.recorder.notice, base.lease_news.hear_notice)
+    names = NamedLeases(leasing.client, Path(base.settings.paths.run_dir), in_the_way, notice)
+    names.restore()
+    base.lease_news.restored(names.held())
+    guarantees.learn_from(leasing.promises, names.guarantee)
+    return names
+
+
+def _make_control(base: _Base, reading: Mapping[str, Verb], acting: Mapping[str, Verb], lease: LeaseVerbs) -> Control:
     control = Control(
-        run_dir / "control.sock",
-        reading={
-            "status": how_it_is.answer,
-            "who": Who(me, own, store, view, conflicts).answer,
-            "layers": LayersVerb(own, store, view, conflicts, looking).answer,
-        },
-        acting={"fence-confirm": fencing.confirm, "fence-run": fencing.run, "policy-reload": reload.answer},
-        audit=recorder.log,
-        group=group_id(settings.daemon.group),
+        Path(base.settings.paths.run_dir) / "control.sock",
+        reading={**reading, "lease-list": lease.list},
+        acting={**acting, "lease-release": lease.release},
+        audit=base.recorder.log,
+        group=group_id(base.settings.daemon.group),
+        news=base.news,
     )
+    control.for_peer["lease-acquire"] = lease.acquire
+    return control
+
+
+async def _start(control: Control, stack: AsyncExitStack) -> None:
     stack.push_async_callback(control.close)
     await control.start()
 
-    stack.push_async_callback(tasks.close)
-    back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
-    tasks.start(
-        leases.run(), reconciler.run(), leasing.promises.run(), back.run(), fencings.run(), kernel.watch(), naming.run()
-    )
-    facts = {"policy": policy.now.digest, "store": store.name, "adopted": kernel.adopted}
-    recorder.notice("start", f"enforcement {'went on' if kernel.adopted else 'began'}", facts)
-    return Parts(devices, policy, session, reload)
+
+def _say_begun(base: _Base, *, adopted: bool) -> None:
+    facts = {"policy": base.policy.now.digest, "store": base.store.name, "adopted": adopted}
+    base.recorder.notice("start", f"enforcement {'went on' if adopted else 'began'}", facts)
 
 
 def _make_directories(paths: Paths) -> None:
@@ -228,7 +292,7 @@ async def _find_devices(base: _Base, kernel: Gate) -> tuple[Devices, DiskNaming]
         kernel.tables.configure(enforce=0)
     tell_fstypes(base.policy.now, kernel.tables)
     if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
-        recall(devices, _seen(base))
+        await recall(devices, _seen(base))
     await asyncio.to_thread(devices.rescan)
     kernel.tables.introduce(0, os.getpid())
     return devices, DiskNaming(devices, names)
@@ -250,13 +314,27 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
             partial(is_multi_attached, devices, base.policy) if settings.store.kind is StoreKind.SQLITE else None
         ),
     )
-    leases = Leases(client, devices, uses, disks, reservations, promises.tell)
-    return _Leasing(leases, promises, session, state, UncountedUses(devices, uses, disks))
+    tell = to_all(promises.tell, base.lease_news.hear, LeaseRecords(base.recorder.notice).hear)
+    leases = Leases(client, devices, uses, disks, reservations, tell)
+    return _Leasing(leases, promises, session, state, UncountedUses(devices, uses, disks), client)
 
 
-def _make_judge(
+def _make_mounts(base: _Base, devices: Devices, tables: Tables, state: StoreState, root: Path) -> ClusterMounts:
+    memory = MountMemory(Path(base.settings.paths.run_dir) / "mounts.json", base.me.boot_id)
+    own = Mounts(devices, tables, base.policy, base.news, memory, root)
+    base.recorder.judged = own.judged
+    own.changed = RuleCommands(base.me.node, base.policy, base.recorder.notice).hear
+    return ClusterMounts(base.me, base.store, own, state)
+
+
+@asynccontextmanager
+async def _judging(
     base: _Base, devices: Devices, leases: Leases, tables: Tables, consent: Consent, lease_stage: LeaseStage
-) -> AnswerInTime:
+) -> AsyncIterator[AnswerInTime]:
+    """What judges requests, and has mounts prepared before. At its end runs of steps are ended, too."""
+    commands = Commands()
+    runs = Runs(Path(base.settings.paths.run_dir), base.recorder.notice, leases.uses.mounted_or_open, commands)
+    runs.take_up()
     resolver = Resolver(devices, leases, tables, base.disks)
     judge = Judge(
         resolver,
@@ -266,7 +344,12 @@ def _make_judge(
         consent,
         lease_stage,
     )
-    return AnswerInTime(judge, base.policy, devices, base.store.name)
+    try:
+        clearing = Clearing(base.policy, devices, commands, base.recorder.tell)
+        preparation = Preparation(base.policy, runs, resolver.find, clearing)
+        yield AnswerInTime(judge, preparation, base.policy, devices, base.store.name)
+    finally:
+        await runs.close()
 
 
 def _seen(base: _Base) -> Path:
@@ -274,7 +357,10 @@ def _seen(base: _Base) -> Path:
     return Path(base.settings.paths.state_dir) / "seen.json"
 
 
-def _make_reconciler(base: _Base, devices: Devices, leasing: _Leasing, covered: CoveredUses) -> Reconciler:
+def _make_reconciler(
+    base: _Base, devices: Devices, leasing: _Leasing, consent: Consent, conflicts: Conflicts
+) -> Reconciler:
+    covered = CoveredUses(devices, leasing.leases, consent, conflicts, base.recorder.notice)
     neighbours = Neighbours(
         base.store,
         devices,
@@ -283,4 +369,6 @@ def _make_reconciler(base: _Base, devices: Devices, leasing: _Leasing, covered: 
         session=leasing.session.facts,
         cache=_seen(base),
     )
-    return Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, leasing.store_state)
+    reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, leasing.store_state)
+    reconciler.told = NodeNews(base.news, base.store).hear
+    return reconciler

@@ -13,11 +13,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.cluster.board import Board, NoBoard
-from enforcer.cluster.identity import read_session
+from enforcer.cluster.board import Board, HasBoard, NoBoard
+from enforcer.cluster.identity import node_name, read_session
+from enforcer.cluster.mount_board import HasMountBoard, MountBoard
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.model.lease import Guarantee, Holder
+from enforcer.model.lease_names import is_name
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.settings import Settings, StoreKind, ViewKind
 from enforcer.storage.disk_access import DiskAccess
@@ -39,7 +41,7 @@ def make_access(settings: Settings) -> EtcdAccess | None:
         return None
     from enforcer.cluster.etcd.access import EtcdAccess
 
-    return EtcdAccess(settings.store)
+    return EtcdAccess(settings.store, node_name(settings.node.name))
 
 
 class Guarantees:
@@ -47,13 +49,17 @@ class Guarantees:
 
     def __init__(self) -> None:
         self._promises: Promises | None = None
+        self._of_name: Callable[[ResourceId], Guarantee] = lambda _: Guarantee.NONE
 
-    def learn_from(self, promises: Promises) -> None:
-        """Go by these from now on."""
-        self._promises = promises
+    def learn_from(self, promises: Promises, of_name: Callable[[ResourceId], Guarantee]) -> None:
+        """Go by these from now on. ``of_name``: what the lease of one name may promise."""
+        self._promises, self._of_name = promises, of_name
 
     def of(self, resources: frozenset[ResourceId]) -> Guarantee:
         """Nothing, until the promises are known."""
+        for resource in resources:
+            if is_name(resource.lun):  # names are leased one by one
+                return self._of_name(resource) if len(resources) == 1 else Guarantee.NONE
         return Guarantee.NONE if self._promises is None else self._promises.guarantee(resources)
 
 
@@ -86,15 +92,14 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guaran
     return SqliteStore(me, Path(store.path or state_dir / "leases.sqlite"))
 
 
-def make_board(settings: Settings, me: Holder, access: EtcdAccess | None) -> Board:
-    """Where uses on two nodes are told; only etcd has a place for it."""
-    if access is None:
-        return NoBoard()
-    from enforcer.cluster.etcd.board import EtcdBoard
-    from enforcer.cluster.etcd.same_cluster import SameCluster
+def make_board(store: LeaseStore) -> Board:
+    """Where uses on two nodes are told."""
+    return store.board() if isinstance(store, HasBoard) else NoBoard()
 
-    cluster = settings.store.cluster
-    return EtcdBoard(SameCluster(access, Path(settings.paths.state_dir), cluster), cluster, me)
+
+def make_mount_board(store: LeaseStore) -> MountBoard | None:
+    """Where nodes tell what they have mounted; None if the store has no place for it."""
+    return store.mount_board() if isinstance(store, HasMountBoard) else None
 
 
 def make_view(
@@ -123,7 +128,9 @@ def make_view(
 
 
 def is_multi_attached(devices: Devices, policy: CurrentPolicy, lun: str) -> bool:
-    """For the one-node store: does the hardware or a rule say that other nodes see this LUN?"""
+    """For the one-node store: does the hardware or a rule say that other nodes see this LUN? A name is everybody's."""
+    if is_name(lun):
+        return True
     for device in devices.on_lun(lun):
         known = devices.known[device.dev]
         rule = policy.now.rule(known.guarding.rule) if known.guarding.rule else None

@@ -19,21 +19,38 @@ import os
 import socket
 import struct
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from enforcer import __version__
 from enforcer.audit.writer import AuditLog
+from enforcer.daemon.news import News
 from enforcer.model.errors import EnforcerError, PermissionRefused, UsageError
 from enforcer.model.escape import to_json
+from enforcer.workflow.portions import PORTION, in_portions
 
 log = logging.getLogger(__name__)
 Answer = dict[str, object]
 Verb = Callable[[Mapping[str, object]], Awaitable[Answer]]
+PROTOCOL = 1  # grows when a request is understood in another way; a daemon without ``hello`` is older
 MOST_BYTES = 65536  # of a request
 MOST_LEVELS = 8  # of lists and objects inside one another
 MOST_PEERS = 64  # but for root
 MOST_ANSWERS = 8  # that are made or fetched at once, but for root
 ASK_S = 30.0  # for a peer to send its request
 TAKE_S = 10.0  # for a peer to take an answer or a record
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """Whoever asks. ``gone`` is done when he has closed the connection, or said more than he should."""
+
+    connection: socket.socket
+    gone: asyncio.Future[bytes]
+
+
+PeerVerb = Callable[[Mapping[str, object], Peer], Awaitable[Answer]]
 
 
 class Control:
@@ -47,14 +64,12 @@ class Control:
         acting: Mapping[str, Verb],
         audit: AuditLog,
         group: int | None,
+        news: News | None = None,
     ) -> None:
-        self._path, self._reading, self._acting, self._audit, self._group = (
-            path,
-            reading,
-            acting,
-            audit,
-            group,
-        )
+        self._path, self._audit, self._group = path, audit, group
+        self._reading, self._acting = {"hello": self._hello, **reading}, acting
+        self.for_peer: dict[str, PeerVerb] = {}  # for root alone, and they want to know who asks
+        self._news = news
         self._server: asyncio.Server | None = None
         self._peers = 0
         self._answers = asyncio.Semaphore(MOST_ANSWERS)
@@ -103,9 +118,20 @@ class Control:
         if verb == "follow":
             await self._follow(reader, writer)
             return
+        if verb == "events" and self._news is not None:
+            gone = asyncio.ensure_future(reader.read(1))
+            try:
+                await self._news.stream(request, partial(_send, writer), gone)
+            finally:
+                gone.cancel()
+            return
         async with self._answers if uid else contextlib.nullcontext():
             try:
-                reply: Answer = {"ok": True, "data": await self._run(verb, request, uid)}
+                if verb in self.for_peer:
+                    data = await self._run_for(reader, writer, request, uid)
+                else:
+                    data = await self._run(verb, request, uid)
+                reply: Answer = {"ok": True, "data": data}
             except EnforcerError as error:
                 reply = _refused(error)
             except Exception:
@@ -118,9 +144,28 @@ class Control:
             return await self._reading[verb](request)
         if verb not in self._acting:
             raise UsageError(f"unknown verb {verb!r}", hint="are enforcer and enforcerd of the same version?")
-        if uid != 0:
-            raise PermissionRefused("only root may do that", hint="run it as root")
+        _only_root(uid)
         return await self._acting[verb](request)
+
+    async def _run_for(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: Mapping[str, object], uid: int
+    ) -> Answer:
+        _only_root(uid)
+        gone = asyncio.ensure_future(reader.read(1))
+        try:
+            peer = Peer(writer.get_extra_info("socket"), gone)
+            return await self.for_peer[str(request.get("verb"))](request, peer)
+        finally:
+            gone.cancel()
+
+    async def _hello(self, _request: Mapping[str, object]) -> Answer:
+        """What this daemon understands."""
+        streams = {"follow", "events"} if self._news is not None else {"follow"}
+        return {
+            "protocol": PROTOCOL,
+            "version": __version__,
+            "verbs": sorted({*streams, *self._reading, *self._acting, *self.for_peer}),
+        }
 
     async def _follow(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Send every record from now on until the peer goes; one that reads too slowly is dropped."""
@@ -151,6 +196,12 @@ class Control:
             gone.cancel()
 
 
+def _only_root(uid: int) -> None:
+    """Raises PermissionRefused."""
+    if uid != 0:
+        raise PermissionRefused("only root may do that", hint="run it as root")
+
+
 def group_id(name: str) -> int | None:
     """Whoever is in this group may read; None if there is no such group."""
     try:
@@ -161,9 +212,18 @@ def group_id(name: str) -> int | None:
 
 async def _send(writer: asyncio.StreamWriter, answer: Mapping[str, object]) -> None:
     """Raises TimeoutError if the peer does not take it, and ConnectionError."""
-    writer.write(to_json(answer).encode() + b"\n")
+    writer.write((await _json(answer)).encode() + b"\n")
     async with asyncio.timeout(TAKE_S):
         await writer.drain()
+
+
+async def _json(value: object, levels: int = 2) -> str:
+    """As ``to_json``. The long lists of a reply's data are written in portions, so that the gate does not wait."""
+    if isinstance(value, list) and len(value) > PORTION:
+        return "[" + ",".join([to_json(item) async for item in in_portions(value)]) + "]"
+    if levels and isinstance(value, dict) and (levels == 1 or "data" in value):
+        return "{" + ",".join([f"{to_json(key)}:{await _json(item, levels - 1)}" for key, item in value.items()]) + "}"
+    return to_json(value)
 
 
 def _refused(error: EnforcerError) -> Answer:

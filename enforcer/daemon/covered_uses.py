@@ -6,18 +6,21 @@ What is in use here and leased to another node cannot be settled any more. It is
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
+from enforcer.cluster.store import Telling
 from enforcer.model.lease import Standing
 from enforcer.model.resource import DevNum, ResourceId
-from enforcer.workflow.disks.devices import Devices, Known
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.portions import in_portions
 from enforcer.workflow.requests.consent import Consent
 
 
 class CoveredUses:
-    """Finds uses without a lease, and takes the leases. ``notice(kind, sentence)`` writes to the audit log."""
+    """Finds uses without a lease, and takes the leases. ``notice(kind, sentence, facts)`` writes to the audit log."""
 
     def __init__(
         self,
@@ -25,7 +28,7 @@ class CoveredUses:
         leases: Leases,
         consent: Consent,
         conflicts: Conflicts,
-        notice: Callable[[str, str], None],
+        notice: Callable[[str, str, Mapping[str, object]], None],
     ) -> None:
         self._devices, self._leases = devices, leases
         self._consent, self._conflicts, self._notice = consent, conflicts, notice
@@ -34,15 +37,16 @@ class CoveredUses:
     async def adopt(self) -> None:
         """Take up what this node held before the daemon started. Raises StoreUnavailable, LeaseLost."""
         for sentence in await self._leases.adopt():
-            self._notice("adopt", sentence)
+            self._notice("adopt", sentence, {})
 
     async def cover(self) -> bool:
         """One look at every device. False if one stays in use without a lease."""
         self._conflicts.begin()
         suspects, covered = set[DevNum](), True
         uses = self._leases.uses
-        for dev, known in list(self._devices.known.items()):
-            if not known.guarding.guarded or not known.device.resources:
+        async for dev in in_portions(self._devices.known):
+            known = self._devices.known.get(dev)
+            if known is None or not known.guarding.guarded or not known.device.resources:
                 continue
             uncounted = bool(known.device.in_use)
             if self._leases.covered(known.device):
@@ -56,16 +60,21 @@ class CoveredUses:
         self._suspects = suspects
         return covered
 
-    async def settle(self) -> None:
+    async def settle(self, now: Telling) -> None:
         """After each look: tell the other nodes of conflicts, and hear of theirs. Raises StoreUnavailable."""
-        await self._conflicts.settle({lease.resource for lease, _ in self._leases.held()})
+        await self._conflicts.settle({lease.resource for lease, _ in self._leases.held()}, now)
 
     async def _take(self, known: Known) -> bool:
         """True if it is leased now."""
         device = known.device
         denied = await self._consent.take_in_use(device)
         if denied is None:
-            self._notice("adopt", f"{device.name}, in use here, is leased now")
+            now = self._devices.known.get(device.dev)
+            facts = {
+                "resources": [*map(str, device.resources)],
+                "token": self._devices.table.entry(now).token if now else 0,
+            }
+            self._notice("adopt", f"{device.name}, in use here, is leased now", facts)
             return True
         if denied.standing is Standing.ELSEWHERE and denied.blocking:
             self._conflicts.found(device, denied)

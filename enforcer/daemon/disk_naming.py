@@ -34,11 +34,12 @@ class DiskNaming:
         while self._names is not None:
             self._tell_missing(self._names)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._new.wait(), EVERY_S)
+                async with asyncio.timeout(EVERY_S):
+                    await self._new.wait()
             self._new.clear()
             try:
                 await asyncio.to_thread(self._devices.learn_names)
-                self._devices.apply_names()
+                await self._devices.apply_names()
             except Exception:
                 log.exception("reading the names of disks failed; it is tried again")
 

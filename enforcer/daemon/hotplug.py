@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Block devices that come, change and go while the daemon runs, as the kernel tells of them (uevents)."""
+"""Block devices that come, change and go while the daemon runs, as the kernel tells of them.
+
+A rescan of a large SAN tells of thousands at once, so they are looked at in a thread. Until then the guard takes a new
+device for a guarded one. What has gone is forgotten at once.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +11,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from enforcer.model.resource import DevNum
 from enforcer.storage.uevents import UeventSocket
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.partitions import PartitionTables
 
 log = logging.getLogger(__name__)
+TOGETHER = 50  # devices that are looked at before it is heard again what has gone
 
 
 class Hotplug:
@@ -20,6 +26,9 @@ class Hotplug:
     def __init__(self, devices: Devices, partitions: PartitionTables, changed: Callable[[], None]) -> None:
         """``changed`` is called after devices have come or changed. Raises OSError."""
         self._devices, self._partitions, self._changed = devices, partitions, changed
+        self._due: dict[DevNum, bool] = {}  # devices to be looked at -> whether the kernel has just read their table
+        self._everything = False
+        self._work = asyncio.Event()
         self._uevents = UeventSocket()
         asyncio.get_running_loop().add_reader(self._uevents.fileno(), self._hear)
 
@@ -28,6 +37,37 @@ class Hotplug:
         asyncio.get_running_loop().remove_reader(self._uevents.fileno())
         self._uevents.close()
 
+    def look_soon(self, dev: DevNum, *, added: bool = False) -> None:
+        """A device has come (``added``) or changed."""
+        self._due[dev] = added or self._due.get(dev, False)
+        self._work.set()
+
+    async def run(self) -> None:
+        """For ever: look at what has come or changed."""
+        while True:
+            await self._work.wait()
+            self._work.clear()
+            try:
+                await self._look()
+            except Exception:
+                log.exception("looking at new devices failed; everything is looked at again")
+                self._everything = True
+                await asyncio.sleep(1)
+                self._work.set()
+
+    async def _look(self) -> None:
+        if self._everything:
+            self._everything = False
+            self._due.clear()
+            await self._devices.look_again()
+        while self._due:
+            some = {dev: self._due.pop(dev) for dev in list(self._due)[:TOGETHER]}
+            await self._devices.look_at(some)
+            for dev in (dev for dev, added in some.items() if added):
+                known = self._devices.known.get(dev)  # of a new disk, or to make this part
+                for each in (dev, *(known.device.below[:1] if known is not None else ())):
+                    self._partitions.forget(each)
+
     def _hear(self) -> None:
         try:
             events = self._uevents.drain()
@@ -35,16 +75,14 @@ class Hotplug:
             log.error("uevents: %s", error)
             return
         self._changed()
-        if self._uevents.take_rescan():
-            self._devices.reclassify()
-            return
+        if self._uevents.take_rescan():  # some were lost
+            self._everything = True
+            self._work.set()
         for event in events:
             if event.dev is None:
                 continue
             if event.action == "remove":
+                self._due.pop(event.dev, None)
                 self._devices.forget(event.dev)
             elif event.media_or_table_changed:
-                known = self._devices.classify(event.dev)
-                if event.action == "add":  # the kernel has just read the table: of a new disk, or to make this part
-                    for dev in (event.dev, *known.device.below[:1]):
-                        self._partitions.forget(dev)
+                self.look_soon(event.dev, added=event.action == "add")

@@ -13,12 +13,11 @@ from dataclasses import asdict, replace
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon import report
-from enforcer.daemon.own_devices import OwnDevices
+from enforcer.daemon.own_devices import OnLuns, OwnDevices, by_lun
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.escape import for_terminal
-from enforcer.model.lease import HeldLease
 from enforcer.storage.usage import Usage
-from enforcer.workflow.disks.devices import Known
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.inspection.layers import Key, Layers, compare
 from enforcer.workflow.inspection.readers import MOST, Looking, OnDisk
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -45,7 +44,7 @@ class LayersVerb:
 
     async def _layers(self, chosen: Sequence[Known]) -> list[Answer]:
         try:
-            stored: Sequence[HeldLease] | None = await self._store.leases()
+            stored: OnLuns | None = by_lun(await self._store.leases())
             trouble = ""
         except EnforcerError as error:
             stored, trouble = None, str(error)

@@ -5,14 +5,15 @@ knows of them (``model/disk_facts.py``).
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 from enforcer.cluster.session import SessionFacts
-from enforcer.cluster.store import HearsOfUses, LeaseStore
-from enforcer.model.disk_facts import read
+from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look
+from enforcer.model.disk_facts import Published, read
 from enforcer.model.lease import HeldLease, Liveness, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -43,41 +44,45 @@ class Neighbours:
         self._store, self._devices, self._policy = store, devices, policy
         self._here, self._session, self._cache = here, session, cache
         self._published: tuple[object, ...] | None = None
+        self._heard: tuple[object, ...] | None = None  # from what the others were learnt last
         self._to_remember = False
 
-    async def publish(self) -> None:
-        """Tell the others what this node sees, if they do not know it yet. Raises StoreUnavailable, LeaseLost."""
-        luns, digest = self._devices.published().entries(), self._policy.now.digest
-        wanted = (luns, digest, self._session())  # the record hangs on the session
-        if wanted != self._published:
-            await self._store.publish(luns, digest)
-            self._published = wanted
+    async def look(self) -> Telling:
+        """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
+        return await look(self._store)
+
+    async def publish(self) -> bool:
+        """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
+        mine, digest = await asyncio.to_thread(self._devices.published), self._policy.now.digest
+        wanted = (mine, digest, self._session())  # the record hangs on the session
+        if wanted == self._published:
+            return False
+        await self._store.publish(mine.entries(), digest)
+        self._published = wanted
+        return True
 
     def publish_again(self) -> None:
         """The store may have lost what was published."""
         self._published = None
 
-    async def learn(self) -> bool:
+    async def learn(self, now: Telling) -> bool:
         """What the others see. True if that has changed. Raises StoreUnavailable."""
-        mine = self._devices.published()
-        records = [each for each in await self._store.nodes() if each.holder.node != self._here]
-        held: list[HeldLease] = []
+        mine, nodes = await asyncio.to_thread(self._devices.published), await now.nodes()
+        records = [each for each in nodes if each.holder.node != self._here]
+        leases: tuple[HeldLease, ...] = ()
         older = any(not lun.startswith(VIRTIO) for lun in mine.former)
         if older or not all(record.live for record in records):
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
-            held = [each for each in await self._store.leases() if each.lease.holder.node != self._here]
-        neighbours = _neighbours(records, held)
-        odd = list(compared(self._here, mine.disks, neighbours))
-        others = OtherNames(
-            neighbours,
-            frozenset(each.lease.resource.lun for each in held),
-            {lun: said for lun, said, two in odd if two},
-            tuple(said for _, said, _ in odd),
-        )
-        renamed = self._devices.set_others(others)
-        changed = self._devices.set_seen_by(_seen(neighbours))
-        self._to_remember |= changed
-        return changed or renamed
+            leases = await now.leases()
+        heard = (mine, nodes, leases)
+        if heard == self._heard:
+            return False  # with a thousand nodes, the rest takes a while
+        held = [each for each in leases if each.lease.holder.node != self._here]
+        others, seen = await asyncio.to_thread(_others, self._here, mine, records, held)
+        self._to_remember |= self._devices.seen_unknown() or seen != self._devices.seen()
+        changed = await self._devices.set_seen_by(seen, others)
+        self._heard = heard
+        return changed
 
     async def tell_uses(self, used: Callable[[], frozenset[ResourceId]]) -> None:
         """Tell a store that wants to hear it which leases are used. Raises StoreUnavailable, LeaseLost."""
@@ -93,20 +98,35 @@ class Neighbours:
         draft.rename(self._cache)
         self._to_remember = False
 
-    def recall(self) -> None:
+    async def recall(self) -> None:
         """See :func:`recall`. The file may appear late: /var can be mounted after the daemon has begun."""
-        recall(self._devices, self._cache)
+        await recall(self._devices, self._cache)
 
 
-def recall(devices: Devices, cache: Path) -> None:
+async def recall(devices: Devices, cache: Path) -> None:
     """What other nodes saw when the store was last read. Without it every LUN may be somebody else's."""
     try:
         body = json.loads(cache.read_text())
-        devices.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
+        await devices.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
     except FileNotFoundError:
         return
     except (OSError, ValueError, AttributeError, TypeError) as error:
         log.error("%s cannot be read (%s); LUNs without a rule are guarded until the store answers", cache, error)
+
+
+def _others(
+    here: str, mine: Published, records: Iterable[NodeRecord], held: Collection[HeldLease]
+) -> tuple[OtherNames, dict[str, frozenset[str]]]:
+    """What other nodes call the disks, and which of them see each LUN."""
+    neighbours = _neighbours(records, held)
+    odd = list(compared(here, mine.disks, neighbours))
+    others = OtherNames(
+        neighbours,
+        frozenset(each.lease.resource.lun for each in held),
+        {lun: said for lun, said, two in odd if two},
+        tuple(said for _, said, _ in odd),
+    )
+    return others, _seen(neighbours)
 
 
 def _neighbours(records: Iterable[NodeRecord], held: Iterable[HeldLease]) -> tuple[Neighbour, ...]:

@@ -3,16 +3,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from enforcer.daemon import report
 from enforcer.daemon.own_session import OwnSession
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import HeldLease
-from enforcer.workflow.disks.devices import Devices, Known
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.inspection.layers import Layers
 from enforcer.workflow.leasing.leases import Leases
+
+OnLuns = Mapping[str, Sequence[HeldLease]]  # LUN -> its leases
+
+
+def by_lun(leases: Iterable[HeldLease]) -> OnLuns:
+    """All leases of a store, for :meth:`OwnDevices.layers`."""
+    found: dict[str, list[HeldLease]] = {}
+    for held in leases:
+        found.setdefault(held.lease.resource.lun, []).append(held)
+    return found
 
 
 class OwnDevices:
@@ -30,13 +41,14 @@ class OwnDevices:
         self.devices, self.leases, self.here = devices, leases, here
         self._tables, self._session = tables, session
 
-    def layers(self, known: Known, stored: Sequence[HeldLease] | None) -> Layers:
+    def layers(self, known: Known, stored: OnLuns | None) -> Layers:
         """One device, for :func:`compare`. ``stored``: the leases of all devices, or None if the store is silent."""
         it = known.device
         entry = self._tables.guard.get(it.dev.to_kernel())
         met = None
         if stored is not None:
-            met = tuple(h for h in stored if any(h.lease.resource.meets(own) for own in it.resources))
+            near = [h for lun in dict.fromkeys(r.lun for r in it.resources) for h in stored.get(lun, ())]
+            met = tuple(h for h in near if any(h.lease.resource.meets(own) for own in it.resources))
         return Layers(
             it.name,
             self.here,

@@ -10,6 +10,7 @@ from enforcer.cluster.session import SLACK_S, SessionFacts
 from enforcer.daemon import report
 from enforcer.daemon.reconcile import EVERY_S
 from enforcer.kernel.tables import Tables
+from enforcer.lost.files import read_deadline
 from enforcer.model.clock import boot_ns
 from enforcer.settings import Settings, StoreKind
 
@@ -46,12 +47,14 @@ class OwnSession:
     def status(self) -> dict[str, object]:
         """For the verb ``status``."""
         deadline = self.deadline_ns()
+        told = read_deadline(self._run_dir)  # the keeper writes it when the deadline moves
         by_disk = self._settings.store.kind is StoreKind.SANLOCK  # which renews by itself: the keeper only watches
         session, trouble = read_session(self._run_dir) if deadline is not None and not by_disk else (None, "")
         return {
             "keeper": {
                 "alive": session is not None or (by_disk and boot_ns() < (deadline or 0)),
                 "deadline_in_s": round((deadline - boot_ns()) / 1e9, 1) if deadline else None,
+                "renewed_s_ago": round((boot_ns() - told.renewed_ns) / 1e9, 1) if told and deadline else None,
                 "detail": trouble,
             },
             "lost": report.lost(self._run_dir, self.worst_takeover_s()),

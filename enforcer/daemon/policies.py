@@ -39,4 +39,4 @@ def tell_fstypes(policy: Policy, tables: Tables) -> None:
     for name, handling in wanted.items():
         tables.fstype(name, abi.FsHandling(int(handling)))
     asked = any(int(handling) != abi.FsHandling.PASS for handling in wanted.values())
-    tables.configure(types_asked=int(asked))
+    tables.configure(types_asked=int(asked), umounts_asked=int(bool(policy.index.umounts)))

@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 from enforcer.cluster import claims
 from enforcer.daemon.recorder import Recorder
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.escape import from_bytes
-from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
+from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import HeldLease, Liveness
-from enforcer.model.resource import UseKind
+from enforcer.model.resource import DevNum, UseKind
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -50,9 +50,11 @@ class Reactions:
         policy: CurrentPolicy,
         recorder: Recorder,
         store_name: str,
+        look_soon: Callable[[DevNum], None],
     ) -> None:
+        """``look_soon(dev)``: a device has come or changed."""
         self._devices, self._leases, self._policy = devices, leases, policy
-        self._recorder, self._store = recorder, store_name
+        self._recorder, self._store, self._look_soon = recorder, store_name, look_soon
         self._unanswered: dict[int, Intent] = {}
         self.counts = {"guard_refusals": 0, "guard_would": 0, "alarms": 0, "unanswered": 0}
 
@@ -60,11 +62,11 @@ class Reactions:
         """React to one event; called on the loop, in order."""
         match event.kind:
             case EventKind.USE_END | EventKind.SB_GONE:
-                self._leases.wake()
+                self._leases.use_ended(event.dev)
             case EventKind.MOUNT_DONE:
                 self._mount_done(event)
             case EventKind.DEVICE_ADDED | EventKind.DEVICE_CHANGED:
-                asyncio.get_running_loop().call_later(0.05, self._look_at, event)
+                asyncio.get_running_loop().call_later(0.05, self._look_soon, event.dev)
             case EventKind.GUARD_REFUSED | EventKind.GUARD_WOULD:
                 self._guard(event)
             case EventKind.NO_ANSWER:
@@ -93,11 +95,7 @@ class Reactions:
                 numbered,
                 self._verdict(Effect.PERMIT, 0, Source.GUARD, "joins a superblock that is live here already"),
             )
-        self._leases.wake()
-
-    def _look_at(self, event: KernelEvent) -> None:
-        if Path(f"/sys/dev/block/{event.dev}").exists():
-            self._devices.classify(event.dev)
+        self._leases.use_ended(event.dev)
 
     def _guard(self, event: KernelEvent) -> None:
         would = event.kind is EventKind.GUARD_WOULD
@@ -129,11 +127,13 @@ class Reactions:
             reason,
         )
         if known is not None:
+            seen = ((known.device, known.facts.seen_by),)
             verdict = replace(
                 verdict,
                 rule=known.guarding.rule,
                 default=known.guarding.default,
                 blocking=blocking,
+                judged=Judged("lease", "audit" if would else "enforce", seen, alone=self._devices.alone),
                 remedy="" if fail_mode else _remedy(event.state, blocking, intent),
             )
         self._recorder.verdict(intent, verdict)

@@ -11,10 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 
+from enforcer.cluster.store import Telling
 from enforcer.daemon.covered_uses import CoveredUses
 from enforcer.daemon.neighbours import Neighbours
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.lease import HeldLease
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
@@ -39,6 +42,12 @@ class Reconciler:
         """``state`` is written here."""
         self._devices, self._leases, self._neighbours = devices, leases, neighbours
         self._uncounted, self._covered, self._state = uncounted, covered, state
+        self.told: Callable[[tuple[HeldLease, ...]], Awaitable[None]] | None = None  # hears of all leases of the store
+        self._others: list[Callable[[Telling], Awaitable[None]]] = []
+
+    def also(self, compare: Callable[[Telling], Awaitable[None]]) -> None:
+        """Call this with every look at the store, too. It may raise StoreUnavailable."""
+        self._others.append(compare)
 
     async def run(self) -> None:
         """For ever."""
@@ -49,13 +58,12 @@ class Reconciler:
     async def once(self) -> None:
         """One round. Raises nothing."""
         try:
-            if await asyncio.to_thread(self._devices.find_system):
-                self._devices.reclassify()
+            await self._devices.look_at(await asyncio.to_thread(self._devices.find_system))
             if self._uncounted.wanted:
                 await self._uncounted.find()
             await self._leases.partitions.learn()
             if self._devices.seen_unknown():
-                self._neighbours.recall()
+                await self._neighbours.recall()
             await self._meet_the_store()
             if self._state.trouble:
                 log.info("the lease store answers again")
@@ -75,12 +83,19 @@ class Reconciler:
             await self._covered.adopt()
             self._state.adopted = True
             self._uncounted.look_again()
-        await self._leases.refresh()  # first: a node without a session cannot publish, and may have been taken over
-        await self._neighbours.publish()
-        if await self._neighbours.learn():
+        now = await self._neighbours.look()
+        # first: a node without a session cannot publish, and may have been taken over
+        leases = await self._leases.refresh(now)
+        for compare in self._others:
+            await compare(now)
+        if await self._neighbours.publish():
+            now = await self._neighbours.look()  # of two nodes that publish at once, one sees what the other did
+        if await self._neighbours.learn(now):
             self._uncounted.look_again()
         if not await self._covered.cover():
             self._uncounted.look_again()  # what the kernel did not count ends unseen
-        await self._covered.settle()
+        await self._covered.settle(now)
         self._neighbours.remember()
         await self._neighbours.tell_uses(self._covered.used)
+        if self.told is not None:
+            await self.told(leases)

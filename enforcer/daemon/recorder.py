@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,12 +21,15 @@ from enforcer.audit.journal import Journal
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.control import group_id
+from enforcer.daemon.tally import Tally
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import Holder
+from enforcer.model.resource import UseKind
 from enforcer.settings import Settings
 
 log = logging.getLogger(__name__)
 MOST_TELLING = 16
+TOLD_AGAIN_S = 5.0  # within which the kernel tells of an umount that was asked about
 
 
 class Recorder:
@@ -34,9 +38,12 @@ class Recorder:
     def __init__(self, path: Path, origin: audit_record.Origin, group: int | None) -> None:
         self._origin = origin
         self.log = AuditLog(path, origin, group=group, journal=Journal())
+        self.tally = Tally()
         self._builds = BuildIds()
         self._teller = ThreadPoolExecutor(max_workers=2, thread_name_prefix="tell")
         self._telling: list[Future[bool]] = []
+        self._umounts: dict[int, float] = {}  # thread that was asked about -> when its record was written
+        self.judged: Callable[[Intent, Verdict], None] = lambda *_: None  # hears of every verdict
 
     def noticed(self, tid: int) -> Pending:
         """Begin to read the build id of a caller that waits."""
@@ -47,14 +54,35 @@ class Recorder:
     ) -> Future[bool] | None:
         """Write the record; tell the caller, which began ``began`` ticks after boot, if it was refused.
 
+        An umount that was asked about has its record before the kernel tells of it, too.
+
         The future is done when the caller has been told.
         """
+        self.judged(intent, verdict)
+        if intent.kind is UseKind.UMOUNT and self._has_its_record(intent.caller.tid, asked=began is not None):
+            return None
+        self.tally.count(verdict)
         entry = audit_record.build(self._origin, intent, verdict)
         told = None
         if verdict.effect is Effect.REFUSE and began:
             told = self._tell(intent.caller.tid, began, tell.line(Record.of(entry)))
         self.log.submit(entry, extra if isinstance(extra, Pending) else None)
         return told
+
+    def _has_its_record(self, tid: int, *, asked: bool) -> bool:
+        now_s = time.monotonic()
+        self._umounts = {each: at_s for each, at_s in self._umounts.items() if now_s - at_s < TOLD_AGAIN_S}
+        if asked:
+            self._umounts[tid] = now_s
+            return False
+        return self._umounts.pop(tid, None) is not None
+
+    def tell(self, tid: int, began: int, text: str) -> Future[bool] | None:
+        """Write a line to the terminal of a caller that began ``began`` ticks after boot, if it has one.
+
+        The future is done when that is over.
+        """
+        return self._tell(tid, began, text)
 
     def _tell(self, tid: int, began: int, line: str) -> Future[bool] | None:
         """Nobody is kept for a line that cannot be written because the threads hang at other terminals."""

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Mapping
 
@@ -12,7 +13,7 @@ from enforcer.daemon.recorder import Recorder
 from enforcer.kernel.tables import Tables
 from enforcer.model.errors import EnforcerError
 from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings, StoreKind
+from enforcer.settings import Settings, Store, StoreKind
 from enforcer.settings import load as load_settings
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -30,16 +31,20 @@ class Configuration:
         self.first_policy = load_policy(settings, 1, audit_only=audit_only)
         self.access = make_access(settings)
 
-    def read_again(self, generation: int) -> Policy:
+    async def read_again(self, generation: int) -> Policy:
         """The policy as it is now; ``access`` goes by the new settings.
 
         Raises EnforcerError; nothing has changed then.
         """
-        fresh = load_settings(self._settings.file or None).store
-        policy = load_policy(self._settings, generation, audit_only=self._audit_only)
+        fresh, policy = await asyncio.to_thread(self._read, generation)
+        # not in the thread: its connections belong to the loop
         if self.access is not None and fresh.kind is StoreKind.ETCD and self.access.change(fresh):
             log.info("etcd is reached by %s now", " ".join(fresh.endpoints))
         return policy
+
+    def _read(self, generation: int) -> tuple[Store, Policy]:
+        fresh = load_settings(self._settings.file or None).store
+        return fresh, load_policy(self._settings, generation, audit_only=self._audit_only)
 
 
 class Reload:
@@ -56,28 +61,41 @@ class Reload:
     ) -> None:
         self._configuration, self._policy, self._tables = configuration, policy, tables
         self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
+        self._turn = asyncio.Lock()
+        self._soon = set[asyncio.Task[None]]()
 
-    def now(self) -> Policy:
-        """The policy that is in force from now on. Raises EnforcerError; what was in force then stays."""
-        policy = self._configuration.read_again(self._policy.now.generation + 1)
-        self._policy.now = policy
-        tell_fstypes(policy, self._tables)
-        self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
-        self._devices.reclassify()
-        self._uncounted.look_again()
-        self._recorder.log.reopen()
-        self._recorder.notice("reload", f"policy generation {policy.generation} is in force", {"policy": policy.digest})
-        return policy
+    async def now(self) -> Policy:
+        """The policy that is in force everywhere when this returns. Reloads wait for each other.
 
-    def on_signal(self) -> None:
+        Raises EnforcerError; what was in force then stays.
+        """
+        async with self._turn:
+            policy = await self._configuration.read_again(self._policy.now.generation + 1)
+            self._policy.now = policy
+            tell_fstypes(policy, self._tables)
+            self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
+            await self._devices.judge_again()
+            self._uncounted.look_again()
+            self._recorder.log.reopen()
+            said = f"policy generation {policy.generation} is in force"
+            self._recorder.notice("reload", said, {"policy": policy.digest})
+            return policy
+
+    def soon(self) -> None:
+        """As :meth:`try_now`, beside other work."""
+        task = asyncio.create_task(self.try_now())
+        self._soon.add(task)
+        task.add_done_callback(self._soon.discard)
+
+    async def try_now(self) -> None:
         """As :meth:`now`. A mistake is only logged."""
         try:
-            self.now()
+            await self.now()
         except EnforcerError as error:
             generation = self._policy.now.generation
             log.error("the policy was not reloaded, generation %d stays in force: %s", generation, error)
 
     async def answer(self, _request: Mapping[str, object]) -> dict[str, object]:
         """The verb ``policy-reload``."""
-        policy = self.now()
+        policy = await self.now()
         return {"generation": policy.generation, "digest": policy.digest, "rules": len(policy.rules)}

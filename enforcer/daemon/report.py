@@ -18,8 +18,10 @@ from enforcer.model.disk_facts import read
 from enforcer.model.escape import for_terminal
 from enforcer.model.guarantee import Ready, offer
 from enforcer.model.lease import HeldLease, Lease, Liveness, NodeRecord
+from enforcer.model.lease_names import is_name
 from enforcer.model.resource import GIVE_A_NAME
-from enforcer.workflow.disks.devices import Hold, Known
+from enforcer.workflow.disks.grips import Hold
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.leases import Leases
 
 
@@ -108,7 +110,8 @@ def disagreements(
 ) -> list[str]:
     """Where store, daemon and nodes tell different stories; ``layers.compare`` knows about each device."""
     said: list[str] = []
-    tokens = {h.lease.resource: h.lease.token for h in stored if h.lease.holder.node == me}
+    mine_stored = (h.lease for h in stored if h.lease.holder.node == me)
+    tokens = {lease.resource: lease.token for lease in mine_stored if not is_name(lease.resource.lun)}
     mine = {kept.resource: kept.token for kept, _ in held}
     for resource, token in tokens.items():
         if mine.get(resource) != token:

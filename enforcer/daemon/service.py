@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
 
 from enforcer.daemon.assembly import Parts, Start, put_together
 from enforcer.daemon.gate import Gate
@@ -14,6 +16,7 @@ from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.workers import Workers
 
 log = logging.getLogger(__name__)
+_NEVER = 1 << 30
 
 
 class Service:
@@ -30,11 +33,12 @@ class Service:
         asyncio.get_running_loop().set_default_executor(Workers())
         async with AsyncExitStack() as stack:
             try:
-                self._parts = await put_together(self._start, self._gate, self._tasks, stack)
+                with kept_for_good():
+                    self._parts = await put_together(self._start, self._gate, self._tasks, stack)
                 notify("READY=1\nSTATUS=enforcing")
                 _tell(self._parts)
                 if self._reload_when_ready:
-                    self._parts.reload.on_signal()
+                    await self._parts.reload.try_now()
                 await self._tasks.over()
             finally:
                 notify("STOPPING=1")
@@ -48,7 +52,23 @@ class Service:
         if self._parts is None:
             self._reload_when_ready = True
         else:
-            self._parts.reload.on_signal()
+            self._parts.reload.soon()
+
+
+@contextmanager
+def kept_for_good() -> Iterator[None]:
+    """What is made within will stay, so Python never looks through all of it for garbage.
+
+    With thousands of devices, the gate would wait for each such look. Young objects are collected as usual.
+    """
+    young, middle, old = gc.get_threshold()
+    gc.set_threshold(young, middle, _NEVER)
+    try:
+        yield
+        gc.collect(1)
+        gc.freeze()
+    finally:
+        gc.set_threshold(young, middle, old)
 
 
 def _tell(parts: Parts) -> None:

@@ -8,6 +8,8 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.daemon.reactions import Reactions
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
+from enforcer.model.clock import boot_ns
+from enforcer.model.intent import Intent
 from enforcer.model.lease import Holder
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -16,6 +18,7 @@ from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.pending import PendingRequests
 
 Section = dict[str, object]
+MOST_WAITING = 32  # callers that are named
 
 
 def of_daemon(me: Holder, policy: CurrentPolicy, devices: Devices, *, audit_only: bool) -> Section:
@@ -57,4 +60,15 @@ def of_counters(requests: PendingRequests, reactions: Reactions, audit: AuditLog
             "passed_without_upcall": int(stats.passed_types),
             **{f"audit_{key}": value for key, value in audit.counters().items()},
         },
+        "waiting": [_waiting(request.intent) for request in requests.longest_waiting(MOST_WAITING)],
+    }
+
+
+def _waiting(intent: Intent) -> Section:
+    return {
+        "comm": intent.caller.comm,
+        "pid": intent.caller.pid,
+        "kind": str(intent.kind),
+        "device": intent.source or (intent.device.name if intent.device else str(intent.dev or "")),
+        "waited_ms": (boot_ns() - intent.asked_ns) // 1_000_000,
     }

@@ -12,12 +12,13 @@ from collections.abc import Callable, Mapping
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon import report
-from enforcer.daemon.own_devices import OwnDevices
+from enforcer.daemon.own_devices import OwnDevices, by_lun
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.lease import Holder
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.fencing import Fences
+from enforcer.workflow.portions import in_portions
 
 Answer = dict[str, object]
 
@@ -51,15 +52,16 @@ class Who:
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node)
             said += report.conflicts(self._conflicts.known)
             said += own.devices.others.disagreements
-            for known in own.devices.known.values():
-                said += compare(own.layers(known, stored))
+            on_luns = by_lun(stored)
+            async for known in in_portions(own.devices.known.values()):
+                said += compare(own.layers(known, on_luns))
         except EnforcerError as error:
             stored, nodes, trouble = (), (), str(error)
             said = [f"the store did not answer: {error}"]
         return {
-            "leases": [report.lease(h) for h in stored],
-            "nodes": [report.node(n) for n in nodes],
-            "devices": [own.shown(known) for known in sorted(own.devices.known.values(), key=lambda k: k.device.dev)],
+            "leases": [report.lease(h) async for h in in_portions(stored)],
+            "nodes": [report.node(n) async for n in in_portions(nodes)],
+            "devices": [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))],
             "disagreements": said,
             "node": self._me.node,
             "boot_id": self._me.boot_id,
@@ -80,6 +82,7 @@ class FenceVerbs:
     ) -> None:
         """``here``: this node's name. ``notice(kind, sentence, facts)`` writes to the audit log."""
         self._here, self._store, self._fences, self._notice = here, store, fences, notice
+        self.verbs = {"fence-confirm": self.confirm, "fence-run": self.run}
 
     async def confirm(self, request: Mapping[str, object]) -> Answer:
         """Record that a boot of a node is silent for ever."""

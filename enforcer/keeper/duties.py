@@ -89,7 +89,7 @@ class Keeper:
         from enforcer.cluster.etcd.session import EtcdSession
 
         store = self._settings.store
-        access = self._access = EtcdAccess(store)
+        access = self._access = EtcdAccess(store, self._holder.node)
         ttl_s, tiers = int(store.deadlines().ttl_s), self._tiers
         same = SameCluster(access, Path(self._settings.paths.state_dir), store.cluster)
         session = EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=tiers)

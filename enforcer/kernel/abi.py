@@ -13,6 +13,7 @@ from enforcer.kernel.libbpf import library
 
 ABI = 9
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
+SHORT_TYPES = 1024
 ASK, PROBE = b"user.enforcer.ask", b"user.enforcer.probe"  # attributes of the anchor; the second is the keeper's
 UPCALL, SERVED = "upcall", "served"  # in the run directory: a directory for root alone, and the mount in there
 
@@ -26,6 +27,7 @@ class Op(IntEnum):
     FILE_IOCTL = 4
     PARTITION = 5
     LOOP = 6
+    UMOUNT = 7
 
 
 class GuardState(IntEnum):
@@ -78,6 +80,7 @@ class EventKind(IntEnum):
     UMOUNT = 9
     NO_ANSWER = 10
     ALARM = 11
+    NO_DEVICE = 12
 
 
 class Alarm(IntEnum):
@@ -140,6 +143,10 @@ class Event(C.Structure):
         ("comm", C.c_ubyte * COMM_BYTES),
         ("fstype", C.c_ubyte * FSTYPE_BYTES),
     )
+
+
+class Missing(C.Structure):
+    _fields_ = (("event", Event), ("source", C.c_ubyte * PATH_BYTES))
 
 
 class Guard(C.Structure):
@@ -239,7 +246,7 @@ class Config(C.Structure):
         ("unknown_allow", _u32),
         ("enforce", _u32),
         ("types_asked", _u32),
-        ("pad", _u32),
+        ("umounts_asked", _u32),
     )
 
 
@@ -288,6 +295,7 @@ MIRRORS: dict[str, type[C.Structure]] = {
     "enf_param": Param,
     "enf_params": Params,
     "enf_event": Event,
+    "enf_missing": Missing,
     "enf_guard": Guard,
     "enf_ledger": Ledger,
     "enf_close": Close,

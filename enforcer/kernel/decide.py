@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The guard's decision as the daemon understands it: the reference model of ``enf_decide()`` in ``bpf/decide.h``.
+Beside it, where the kernel looks up the short name of a filesystem type.
 
-It exists twice on purpose. A property test compiles the C side for the host and compares both on every input.
+Both exist twice on purpose. A property test compiles the C side for the host and compares both on every input.
 """
 
 from __future__ import annotations
@@ -59,3 +60,13 @@ def decide(q: GuardQuestion) -> GuardDecision:
     if q.state is GuardState.UNKNOWN and q.unknown_allow:
         return GuardDecision.PASS
     return GuardDecision.WOULD_REFUSE if GuardFlag.AUDIT in q.guard_flags else GuardDecision.REFUSE
+
+
+def short_name(name: bytes) -> int:
+    """The name as one number, or 0 if it is too long for that."""
+    return int.from_bytes(name, "little") if len(name) < 8 else 0
+
+
+def short_slot(name: int) -> int:
+    """Where the table ``short_types`` has a name."""
+    return (name * 0x9E3779B97F4A7C15 & 0xFFFFFFFFFFFFFFFF) >> 54

@@ -36,6 +36,8 @@ class KernelEvent:
     mount_ns: int
     comm: bytes
     fstype: bytes
+    object: int = 0  # the kernel's address of a file or superblock: names it, and nothing else
+    source: bytes = b""  # of a mount whose device is not there
 
 
 def decode(data: bytes) -> KernelEvent | None:
@@ -64,7 +66,16 @@ def decode(data: bytes) -> KernelEvent | None:
         raw.mount_ns,
         abi.c_text(raw.comm),
         abi.c_text(raw.fstype),
+        raw.object,
+        _source(kind, data),
     )
+
+
+def _source(kind: abi.EventKind, data: bytes) -> bytes:
+    """What a mount named whose device is not there."""
+    if kind is not abi.EventKind.NO_DEVICE or len(data) < C.sizeof(abi.Missing):
+        return b""
+    return abi.c_text(abi.Missing.from_buffer_copy(data).source)
 
 
 class EventStream:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from enforcer.kernel import abi
+from enforcer.kernel.decide import short_name, short_slot
 from enforcer.kernel.libbpf import KernelError, library
 from enforcer.model.resource import DevNum
 
@@ -63,6 +64,10 @@ class _U32(C.Structure):
     _fields_ = (("value", C.c_uint32),)
 
 
+class _Name(C.Structure):
+    _fields_ = (("number", C.c_uint64),)
+
+
 class Tables:
     """The tables of the object that user space reads or writes, from descriptors by name."""
 
@@ -76,7 +81,9 @@ class Tables:
         # not among the tables of ABI 8, which a newer keeper may find; it does not read this one
         self.closes = Table(maps.get("closes", -1), abi.Close, "closes")
         self.uses = Table(maps["uses"], abi.Use, "uses", 8)
+        self.supers = Table(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
         self.fstypes = Table(maps["fstypes"], _U32, "fstypes", abi.FSTYPE_BYTES)
+        self.short_types = Table(maps.get("short_types", -1), _Name, "short_types")  # the same is true for this one
         self.tasks = Table(maps["tasks"], abi.Task, "tasks")
         self.params = Table(maps["params"], abi.Params, "params", 8)
         self.asks = Table(maps["asks"], abi.Ask, "asks")
@@ -95,11 +102,23 @@ class Tables:
 
     def fstype(self, name: str, handling: abi.FsHandling | None) -> None:
         """Set or remove how a filesystem type is handled before any ask."""
-        key = name.encode()[: abi.FSTYPE_BYTES - 1].ljust(abi.FSTYPE_BYTES, b"\0")
+        text = name.encode()
+        key = text[: abi.FSTYPE_BYTES - 1].ljust(abi.FSTYPE_BYTES, b"\0")
+        self._pass_at_once(short_name(text), handling is abi.FsHandling.PASS)
         if handling is None:
             self.fstypes.delete(key)
         else:
             self.fstypes.put(key, _U32(handling))
+
+    def _pass_at_once(self, name: int, passes: bool) -> None:
+        """Keep the table of short names in step. Of two names with one place, the later one has it."""
+        place = short_slot(name)
+        if passes and name:
+            self.short_types.put(place, _Name(name))
+            return
+        there = self.short_types.get(place)
+        if there is not None and there.number == name:
+            self.short_types.put(place, _Name(0))
 
     def fstype_names(self) -> set[str]:
         return {key.split(b"\0", 1)[0].decode() for key in self.fstypes.each_key()}
@@ -124,7 +143,8 @@ def start_ticks(pid: int) -> int:
     Raises ProcessLookupError if there is none.
     """
     try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # a Path takes as long again, and every caller waits
+            stat = file.read()
     except FileNotFoundError as gone:
         raise ProcessLookupError(pid) from gone
     return int(stat[stat.rindex(b")") + 2 :].split()[19])

@@ -5,6 +5,7 @@
 ``deadline.json``  keeper      from when on this node must be silent, and how long the cut may take
 ``promised.json``  enforcerd   the devices of all leases that promise a cut, the names of those that promise a reset
 ``revoker.json``   revoker     that it is at work, and what it has cut
+``named.json``     enforcerd   the leases that are for no disk, and the control groups of their commands (named.py)
 =================  ==========  =====================================================================================
 
 Each is written whole and renamed, so a reader has the one or the other; a writer that is stopped or dead leaves its
@@ -58,6 +59,7 @@ class Beat:
     cut_ns: int = 0  # when that was confirmed
     failed: str = ""
     unable: str = ""
+    ends_groups: bool = False  # it ends the commands of leases, too (named.py); an older one does not
 
     def silent(self, now_ns: int) -> bool:
         """True if it is dead or hung."""
@@ -137,12 +139,20 @@ def read_beat(run_dir: Path) -> Beat | None:
     try:
         body = json.loads((run_dir / REVOKER).read_text())
         cut, at, failed = tuple(map(str, body["cut"])), int(body["cut_ns"]), str(body["failed"])
-        return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, str(body.get("unable", "")))
+        unable, ends_groups = str(body.get("unable", "")), body.get("ends_groups") is True
+        return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups)
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
-def revoker_trouble(run_dir: Path) -> str:
-    """Why no cut can be promised now, or "": the revoker must be seen at work."""
+def revoker_trouble(run_dir: Path, *, commands: bool = False) -> str:
+    """Why no cut can be promised now, or "": the revoker must be seen at work.
+
+    ``commands``: it has to end the command of a lease.
+    """
     beat = read_beat(run_dir)
-    return beat.trouble(boot_ns()) if beat is not None else "enforcer-revoker is not running"
+    if beat is None:
+        return "enforcer-revoker is not running"
+    if commands and not beat.ends_groups:
+        return "enforcer-revoker is of an older version, and ends no commands"
+    return beat.trouble(boot_ns())

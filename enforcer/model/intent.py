@@ -10,7 +10,7 @@ from enforcer.model.effect import Effect
 from enforcer.model.lease import HeldLease
 from enforcer.model.resource import Device, DevNum, UseKind
 
-__all__ = ["Caller", "Effect", "Intent", "Source", "Verdict"]
+__all__ = ["Caller", "Effect", "Intent", "Judged", "Source", "Verdict"]
 
 
 class Source(StrEnum):
@@ -21,6 +21,7 @@ class Source(StrEnum):
     VETO = "veto"  # a mark on the disk itself
     CLUSTER = "cluster"  # the stack that a cluster filesystem hangs on
     VIEW = "view"  # the cluster manager
+    PREPARE = "prepare"  # a step that a rule wants before the mount
     SYSTEM = "system"  # a system device is never guarded
     GUARD = "guard"  # the kernel table, without asking the daemon
     DEADLINE = "deadline"  # no answer in time: on_deadline
@@ -62,6 +63,17 @@ class Intent:
 
 
 @dataclass(frozen=True, slots=True)
+class Judged:
+    """What the policy said of a request, and all that it went by. With this, another policy can judge it again."""
+
+    verdict: str  # "permit", "lease" or "refuse"
+    mode: str
+    devices: tuple[tuple[Device, frozenset[str]], ...] = ()  # each of its set, and the other nodes that see it
+    unresolved: str = ""
+    alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Verdict:
     """The answer and everything that explains it."""
 
@@ -81,3 +93,4 @@ class Verdict:
     shared: bool = False  # a cluster filesystem, under a lease that other nodes may have too
     final: bool = True  # False: not for the record; a later gate judges the same mount, and records its verdict
     veto: str = ""  # which kind of mark objects, if Source.VETO; which cluster manager, if Source.VIEW
+    judged: Judged | None = field(default=None, compare=False)  # None if the policy was not asked

@@ -12,6 +12,7 @@ import sys
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
     from typing import Any
 
@@ -21,6 +22,44 @@ class Parser(argparse.ArgumentParser):
 
     def __init__(self, **how: Any) -> None:
         super().__init__(**{"formatter_class": Help, **how})
+        self.takes_command = False  # after --, into ``command``; argparse would take a second -- out of it
+        self.gathers = ""  # a list of words that may stand anywhere between the options
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """See argparse. But the verb that does not know a word says so itself, with its own usage."""
+        words = list(sys.argv[1:] if args is None else args)
+        at = words.index("--") if self.takes_command and "--" in words else len(words)
+        found, rest = super().parse_known_args(words[:at], namespace)
+        if self.takes_command:
+            found.command = words[at + 1 :] or self.error("a command is needed, after --")
+        if option := next((word.partition("=")[0] for word in rest if word.startswith("-")), ""):
+            self.error(f"there is no option {option!a}{meant(option, self._option_string_actions)}")
+        if rest and not self.gathers:
+            self.error(f"{rest[0]!a} is one word too many")
+        if rest:
+            setattr(found, self.gathers, [*getattr(found, self.gathers), *rest])
+        return found, []
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        if action.choices is not None and value not in action.choices:
+            known = meant(str(value), action.choices) or f"; choose from {', '.join(action.choices)}"
+            raise argparse.ArgumentError(action, f"there is no {value!a}{known}")
+
+
+def meant(word: str, known: Iterable[str]) -> str:
+    """``; did you mean WORD?``, or nothing if none of the known words is near."""
+    from difflib import get_close_matches
+
+    plain = {each.lower().lstrip("-"): each for each in known if each}
+    near = get_close_matches(word.lower().lstrip("-"), plain, n=1, cutoff=0.7)
+    return f"; did you mean {plain[near[0]]}?" if near else ""
+
+
+def count(text: str) -> int:
+    """The type of an option that says how many."""
+    if not text.lstrip("+").isdecimal():
+        raise argparse.ArgumentTypeError(f"{text!a} is no count; give a whole number from 0 on, as 20")
+    return min(int(text), sys.maxsize)
 
 
 class Help(argparse.HelpFormatter):

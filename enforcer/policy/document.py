@@ -60,6 +60,7 @@ class Document:
     data: dict[str, object]
     lines: dict[KeyPath, int]
     problems: list[Problem] = field(default_factory=list)
+    wrong: set[KeyPath] = field(default_factory=set)  # keys that have a problem: nothing may be concluded from them
 
     def line(self, path: KeyPath) -> int:
         """The line of ``path``, or of the nearest thing around it that has one; 1 at worst."""
@@ -71,6 +72,7 @@ class Document:
 
     def problem(self, path: KeyPath, message: str, remedy: str = "") -> None:
         """Note a mistake at the line of ``path``."""
+        self.wrong.add(path)
         self.problems.append(Problem(self.file, self.line(path), message, remedy))
 
 

@@ -16,7 +16,15 @@ from enum import IntEnum
 
 from enforcer.model.intent import Intent, Source
 from enforcer.model.resource import GIVE_A_NAME, Device, UseKind
-from enforcer.policy.match import NETWORK_LIKE, Answer, match_device, match_rule, rules_of_type
+from enforcer.policy.match import (
+    NETWORK_LIKE,
+    Answer,
+    match_device,
+    match_rule,
+    rules_about,
+    rules_about_device,
+    rules_about_type,
+)
 from enforcer.policy.rules import (
     RULE_USES,
     FailMode,
@@ -115,7 +123,7 @@ def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
     if device is None and (intent.dev is not None or facts.unresolved):
         return _unknown(policy, facts.unresolved or f"device {intent.dev} could not be described")
     candidates: list[Decision] = []
-    for rule in policy.rules:
+    for rule in rules_about(policy, intent):
         answer = match_rule(rule, intent)
         if answer is not Answer.NO:
             candidates.append(_by_rule(policy, rule, device, facts, intent.fstype))
@@ -296,7 +304,7 @@ def under_guard(decision: Decision, guarding: Guarding, trouble: str = "") -> De
 def _possible(policy: Policy, device: Device, facts: Facts) -> Iterator[Decision]:
     """Every decision that some use of a device could get; at least one."""
     open_uses = set(RULE_USES)  # uses that no rule has surely decided yet
-    for rule in policy.rules:
+    for rule in rules_about_device(policy, device):
         about = match_device(rule, device)
         if about is Answer.NO or not rule.on & open_uses:
             continue
@@ -320,7 +328,7 @@ def kernel_fstypes(policy: Policy, nodev_types: Iterable[str]) -> dict[str, FsHa
 
 def _handling(policy: Policy, fstype: str) -> FsHandling:
     modes: set[RuleMode] = set()
-    for rule in rules_of_type(policy, fstype):
+    for rule in rules_about_type(policy, fstype):
         modes.add(rule.mode)
         if rule.match.subject.empty and not rule.match.target and not rule.match.source:
             break  # it surely decides: later rules never see this type

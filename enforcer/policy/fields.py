@@ -40,6 +40,14 @@ def suggest(word: str, known: Iterable[str]) -> str:
     return f'Did you mean "{near[0]}"' if near else "Known here: " + ", ".join(names)
 
 
+def _errno_meant(word: str) -> str:
+    """Names of errnos are so alike that one is near to any word. So only those are offered that suit a refusal."""
+    if word.upper() in errno.errorcode.values() and word.upper() not in MISLEADING_ERRNOS:
+        return f'Did you mean "{word.upper()}"'
+    near = suggest(word.upper(), ("EBUSY", "EPERM", "EACCES"))
+    return near if near.startswith("Did") else "Use EBUSY, EPERM, EACCES or another name from errno(3)"
+
+
 def parse_duration(text: str) -> float:
     """Seconds of ``500ms``, ``20s``, ``1.5s`` or ``2min``. Raises ValueError."""
     found = _DURATION.fullmatch(text)
@@ -185,7 +193,8 @@ class Fields:
             return default
         value = self.data[key]
         if not isinstance(value, str):
-            self.problem(key, f'"{key}" must be a duration with its unit, not {_type_name(value)}', 'Write "20s"')
+            remedy = f'Write "{value if type(value) in (int, float) else 20}s"'
+            self.problem(key, f'"{key}" must be a duration with its unit, not {_type_name(value)}', remedy)
             return default
         try:
             seconds = parse_duration(value)
@@ -212,7 +221,7 @@ class Fields:
         try:
             return errno_number(value)
         except KeyError:
-            self.problem(key, f'"{value}" is not the name of an errno', suggest(value, errno.errorcode.values()))
+            self.problem(key, f'"{value}" is not the name of an errno', _errno_meant(value))
             return default
 
     def table(self, key: str, known: Iterable[str], later: Mapping[str, str] | None = None) -> Fields:

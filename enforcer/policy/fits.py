@@ -7,17 +7,17 @@ policies are written may have no disk of the cluster at all. What is not certain
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from fnmatch import fnmatchcase
 
 from enforcer.model.resource import Device
 from enforcer.policy import spellings
 from enforcer.policy.document import Problem
+from enforcer.policy.earlier import EarlierRules
 from enforcer.policy.lint import conditions_covered, never_reached, unreached
 from enforcer.policy.match import Answer, match_device
-from enforcer.policy.nearest import nearest
+from enforcer.policy.name_table import NameTable
+from enforcer.policy.nearest import KnownNames
 from enforcer.policy.rules import Policy, Rule, RuleMode
 
 _ACTIVE_ONLY = ("vg:", "lv:", "dm:", "/dev/mapper/")  # names that a device has only while it is active
@@ -50,34 +50,37 @@ class Findings:
 
 def hold_against(policy: Policy, disks: Disks) -> Findings:
     """What the disks say of a policy."""
-    names = _Names(disks.devices)
-    spared = tuple(note for rule in policy.rules for note in _spared(rule, disks.devices))
+    names, published = _Names(disks.devices), NameTable(disks.elsewhere or ())
+    system = _Names(replace(device, system="") for device in disks.devices if device.system)
+    spared = tuple(note for rule in policy.rules for note in _spared(rule, system))
     hidden: list[Problem] = []
     unfit: list[tuple[Rule, str]] = []
-    for index, rule in enumerate(policy.rules):
-        earlier = policy.rules[:index]
-        if not unreached(rule, earlier):
+    earlier = EarlierRules(policy.rules)
+    for rule in policy.rules:
+        if not unreached(rule, earlier.before(rule)):
             hidden += _hidden(rule, earlier, names)
-        unfit += [(rule, mask) for mask in rule.match.device if not _fits(mask, names, disks.elsewhere or ())]
+        earlier.add(rule)
+        unfit += [(rule, mask) for mask in rule.match.device if not _fits(mask, names, published)]
     if unfit and disks.only_its_own():
         what = "its rules were not held against disks, for this machine has none but its own"
         note = Problem(unfit[0][0].file, 0, what, "Run the check on a node of the cluster, too")
         return Findings(tuple(hidden), (note, *spared))
-    known = names.all() | (disks.elsewhere or frozenset())
+    known = KnownNames(names.all() | (disks.elsewhere or frozenset()))
     certain: list[Problem] = []
     notes: list[Problem] = []
     for rule, mask in unfit:
-        meant = nearest(mask, known)
+        meant = known.nearest(mask)
         remedy = f'Did you mean "{meant}"' if meant else _ELSEWHERE if _active_only(mask) else _SHOWN
         (notes if _active_only(mask) else certain).append(_unfit(rule, mask, disks, remedy))
     return Findings((*hidden, *certain), (*notes, *spared))
 
 
-def _spared(rule: Rule, devices: Iterable[Device]) -> list[Problem]:
+def _spared(rule: Rule, system: _Names) -> list[Problem]:
     """A note if a rule would guard disks that the system itself needs."""
     if not rule.match.device or rule.mode is RuleMode.OFF:
         return []
-    own = [each.name for each in devices if each.system and match_device(rule, replace(each, system="")) is Answer.YES]
+    like = system.like(spellings.masks(rule.match.device)[0])
+    own = [each.name for each in system.in_order(like) if match_device(rule, each) is Answer.YES]
     if not own:
         return []
     names = ", ".join(own[:_NAMED]) + (f" and {len(own) - _NAMED} more" if len(own) > _NAMED else "")
@@ -94,26 +97,23 @@ def _unfit(rule: Rule, mask: str, disks: Disks, remedy: str) -> Problem:
     return Problem(rule.file, rule.line, f'rule {rule.id}: "{mask}" fits no device of this node, {asked}', remedy)
 
 
-def _fits(mask: str, names: _Names, elsewhere: Iterable[str]) -> bool:
+def _fits(mask: str, names: _Names, published: NameTable) -> bool:
     """True if a mask fits something, or if its meaning is not clear, which is told elsewhere."""
     meant = spellings.meaning(mask)
-    if meant.problem or names.like(meant.surely):
+    if meant.problem or any(True for _ in names.like(meant.surely)):
         return True
-    return any(fnmatchcase(lun, name) for name in spellings.around(mask) for lun in elsewhere)
+    return any(True for name in spellings.around(mask) for _ in published.fitting(name))
 
 
-def _hidden(rule: Rule, earlier: tuple[Rule, ...], names: _Names) -> list[Problem]:
+def _hidden(rule: Rule, earlier: EarlierRules, names: _Names) -> list[Problem]:
     """A warning if earlier rules decide for every device here that this one names."""
-    if not rule.match.device or not earlier:
-        return []
     deciders: dict[str, Rule] = {}
-    about = [each for each in names.like(spellings.masks(rule.match.device)[0]) if not each.system]
-    for device in about:
-        if match_device(rule, device) is Answer.NO:
+    for device in names.like(spellings.masks(rule.match.device)[0]):
+        if device.system or match_device(rule, device) is Answer.NO:
             continue
+        may_decide = [other for other in earlier.before(rule, device) if match_device(other, device) is Answer.YES]
         for kind in rule.on:
-            found = (other for other in earlier if conditions_covered(other, rule, kind))
-            first = next((other for other in found if match_device(other, device) is Answer.YES), None)
+            first = next((other for other in may_decide if conditions_covered(other, rule, kind)), None)
             if first is None:
                 return []
             deciders[first.id] = first
@@ -124,29 +124,28 @@ class _Names:
     """The devices by all of their names."""
 
     def __init__(self, devices: Iterable[Device]) -> None:
+        self._devices = tuple(devices)
         self._by_name: dict[str, list[Device]] = {}
-        for device in devices:
+        for device in self._devices:
             for name in {*device.aliases, *(resource.lun for resource in device.resources)}:
                 self._by_name.setdefault(name, []).append(device)
-        self._sorted = sorted(self._by_name)
+        self._names = NameTable(self._by_name)
 
     def all(self) -> frozenset[str]:
         """Every name that a device here has."""
-        return frozenset(self._sorted)
+        return frozenset(self._by_name)
 
-    def like(self, masks: Iterable[str]) -> list[Device]:
+    def like(self, masks: Iterable[str]) -> Iterator[Device]:
         """The devices with a name that fits one of the masks, each once."""
-        found: dict[int, Device] = {}
+        found: set[int] = set()
         for mask in masks:
-            for name in self._fitting(mask):
-                found.update((id(device), device) for device in self._by_name[name])
-        return list(found.values())
+            for name in self._names.fitting(mask):
+                for device in self._by_name[name]:
+                    if id(device) not in found:
+                        found.add(id(device))
+                        yield device
 
-    def _fitting(self, mask: str) -> list[str]:
-        wild = spellings.WILDCARD.search(mask)
-        if not wild:
-            return [mask] if mask in self._by_name else []
-        head = mask[: wild.start()]
-        first = bisect_left(self._sorted, head)
-        last = bisect_left(self._sorted, head + "\U0010ffff")
-        return [name for name in self._sorted[first:last] if fnmatchcase(name, mask)]
+    def in_order(self, some: Iterable[Device]) -> list[Device]:
+        """Some of the devices, in the order in which they were given."""
+        wanted = set(map(id, some))
+        return [device for device in self._devices if id(device) in wanted] if wanted else []

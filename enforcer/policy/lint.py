@@ -12,6 +12,7 @@ from pathlib import Path
 from enforcer.model.resource import Device, UseKind
 from enforcer.policy import spellings
 from enforcer.policy.document import Problem
+from enforcer.policy.earlier import EarlierRules
 from enforcer.policy.masks import covers
 from enforcer.policy.match import NETWORK_LIKE, Answer, any_mask, match_device
 from enforcer.policy.rules import Policy, Rule, RuleMode, RuleVerdict, Subject
@@ -37,11 +38,14 @@ def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:
     trusted = dict.fromkeys(path for file in files for path in (file.parent, file))
     problems = [warning for path in trusted for warning in _trust(path)]
     problems += [warning for place in dict.fromkeys(file.parent for file in files) for warning in _passed_over(place)]
-    for index, rule in enumerate(policy.rules):
-        problems += unreached(rule, policy.rules[:index])
+    earlier = EarlierRules(policy.rules)
+    for rule in policy.rules:
+        problems += unreached(rule, earlier.before(rule))
+        earlier.add(rule)
         problems += _uses(rule)
         problems += _network(rule)
         problems += _subject(rule)
+        problems += _prepares(rule)
         problems += _system(rule, devices)
         problems += _unstable(rule)
         problems += _unclear(rule)
@@ -175,6 +179,14 @@ def _subject(rule: Rule) -> list[Problem]:
     if comm is None or rule.mode is RuleMode.AUDIT or (not comm.negate and rule.mode is RuleMode.ENFORCE):
         return []
     return [_warn(rule, "lets callers through by comm, which every program can set", "Use unit or exe instead")]
+
+
+def _prepares(rule: Rule) -> list[Problem]:
+    """A mount through fsconfig(2) names its mount point only when it is done."""
+    if not rule.prepare or not rule.match.target or rule.match.device or rule.match.source:
+        return []
+    what = "has its steps done before other mounts, too: newer versions of mount tell their mount point too late"
+    return [_warn(rule, what, 'Name the device as well, as in "vg:data"')]
 
 
 def _unstable(rule: Rule) -> list[Problem]:

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from enforcer.model.intent import Intent
 from enforcer.model.resource import Device, UseKind
 from enforcer.policy.engine import Decision, PolicyVerdict
-from enforcer.policy.match import Answer, match_device, match_rule
+from enforcer.policy.match import Answer, match_device, match_rule, rules_about, rules_about_device
 from enforcer.policy.rules import Policy, Rule, RuleMode, RuleVerdict
 
 # To mount(8) and losetup(8) both mean that somebody else was quicker to get the loop device. So they try another one,
@@ -23,13 +23,13 @@ _TRY_AGAIN = (errno.EBUSY, errno.EAGAIN)
 
 def against_loops(policy: Policy, device: Device) -> RuleMode:
     """How strict rules are with whoever sets up a loop device on this device; OFF if none refuses it to anybody."""
-    rule = _strictest((rule, _about(rule, device)) for rule in policy.rules)
+    rule = _strictest((rule, _about(rule, device)) for rule in rules_about_device(policy, device))
     return rule.mode if rule is not None else RuleMode.OFF
 
 
 def decide_loop(policy: Policy, intent: Intent) -> Decision:
     """REFUSE if a rule says so, and PERMIT otherwise."""
-    rule = _strictest((rule, match_rule(rule, intent)) for rule in policy.rules)
+    rule = _strictest((rule, match_rule(rule, intent)) for rule in rules_about(policy, intent))
     if rule is None:
         reason = "no rule refuses it, and who opened the device for writing has its lease"
         return Decision(PolicyVerdict.PERMIT, RuleMode.OFF, reason, generation=policy.generation)

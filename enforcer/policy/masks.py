@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from fnmatch import translate
+from functools import lru_cache
 
 from enforcer.policy import spellings
 
@@ -32,6 +33,18 @@ def has_wildcard(glob: str) -> bool:
     return bool(spellings.WILDCARD.search(glob))
 
 
+@lru_cache(maxsize=1 << 15)
+def pattern(glob: str) -> re.Pattern[str]:
+    """A mask, compiled. A policy that is read again has most of the masks that it had before."""
+    return re.compile(translate(glob))
+
+
+def ends(glob: str) -> tuple[str, str]:
+    """What each text that a mask fits begins with and ends with: what stands before and behind all wildcards."""
+    first = spellings.WILDCARD.search(glob)
+    return (glob[: first.start()], re.split(r"[*?\[\]]", glob)[-1]) if first else (glob, glob)
+
+
 def shortest(glob: str) -> int:
     """The length of the shortest text that a mask matches, in characters."""
     return len(_BRACKET.sub("?", glob).replace("*", ""))
@@ -45,7 +58,7 @@ def check_any(glob: str) -> Finding | None:
         return f"{glob!r} begins or ends with white space, or holds a control character", "Remove it"
     if "[" in _BRACKET.sub("", glob):
         return f'"{glob}" has a [ without its ]', "Close it, or write [[] for the character itself"
-    if "(?!)" in translate(glob):
+    if "[" in glob and "(?!)" in translate(glob):
         return f'"{glob}" holds a range that is empty and can never match', "Write the range from low to high"
     if re.search(r"\{[^{}]*,[^{}]*\}", glob):
         return f'"{glob}" can never match: braces are no wildcard', "Write a list with one mask for each"
@@ -121,6 +134,6 @@ def covers(wide: str, narrow: str) -> bool:
     if wide in ("*", narrow):
         return True
     if not has_wildcard(narrow):
-        return bool(re.match(translate(wide), narrow))
+        return bool(pattern(wide).match(narrow))
     head = wide[:-1]
     return wide.endswith("*") and not has_wildcard(head) and narrow.startswith(head)

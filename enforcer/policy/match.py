@@ -9,7 +9,7 @@ candidate and lets the strictest of them decide, so leaving a fact out never get
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from enum import IntEnum
 from fnmatch import fnmatchcase
 
@@ -97,6 +97,14 @@ def _named(masks: tuple[str, ...], device: Device) -> Answer:
     return Answer.PERHAPS if named else Answer.NO
 
 
+def names_of(device: Device) -> set[str]:
+    """All that a mask for a device can fit."""
+    names = set(device.aliases)
+    for resource in device.resources:
+        names.update((resource.lun, str(resource)))
+    return names
+
+
 def _acts_without_lun(rule: Rule) -> bool:
     """True if a rule names a device and needs no lease: it can speak where there is no LUN."""
     return bool(rule.match.device) and (rule.verdict is RuleVerdict.DENY or rule.mode is RuleMode.OFF)
@@ -119,6 +127,33 @@ def match_rule(rule: Rule, intent: Intent) -> Answer:
             return found
         answer = min(answer, found)
     return answer
+
+
+def rules_about(policy: Policy, intent: Intent) -> list[Rule]:
+    """The rules that may match an intent, in their order. All others surely do not, or add nothing to these."""
+    caller, of_mount = intent.caller, intent.kind is UseKind.MOUNT
+    known: dict[str, Collection[str] | None] = {
+        "device": (),
+        "source": _known(intent.source, of_mount and not intent.source_cut),
+        "target": _known(intent.target, of_mount),
+        "fstype": (intent.fstype,),
+        "unit": (caller.unit,) if caller.unit or caller.cgroup else None,
+        "exe": _known(caller.exe),
+        "comm": _known(caller.comm),
+        "uid": (str(caller.uid),),
+    }
+    if intent.device is not None:
+        known |= {"device": names_of(intent.device), "source": (), "fstype": _known(intent.fstype, of_mount)}
+    return policy.index.about(known)
+
+
+def _known(value: str, counts: bool = True) -> tuple[str] | None:
+    return (value,) if value and counts else None
+
+
+def rules_about_device(policy: Policy, device: Device) -> list[Rule]:
+    """The same for all that anybody may do with a device."""
+    return policy.index.about({"device": names_of(device), "source": ()})
 
 
 def conditions(rule: Rule, intent: Intent) -> Iterator[tuple[str, Answer]]:
@@ -168,3 +203,8 @@ def _of_subject(subject: Subject, caller: Caller) -> Iterator[tuple[str, Answer]
 def rules_of_type(policy: Policy, fstype: str) -> list[Rule]:
     """The rules that a mount of a type without a device may meet."""
     return [rule for rule in policy.rules if names_fstype(rule, fstype)]
+
+
+def rules_about_type(policy: Policy, fstype: str) -> list[Rule]:
+    """Of ``rules_of_type``, those that tell how a mount of the type is handled: the others only repeat them."""
+    return [rule for rule in policy.index.about({"device": (), "fstype": (fstype,)}) if names_fstype(rule, fstype)]

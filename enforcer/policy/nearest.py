@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
-from fnmatch import fnmatchcase
+from collections.abc import Collection, Iterator
 
 from enforcer.policy import spellings
+from enforcer.policy.name_table import NameTable
 
 _KIND = re.compile(r"wwn-0x|(?:eui|nvme|scsi|virtio|drbd|given)-|(?:vg|lv|serial|partuuid|partlabel):|/dev/mapper/")
 _SHORTEST = 4  # characters that say something
@@ -16,15 +16,40 @@ _WHOLE_NUMBER = 16  # digits of a WWN, which are unmistakable also inside a word
 
 def nearest(mask: str, names: Collection[str]) -> str:
     """A mask or name that fits one of ``names``, or "": other capitals, a * that was left out, or a name inside."""
-    small = mask.lower()
-    if small != mask and any(fnmatchcase(name, each) for each in spellings.meaning(small).surely for name in names):
-        return small
-    if len(mask) >= _SHORTEST and not spellings.WILDCARD.search(mask):
-        for start in spellings.meaning(mask).surely:
-            if any(name.startswith(start) and _KIND.match(name) for name in names):
-                return f"{mask}*"
-    inside = [(len(value), name) for name in names if (value := _value(name)) and _holds(small, value.lower(), name)]
-    return max(inside, default=(0, ""))[1]
+    return KnownNames(names).nearest(mask)
+
+
+class KnownNames:
+    """Names that somebody may have meant, for many masks."""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._all = NameTable(names)
+        self._kinds = NameTable(name for name in names if _KIND.match(name))
+        self._by_value: dict[str, list[str]] = {}  # in small letters
+        for name in names:
+            if value := _value(name):
+                self._by_value.setdefault(value.lower(), []).append(name)
+        self._lengths = sorted({len(value) for value in self._by_value})
+
+    def nearest(self, mask: str) -> str:
+        """As the function of this name."""
+        small = mask.lower()
+        if small != mask and any(True for each in spellings.meaning(small).surely for _ in self._all.fitting(each)):
+            return small
+        if len(mask) >= _SHORTEST and not spellings.WILDCARD.search(mask):
+            for start in spellings.meaning(mask).surely:
+                if any(True for _ in self._kinds.beginning(start)):
+                    return f"{mask}*"
+        inside = [(len(_value(name)), name) for value, name in self._in(small) if _holds(small, value, name)]
+        return max(inside, default=(0, ""))[1]
+
+    def _in(self, text: str) -> Iterator[tuple[str, str]]:
+        """The values that stand somewhere in a text, each with the names that have it."""
+        for length in self._lengths:
+            for start in range(len(text) - length + 1):
+                value = text[start : start + length]
+                for name in self._by_value.get(value, ()):
+                    yield value, name
 
 
 def _value(name: str) -> str:

@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.model.resource import UseKind
-from enforcer.policy import masks
+from enforcer.policy import masks, steps
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields, show_duration, suggest
 from enforcer.policy.message import problem_of
@@ -34,12 +34,15 @@ from enforcer.policy.rules import (
     Mask,
     Match,
     MultiAttached,
+    OnUmount,
     Policy,
     Rule,
     RuleMode,
     RuleVerdict,
+    SiteMode,
     Subject,
     UidMask,
+    only_recording,
 )
 
 DIRECTORIES = ("/usr/lib/enforcer/policy.d", "/etc/enforcer/policy.d")
@@ -51,17 +54,19 @@ MAX_UID = 0xFFFFFFFE  # 0xffffffff is "no user", credentials(7)
 # Every key there is, by table; policy/schema.json is tested against it.
 KEYS: dict[str, tuple[str, ...]] = {
     "": ("defaults", "rule"),
-    "defaults": ("implicit", "multi_attached", "unknown", "on_deadline", "on_daemon_dead", "deadline"),
-    "rule": ("id", "mode", "on", "match", "verdict", "errno", "wait", "message", "multi_attached"),
+    "defaults": ("implicit", "multi_attached", "unknown", "on_deadline", "on_daemon_dead", "deadline", "mode"),
+    "rule": (
+        *("id", "mode", "on", "match", "verdict", "errno", "wait", "message", "multi_attached"),
+        *("prepare", "undo_after_use", "on_mounted", "on_gone", "on_umount"),
+    ),
+    "rule.prepare": steps.KEYS,
     "rule.match": ("device", "fstype", "target", "source", "subject"),
     "rule.match.subject": ("unit", "uid", "exe", "comm"),
 }
 
 # Keys of the design that this version does not act on: never silently ignored.
 LATER_KEYS = {
-    "prepare": "Remove it; until it is supported, order the steps before the mount in its unit",
     "on_lost": "Remove it; until it is supported, lost leases are dealt with by fencing alone",
-    "on_umount": "Remove it; an umount is never held up by this version",
 }
 
 _MODE_REMEDIES = {
@@ -155,9 +160,12 @@ def _build(documents: Sequence[Document], problems: list[Problem], generation: i
         top = Fields(document, (), document.data, KEYS[""])
         tables.append(top.table("defaults", KEYS["defaults"]))
         rules += _rules(top)
-    defaults = Defaults()
+    defaults, all_audit = Defaults(), ""
     for table in reversed(tables):  # the first file has the last word
         defaults = _defaults(table, defaults)
+        if table.has("mode"):
+            audit = table.choice("mode", SiteMode, SiteMode.ENFORCE) is SiteMode.AUDIT
+            all_audit = f"{table.document.file}:{table.document.line(('defaults', 'mode'))}" if audit else ""
     _check_ids(rules)
     for rule, fields in rules:
         if rule.wait_s > defaults.deadline_s:
@@ -167,12 +175,14 @@ def _build(documents: Sequence[Document], problems: list[Problem], generation: i
         problems += sorted(document.problems, key=lambda problem: problem.line)
     if problems:
         raise PolicyErrors(dict.fromkeys(problems))
-    return Policy(
+    policy = Policy(
         rules=tuple(rule for rule, _ in rules),
         defaults=defaults,
         generation=generation,
         files=tuple(document.file for document in documents),
+        all_audit=all_audit,
     )
+    return only_recording(policy) if all_audit else policy
 
 
 def _defaults(table: Fields, base: Defaults) -> Defaults:
@@ -226,6 +236,11 @@ def _rule(fields: Fields) -> Rule:
         multi_attached=fields.boolean("multi_attached"),
         file=fields.document.file,
         line=fields.line,
+        prepare=steps.read(fields),
+        undo_after_use=fields.boolean("undo_after_use"),
+        on_umount=fields.choice("on_umount", OnUmount, OnUmount.REPORT) if fields.has("on_umount") else None,
+        on_mounted=steps.program(fields, "on_mounted", steps.EVENT_NAMES),
+        on_gone=steps.program(fields, "on_gone", steps.EVENT_NAMES),
     )
     _check_sense(rule, fields)
     return rule
@@ -238,13 +253,15 @@ def _on(fields: Fields) -> frozenset[UseKind]:
         return frozenset(RULE_USES)
     kinds: set[UseKind] = set()
     for index, word in enumerate(fields.strings("on")):
-        if word == UseKind.UMOUNT:
-            what = '"umount" in "on" is not supported by this version'
-            fields.problem(("on", index), what, "Remove it; an umount is never refused")
-        elif word in words:
+        if word in (*words, UseKind.UMOUNT):
             kinds.add(UseKind(word))
         else:
             fields.problem(("on", index), f'"on" cannot hold "{word}"', suggest(word, words))
+    if UseKind.UMOUNT in kinds and len(kinds) > 1:
+        fields.problem("on", '"umount" is in a rule with other uses', "Make a rule of its own for it")
+    if (UseKind.UMOUNT in kinds) is not fields.has("on_umount"):
+        what = "an umount is never refused" if UseKind.UMOUNT in kinds else '"on_umount" is for umounts'
+        fields.problem("on", what, 'Write on = ["umount"] and on_umount = "report", "stop" or "migrate"')
     return frozenset(kinds)
 
 
@@ -315,11 +332,20 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
     if match.source and match.device:
         what = 'the rule can never match: "source" is for types without a device, "device" for the others'
         fields.problem(("match", "source"), what, "Make two rules of it")
+    for key, command in (("on_mounted", rule.on_mounted), ("on_gone", rule.on_gone)):
+        if command and (match.source or (rule.on and UseKind.MOUNT not in rule.on)):
+            what = f'"{key}" never runs: the rule is not about mounts of devices'
+            fields.problem(key, what, f'Add "mount" to on, or remove {key}')
     for key, value in (("fstype", match.fstype), ("target", match.target), ("source", match.source)):
-        if value and rule.on and UseKind.MOUNT not in rule.on:
+        if value and rule.on and not rule.on & {UseKind.MOUNT, UseKind.UMOUNT}:
             what = f'"{key}" is a condition on mounts, but "on" has no mount'
             fields.problem(("match", key), what, f'Add "mount" to on, or remove {key}')
-    if match.source and rule.on - {UseKind.MOUNT}:
+    if fields.has("prepare") and rule.on and UseKind.MOUNT not in rule.on:
+        what = '"prepare" is for mounts, but "on" has no mount'
+        fields.problem("prepare", what, 'Add "mount" to on, or remove prepare')
+    if fields.has("undo_after_use") and not fields.has("prepare"):
+        fields.problem("undo_after_use", '"undo_after_use" without "prepare" takes nothing back', "Remove it")
+    if match.source and rule.on - {UseKind.MOUNT, UseKind.UMOUNT}:
         what = '"source" is a condition on mounts, but "on" has other uses too'
         fields.problem("on", what, 'Write on = ["mount"]; make another rule for the rest')
 

@@ -11,12 +11,14 @@ import errno
 import hashlib
 import json
 from collections.abc import Iterable
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from enum import StrEnum
 from fnmatch import fnmatchcase
 
 from enforcer.model.resource import UseKind
 from enforcer.policy import spellings
+from enforcer.policy.index import RuleIndex
+from enforcer.policy.steps import Step
 from enforcer.policy.words import Word
 
 MAX_DEADLINE_S = 30.0  # a sleeping BPF program stalls RCU Tasks Trace: nothing may wait longer
@@ -32,6 +34,13 @@ class RuleMode(StrEnum):
     ENFORCE = "enforce"
     AUDIT = "audit"  # asks the store and reports what enforce would have done; refuses nothing
     OFF = "off"  # lets through, and no later rule is asked
+
+
+class SiteMode(StrEnum):
+    """``mode`` in [defaults]."""
+
+    ENFORCE = "enforce"  # each rule has its own mode
+    AUDIT = "audit"  # no rule and no default refuses anything
 
 
 class RuleVerdict(Word):
@@ -66,6 +75,14 @@ class FailMode(Word):
     REFUSE = "deny"  # every ask
     REFUSE_GUARDED = "deny-guarded"  # asks that concern a guarded device or a type that a rule names
     DENY, DENY_GUARDED = "deny", "deny-guarded"  # older names
+
+
+class OnUmount(StrEnum):
+    """What is done about who is in the way of an umount. The umount itself is never refused."""
+
+    REPORT = "report"  # say who it is
+    STOP = "stop"  # have them stopped by who manages them
+    MIGRATE = "migrate"  # the same, and the cluster runs its resources on another node
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +159,11 @@ class Rule:
     multi_attached: bool | None = None  # what the administrator states: other nodes see these LUNs (not)
     file: str = ""
     line: int = 0
+    prepare: tuple[Step, ...] = ()  # what is done before a mount, in this order
+    undo_after_use: bool | None = None  # whether that is taken back when the filesystem is gone
+    on_mounted: tuple[str, ...] = ()  # program for a filesystem that it decided about, with arguments
+    on_gone: tuple[str, ...] = ()
+    on_umount: OnUmount | None = None  # what is done about who is in the way of an umount
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,8 +178,15 @@ class Defaults:
     deadline_s: float = DEFAULT_DEADLINE_S
 
 
+class _Indexed:
+    """Room for the index of a policy. It is no field: it is made from the rules, and is neither compared nor copied."""
+
+    __slots__ = ("_index",)
+    _index: RuleIndex
+
+
 @dataclass(frozen=True, slots=True)
-class Policy:
+class Policy(_Indexed):
     """All rules of all files in order. Equal digests mean equal verdicts."""
 
     rules: tuple[Rule, ...] = ()
@@ -165,14 +194,23 @@ class Policy:
     generation: int = 0
     files: tuple[str, ...] = ()  # in the order in which they were read, without the masked ones
     digest: str = field(default="", compare=False)  # set from the content when left empty
+    all_audit: str = field(default="", compare=False)  # file and line of [defaults] mode = "audit", if that holds
 
     def __post_init__(self) -> None:
         if not self.digest:
             object.__setattr__(self, "digest", digest_of(self.rules, self.defaults))
+        object.__setattr__(self, "_index", RuleIndex(self.rules))  # now, so that the first request does not wait for it
+
+    @property
+    def index(self) -> RuleIndex:
+        """Finds the rules that may be about a request."""
+        if not hasattr(self, "_index"):  # a copy, or read from a pickle
+            object.__setattr__(self, "_index", RuleIndex(self.rules))
+        return self._index
 
     def rule(self, rule_id: str) -> Rule | None:
         """The rule of that id."""
-        return next((rule for rule in self.rules if rule.id == rule_id), None)
+        return self.index.by_id(rule_id)
 
 
 def only_recording(policy: Policy) -> Policy:
@@ -181,6 +219,7 @@ def only_recording(policy: Policy) -> Policy:
     defaults = policy.defaults
     multi = MultiAttached.AUDIT if defaults.multi_attached is not MultiAttached.PERMIT else MultiAttached.PERMIT
     defaults = replace(defaults, multi_attached=multi, implicit=Implicit.PERMIT, unknown=Implicit.PERMIT)
+    defaults = replace(defaults, on_deadline=FailMode.REFUSE_GUARDED, on_daemon_dead=FailMode.REFUSE_GUARDED)
     return replace(policy, rules=rules, defaults=defaults, digest="")
 
 
@@ -190,13 +229,20 @@ def digest_of(rules: Iterable[Rule], defaults: Defaults) -> str:
     File names, lines, comments and white space do not enter, so nodes that split their files differently but
     decide alike compare equal.
     """
-    form = {
-        "format": 1,
-        "defaults": {item.name: getattr(defaults, item.name) for item in fields(defaults)},
-        "rules": [_rule_form(rule) for rule in rules],
-    }
-    text = json.dumps(form, sort_keys=True, ensure_ascii=True, separators=(",", ":"))
-    return hashlib.sha256(text.encode("ascii")).hexdigest()
+    digest = hashlib.sha256()
+    digest.update(b'{"defaults":%s,"format":1,"rules":[' % _canonical(_defaults_form(defaults)))
+    for place, rule in enumerate(rules):  # one by one: no other thread runs while one value is written as JSON
+        digest.update((b"," if place else b"") + _canonical(_rule_form(rule)))
+    digest.update(b"]}")
+    return digest.hexdigest()
+
+
+def _canonical(form: dict[str, object]) -> bytes:
+    return json.dumps(form, sort_keys=True, ensure_ascii=True, separators=(",", ":")).encode("ascii")
+
+
+def _defaults_form(defaults: Defaults) -> dict[str, object]:
+    return {item.name: getattr(defaults, item.name) for item in fields(defaults)}
 
 
 def _rule_form(rule: Rule) -> dict[str, object]:
@@ -206,6 +252,7 @@ def _rule_form(rule: Rule) -> dict[str, object]:
     """
     match = rule.match
     surely, perhaps = spellings.masks(match.device)
+    prepare = {"prepare": [asdict(step) for step in rule.prepare], "undo": rule.undo_after_use} if rule.prepare else {}
     subject = {name: str(getattr(match.subject, name) or "") for name in ("unit", "uid", "exe", "comm")}
     return {
         "id": rule.id,
@@ -223,4 +270,5 @@ def _rule_form(rule: Rule) -> dict[str, object]:
         "wait_s": rule.wait_s,
         "message": rule.message,
         "multi_attached": rule.multi_attached,
+        **prepare,  # a policy without it keeps the digest that older versions give it
     }

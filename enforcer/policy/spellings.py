@@ -45,6 +45,9 @@ _UUID = re.compile(r"[0-9A-Fa-f]{8}(?:-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}")
 _OTHER_LINKS = ("lvm-pv-uuid-", "dm-uuid-", "md-uuid-", "md-name-")  # in /dev/disk/by-id, for what lies on a disk
 
 
+_REMEMBERED = 1 << 15  # masks: more than a policy has, for each is looked up several times while it is read and checked
+
+
 class Meaning(NamedTuple):
     """What a mask stands for, as masks for the names of devices."""
 
@@ -54,7 +57,7 @@ class Meaning(NamedTuple):
     remedy: str = ""
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=_REMEMBERED)
 def meaning(mask: str) -> Meaning:
     """What a device mask of a rule stands for."""
     text = re.sub(r"^(/dev/disk/by-id/|[Ii][Dd]=)", "", mask)
@@ -64,7 +67,7 @@ def meaning(mask: str) -> Meaning:
     return _unclear(mask, text)
 
 
-@lru_cache(maxsize=1024)
+@lru_cache(maxsize=_REMEMBERED)
 def masks(written: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """What a rule's masks surely and perhaps match."""
     meanings = [meaning(mask) for mask in written]

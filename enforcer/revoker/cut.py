@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""When the session is not renewed in time: filesystems down, disks off, proof; or else the machine is reset.
+"""When the session is not renewed in time: commands ended, filesystems down, disks off, proof; or else the machine is
+reset.
 
 The thread that keeps the time touches no device. What may hang is done by workers that exist from the start, so that
 nothing has to be allocated when memory may have to be swapped to the very disk that is cut. Whatever a worker cannot
@@ -21,9 +22,11 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from enforcer.lost import files
+from enforcer.lost import files, groups
 from enforcer.lost.files import BEAT_NS, Beat, Deadline, Promise
+from enforcer.lost.named import NAMED, read_named
 from enforcer.model.clock import boot_ns
+from enforcer.model.escape import for_terminal
 from enforcer.revoker import filesystems
 from enforcer.revoker.disks import COUNTS, Disk
 
@@ -79,6 +82,7 @@ class Revoker:
         self._workers, self._shutdowns = Workers(), Workers()  # a filesystem that hangs must not keep a disk on
         self._deadline: Deadline | None = None
         self._promises: tuple[Promise, ...] = ()
+        self._groups: dict[Path, str] = {}  # control group of a command that has to end -> name of its lease
         self._disks: dict[str, Disk] = {}
         self._signs: dict[str, tuple[int, int, int]] = {}
         before = files.read_beat(run_dir)  # of the one before us in this boot
@@ -90,7 +94,7 @@ class Revoker:
     @property
     def due_ns(self) -> int | None:
         """When the cut has to begin; None if nothing is promised. A promise without a deadline is overdue."""
-        if not self._promises:
+        if not self._promises and not self._groups:
             return None
         return self._deadline.stop_ns if self._deadline is not None else 0
 
@@ -108,11 +112,16 @@ class Revoker:
         if due_ns is None or boot_ns() < due_ns:
             self._forget_what_is_back()
             return
+        # a command may hang on a disk until that is cut: so both are under way together
+        ending, end_ns = self._groups, max(due_ns + self._budget_ns, boot_ns() + LATE_NS)
+        ended = self._workers.start(partial(self._end, tuple(ending), end_ns)) if ending else None
         if self._unknown:
             self.give_up(self._unknown)
         missing = [disk for disk in self._disks.values() if boot_ns() - self._cut.get(disk.name, 0) > AGAIN_NS]
         if missing:
             self._silence(missing, due_ns)
+        if ended is not None:
+            self._await_end(ended, end_ns)
 
     def may_end(self, *, keeper_runs: bool) -> bool:
         """True if nobody relies on this process: nothing is promised, all of it is cut, or the keeper goes on renewing.
@@ -120,14 +129,16 @@ class Revoker:
         Then another one can be started in time. At shutdown the keeper has ended before, and what could not be
         unmounted may be written to for longer than the session lasts.
         """
-        return keeper_runs or not self._promises or not self._disks.keys() - self._cut.keys()
+        if keeper_runs or not (self._promises or self._groups):
+            return True
+        return not self._groups and not self._disks.keys() - self._cut.keys()
 
     def overdue(self) -> bool:
         """True if the time for the cut is over and it is not proven."""
         due_ns = self.due_ns
         if due_ns is None or boot_ns() < due_ns + self._budget_ns:
             return False
-        return bool(self._unknown or self._disks.keys() - self._cut.keys())
+        return bool(self._unknown or self._groups or self._disks.keys() - self._cut.keys())
 
     def give_up(self, why: str) -> None:
         """The promise cannot be kept in any other way."""
@@ -146,6 +157,10 @@ class Revoker:
         if sign := self._changed(files.PROMISED):
             self._promises = files.read_promises(self._run_dir)
             self._signs[files.PROMISED] = sign
+        if sign := self._changed(NAMED):
+            promised = {Path(lease.group): lease.name for lease in read_named(self._run_dir) if lease.promised}
+            self._groups = {group: name for group, name in promised.items() if group.exists()}  # or it has ended
+            self._signs[NAMED] = sign
         wanted = {name for promise in self._promises for name in promise.lowest}
         self._unknown = ""
         for name in sorted((wanted | self._cut.keys()) - self._disks.keys()):
@@ -171,7 +186,9 @@ class Revoker:
         self._beat_ns = boot_ns()
         try:
             cut = tuple(sorted(self._cut))
-            beat = Beat(self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown)
+            beat = Beat(
+                self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown, ends_groups=True
+            )
             files.write_beat(self._run_dir, beat)
         except OSError as error:
             log.error("no sign of life could be given: %s", error)
@@ -181,6 +198,24 @@ class Revoker:
             self._failed = why
             self._say(why)
             self._beat(now=True)
+
+    def _end(self, ending: tuple[Path, ...], end_ns: int) -> None:
+        """All of these commands, the last one no later than the first. Ends with an error if the time is over."""
+        for group in ending:
+            with contextlib.suppress(OSError):
+                groups.kill(group)
+        until_s = time.monotonic() + (end_ns - boot_ns()) / 1e9
+        if left := [group.name for group in ending if not groups.end(group, until_s)]:
+            raise TimeoutError(f"{' '.join(left)} did not end")
+
+    def _await_end(self, ended: threading.Event, end_ns: int) -> None:
+        self._await(ended, end_ns)
+        if not ended.is_set():
+            self.give_up(f"a command under a lease did not end within {self._budget_ns / 1e9:g} s")
+            return
+        names = ", ".join(map(for_terminal, self._groups.values()))
+        self._say(f"the session was not renewed: what ran under these leases was ended: {names}")
+        self._groups = {}  # nobody can enter them any more
 
     def _silence(self, disks: list[Disk], due_ns: int) -> None:
         """Cut these disks, prove it, or reset."""

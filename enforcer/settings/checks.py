@@ -10,6 +10,7 @@ from enforcer.settings.readers import path_problem
 from enforcer.settings.sections import SETTINGS, OnConflict, Settings, Store, StoreKind
 
 LEAST_WATCHDOG_S = 2.0
+_TIMES = (("store", "ttl"), ("store", "renew"), ("store", "io_timeout"), ("lost", "cut"), ("lost", "watchdog_timeout"))
 _INSTEAD = {
     StoreKind.SQLITE: "no other node ever takes over what the sqlite store holds",
     StoreKind.SANLOCK: "sanlock itself resets a node that cannot renew, through wdmd",
@@ -19,21 +20,24 @@ _INSTEAD = {
 
 def check(settings: Settings, document: Document) -> None:
     """What is right key by key and wrong together."""
+    unread = {path[:2] for path in document.wrong}  # these have a stand-in value now
     deadlines = settings.deadlines()
-    if what := deadlines.problem():
+    if unread.isdisjoint(_TIMES) and (what := deadlines.problem()):
         places = [("store", "renew"), ("store", "ttl"), *(("lost", s.key) for s in SETTINGS if s.section == "lost")]
         remedy = f"Raise ttl, or set renew to {show_duration(deadlines.most_renew_s)} or less"
         document.problem(next((place for place in places if place in document.lines), places[1]), what, remedy)
-    if settings.lost.watchdog and settings.lost.watchdog_timeout_s < LEAST_WATCHDOG_S:
+    if unread.isdisjoint(_TIMES) and settings.lost.watchdog and settings.lost.watchdog_timeout_s < LEAST_WATCHDOG_S:
         what = "the watchdog's time-out is too short: it is programmed with half of it, in whole seconds"
         document.problem(("lost", "watchdog_timeout"), what, f"Set it to {LEAST_WATCHDOG_S:g}s or more")
     _check_lost(settings, document)
     if settings.daemon.on_conflict is OnConflict.CUT:
         what = '"cut" cannot be done: nothing in this version ends a use by force'
         document.problem(("daemon", "on_conflict"), what, 'Set on_conflict = "alert"')
+    check_fencing(settings.fencing, document)
+    if any(("store", s.key) in unread for s in SETTINGS if s.section == "store" and s.key not in ("ttl", "renew")):
+        return
     if settings.store.kind is StoreKind.ETCD and not settings.store.endpoints:
         document.problem(("store", "kind"), "the etcd store has no endpoints", 'Add endpoints = ["https://host:2379"]')
-    check_fencing(settings.fencing, document)
     _check_access(settings.store, document)
     if settings.store.kind is StoreKind.EXTERNAL:
         _check_external(settings.store, document)

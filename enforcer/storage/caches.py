@@ -14,6 +14,7 @@ import errno
 import hashlib
 import os
 import struct
+from typing import NamedTuple
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
@@ -24,6 +25,9 @@ BLKFLSBUF = 0x1261
 BLKSSZGET = 0x1268
 
 _GPT = b"EFI PART"
+#: Types of DOS partitions that hold filesystems, volumes or nothing: no extended ones, none of BSD, Solaris or Minix
+#: (their tables lie inside), and not 0x82, which is Linux swap or Solaris.
+_PLAIN = frozenset({0x00, 0x07, 0x0B, 0x0C, 0x83, 0x8E, 0xEF, 0xFD})
 
 
 def drop_caches(disks: DiskAccess, dev: DevNum) -> None:
@@ -52,19 +56,38 @@ def reread_partitions(disks: DiskAccess, dev: DevNum) -> bool:
     return True
 
 
-def partition_digest(disks: DiskAccess, dev: DevNum) -> str:
-    """A digest of the partition table on the disk itself, read past every cache. Raises OSError.
+class TableSeen(NamedTuple):
+    """A partition table as it was on the disk at one moment."""
+
+    digest: str  # another one for another table
+    whole: str  # of all that tells where the partitions lie; "" if more of the disk than its beginning does
+
+
+def partition_table(disks: DiskAccess, dev: DevNum) -> TableSeen:
+    """Look at the table on the disk itself, past every cache. Raises OSError."""
+    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        block: int = struct.unpack("=i", disk.ioctl(BLKSSZGET, bytes(4)))[0]
+        head = disk.read(0, max(2 * block, 4096))
+    return TableSeen(table_digest(head, block), hashlib.sha256(head).hexdigest() if _is_all(head, block) else "")
+
+
+def _is_all(head: bytes, block: int) -> bool:
+    """True if nothing but the first blocks of a disk tells where its partitions lie.
+
+    That is so for a GPT, whose header has the checksum of the entries, and for an MBR with types that have no table of
+    their own inside. A type that is not known here may be one of those.
+    """
+    if len(head) < max(512, block + 8) or head[510:512] != b"\x55\xaa":
+        return False
+    return head[block : block + 8] == _GPT or all(head[at] in _PLAIN for at in range(450, 510, 16))
+
+
+def table_digest(head: bytes, block: int) -> str:
+    """Digest of the table in the first two blocks of a disk; ``block`` is the logical block size in bytes.
 
     It covers the MBR's table and, through its checksum of the entries, a GPT. Logical partitions in an
     extended DOS partition are not covered: their tables are scattered over the disk.
     """
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
-        block: int = struct.unpack("=i", disk.ioctl(BLKSSZGET, bytes(4)))[0]
-        return table_digest(disk.read(0, max(2 * block, 4096)), block)
-
-
-def table_digest(head: bytes, block: int) -> str:
-    """Digest of the table in the first two blocks of a disk; ``block`` is the logical block size in bytes."""
     digest = hashlib.sha256(head[440:512])  # disk signature and the four MBR entries
     header = head[block : block + 92]  # UEFI 5.3.2: 92 bytes, with the CRC of the entries at 88
     if header.startswith(_GPT):

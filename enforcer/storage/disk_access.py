@@ -19,10 +19,11 @@ import fcntl
 import mmap
 import os
 import stat
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
@@ -45,6 +46,14 @@ class Patience:
 
     within_s: float  #: for so many seconds
     at_once: int = 1  #: so many threads for one disk
+
+
+class Question(NamedTuple):
+    """One of several that :meth:`DiskAccess.ask_in_turn` asks. The fields are what :meth:`DiskAccess.ask` takes."""
+
+    patience: Patience
+    about: DevNum
+    ask: Callable[[], Any]
 
 
 #: For :meth:`DiskAccess.uses`. A process may be hard to look at: some filesystems ask their server about open files.
@@ -101,7 +110,7 @@ class DiskAccess:
         ``root``: where /dev, /proc and /sys are.
         """
         self.root, self._scratch = root, scratch
-        self._asked: dict[tuple[Patience, Hashable], set[asyncio.Task[Any]]] = {}
+        self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
 
     def exists(self, dev: DevNum) -> bool:
         """True if the kernel has such a device now."""
@@ -153,13 +162,59 @@ class DiskAccess:
         async with asyncio.timeout(patience.within_s):
             while len(before := self._asked.get(key, set())) >= patience.at_once:
                 await asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED)
-            task = asyncio.create_task(asyncio.to_thread(question))
-            self._asked.setdefault(key, set()).add(task)
-            task.add_done_callback(lambda done: self._answered(key, done))
+            task = self._in_thread(question, [key])
             await asyncio.wait({task})
         return task.result()
 
-    def _answered(self, key: tuple[Patience, Hashable], done: asyncio.Task[Any]) -> None:
+    async def ask_in_turn(self, questions: Sequence[Question]) -> list[Any]:
+        """For each question its answer, or the exception that it has raised. All are called in one thread.
+
+        Handing over to a thread takes longer than most answers. Each question has its own patience. After one that is
+        not answered in time, the others are not waited for: a TimeoutError stands for each of them.
+        """
+        keys = [(each.patience, each.about) for each in questions]
+        if any(len(self._asked.get(key, ())) >= key[0].at_once for key in keys):
+            return await self._ask_singly(questions)
+        clock = asyncio.get_running_loop().time
+        answers, since = list[Any](), [clock()]
+
+        def ask_all() -> None:
+            for each in questions:
+                try:
+                    answer = each.ask()
+                except Exception as error:
+                    answer = error
+                since[0] = clock()
+                answers.append(answer)
+
+        task, left_s = self._in_thread(ask_all, keys), 1.0
+        while not task.done() and left_s > 0:
+            now_at = min(len(answers), len(questions) - 1)
+            left_s = since[0] + questions[now_at].patience.within_s - clock()
+            await asyncio.wait({task}, timeout=max(0.0, left_s))
+        given = answers[: len(questions)]
+        return given + [TimeoutError() for _ in questions[len(given) :]]
+
+    async def _ask_singly(self, questions: Sequence[Question]) -> list[Any]:
+        """The same while an earlier thread still waits for one of these disks: each question waits for its turn."""
+        answers = list[Any]()
+        for each in questions:
+            try:
+                answers.append(await self.ask(*each))
+            except TimeoutError as late:
+                return answers + [late for _ in questions[len(answers) :]]
+            except Exception as error:
+                answers.append(error)
+        return answers
+
+    def _in_thread(self, work: Callable[[], T], keys: Sequence[tuple[Patience, Hashable]]) -> asyncio.Future[T]:
+        task = asyncio.get_running_loop().run_in_executor(None, work)
+        for key in keys:
+            self._asked.setdefault(key, set()).add(task)
+            task.add_done_callback(partial(self._answered, key))
+        return task
+
+    def _answered(self, key: tuple[Patience, Hashable], done: asyncio.Future[Any]) -> None:
         self._asked[key].discard(done)
         if not self._asked[key]:
             del self._asked[key]

@@ -172,6 +172,17 @@ def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
     return place((DmTarget(start, length, escape(kind.partition(b"\0")[0]), params),))
 
 
+def open_count(disks: DiskAccess, dev: DevNum) -> int:
+    """How many times a map is open, by whomever. Raises OSError if there is no such map."""
+    number = dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
+    request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, b"", b""))
+    request += bytes(_DM_IOCTL_BYTES - len(request))
+    with disks.device_mapper() as mapper:
+        mapper.ioctl(DM_DEV_STATUS, request)
+    count: int = _HEADER.unpack_from(request)[6]
+    return count
+
+
 def place(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:
     """What :func:`linear` says of a map that has, or would have, these targets."""
     if len(targets) != 1 or targets[0].type != "linear":

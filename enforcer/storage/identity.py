@@ -111,9 +111,9 @@ class Identities:
     def resolve(self, dev: DevNum) -> Device:
         """The device as it is now. Never raises: what cannot be resolved has ``problem`` set."""
         for _ in range(3):
-            before = self._generation(dev)
+            before = self.generation(dev)
             device = self._describe(dev)
-            if before == self._generation(dev):
+            if before == self.generation(dev):
                 return device
         return Device(dev, str(dev), (), (), problem=f"{dev} kept changing while it was looked at")
 
@@ -154,7 +154,8 @@ class Identities:
                     return sysfs.read_dev(self.root / "sys/block" / entry)
         return None
 
-    def _generation(self, dev: DevNum) -> tuple[str, str] | None:
+    def generation(self, dev: DevNum) -> tuple[str, str] | None:
+        """Another one for each device that gets this number, None if there is none."""
         try:
             return sysfs.generation(self.root, dev)
         except sysfs.Unreadable:

@@ -37,6 +37,8 @@ class Mount:
     fstype: str
     source: bytes
     options: bytes  # those of the superblock
+    parent: int = 0  # id of the mount that it lies on
+    root: bytes = b"/"  # the directory of the filesystem that is seen there; of a namespace file, its name
 
     @property
     def shown_target(self) -> str:
@@ -58,11 +60,13 @@ def parse(data: bytes) -> tuple[Mount, ...]:
         if not dash or len(fields) < 6 or len(rest) < 2:
             continue
         try:
-            number, dev = int(fields[0]), DevNum.parse(fields[2].decode("ascii"))
+            number, parent, dev = int(fields[0]), int(fields[1]), DevNum.parse(fields[2].decode("ascii"))
         except ValueError:
             continue
         options = rest[2] if len(rest) > 2 else b""
-        found.append(Mount(number, dev, unescape(fields[4]), escape(unescape(rest[0])), unescape(rest[1]), options))
+        fstype, source = escape(unescape(rest[0])), unescape(rest[1])
+        root, target = unescape(fields[3]), unescape(fields[4])
+        found.append(Mount(number, dev, target, fstype, source, options, parent, root))
     return tuple(found)
 
 

@@ -118,12 +118,16 @@ def device_dir(root: Path, dev: DevNum) -> Path | None:
     """The real directory of a device below ``root``/sys/devices, or None if the kernel has no such device."""
     link = root / "sys/dev/block" / str(dev)
     try:
-        target = Path(os.path.realpath(link, strict=True))
+        fd = os.open(link, os.O_PATH | os.O_CLOEXEC)  # realpath would make a system call for each part of the path
+        try:
+            target = os.readlink(f"/proc/self/fd/{fd}")  # noqa: PTH115, a Path takes longer than the call
+        finally:
+            os.close(fd)
     except OSError as error:
         if error.errno in _MISSING:
             return None
         raise Unreadable(f"cannot follow {escape(os.fsencode(link))}: {os.strerror(error.errno or 0)}") from error
-    return target
+    return None if target.endswith(" (deleted)") else Path(target)  # d_path, fs/d_path.c
 
 
 def all_devices(root: Path) -> tuple[DevNum, ...]:

@@ -23,15 +23,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.model.files import cached_stat
+from enforcer.model.places import SYSTEM_PATHS as SYSTEM_PATHS
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts
 from enforcer.storage.identity import Identities
 from enforcer.storage.nodes import below_root, filesystem_of
 from enforcer.storage.sysfs import Unreadable
-
-#: Paths that hold the system, most telling first: the first reason found for a device is the one that is
-#: shown.
-SYSTEM_PATHS = ("/", "/usr", "/etc", "/boot", "/boot/efi", "/var")
 
 SWAP = "holds active swap"
 _LAYERS = frozenset({b"lowerdir", b"lowerdir+", b"upperdir", b"workdir", b"datadir+"})

@@ -21,6 +21,8 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import mounts, nodes
 from enforcer.storage.sysfs import Unreadable, all_devices, device_dir, linked_devices
 
+MOUNTED_AT = "mounted at "  # how the sentence begins that tells of a mount
+
 
 @dataclass(frozen=True, slots=True)
 class Writer:
@@ -43,7 +45,7 @@ class Usage:
     def sentence(self) -> str:
         """One clause for ``Device.in_use``: the plainest use that there is, or ""."""
         if self.mounted_at:
-            return f"mounted at {self.mounted_at[0]}"
+            return f"{MOUNTED_AT}{self.mounted_at[0]}"
         if self.swap:
             return "active swap"
         if self.holders:

@@ -1,17 +1,24 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """One cluster of three nodes for the files that ask it, for it takes its time to come up; figures at the end.
 
-A test that failed leaves it as it likes, so the next one gets it made anew: one fault, one failure.
+A test that failed leaves it as it likes, and so do some others: the next one gets it made anew.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
+
+sys.path.append(str(Path(__file__).parents[1] / "stores"))
+sys.path.append(str(Path(__file__).parents[1] / "unit"))
+sys.path.append(str(Path(__file__).parents[1] / "unit/cluster"))
+sys.path.append(str(Path(__file__).parents[1] / "unit/released"))
+
 from lab_pacemaker import Lab, loop_device
 
 from tools.at_end import pytest_sessionfinish as pytest_sessionfinish
@@ -23,7 +30,6 @@ from tools.lab.debian import RELEASES
 from tools.test import UNTIL
 
 THREE = pytest.StashKey[Lab]()
-SPOILT = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -56,7 +62,7 @@ def root(request: pytest.FixtureRequest) -> Path | None:
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed and THREE in item.session.stash:
-        item.session.stash[SPOILT] = True
+        item.session.stash[THREE].spoilt = True
     return report
 
 
@@ -64,11 +70,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("full") and time.time() > float(os.environ.get(UNTIL, "inf")):
         pytest.skip("no time left on this machine")
-    stash = item.session.stash
-    if stash.get(SPOILT, False) and {"three_nodes", "manager"} & set(getattr(item, "fixturenames", ())):
-        stash[SPOILT] = False
-        stash[THREE].close()
-        stash[THREE].__enter__()
+    lab = item.session.stash.get(THREE, None)
+    if lab is not None and lab.spoilt and {"three_nodes", "manager"} & set(getattr(item, "fixturenames", ())):
+        lab.close()
+        lab.__enter__()
 
 
 @pytest.fixture(scope="session")

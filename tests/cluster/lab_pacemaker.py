@@ -80,6 +80,7 @@ class Lab:
         self, place: Path, device: str, *, count: int = 3, stonith: bool = True, root: Path | None = None
     ) -> None:
         self.place, self.device, self.count, self.stonith, self.root = place, device, count, stonith, root
+        self.spoilt = False  # whoever uses it next needs it made anew
         self.children: list[subprocess.Popen[bytes]] = []
         self.nodes = [Node(self, number) for number in range(1, count + 1)]
 
@@ -91,6 +92,7 @@ class Lab:
         return next(node for node in self.nodes if node.name == name)
 
     def __enter__(self) -> Lab:
+        self.spoilt = False
         self.place.mkdir(parents=True, exist_ok=True)
         self.log = (self.place / "stderr").open("ab")
         self.power = PowerSwitch(self, self.place / POWER)
@@ -218,6 +220,7 @@ class Lab:
         return ""
 
     def close(self) -> None:
+        self.spoilt = True
         self.power.close()
         for child in self.children:
             child.kill()

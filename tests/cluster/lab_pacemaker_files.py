@@ -123,6 +123,10 @@ case $1 in
   meta-data) echo '<resource-agent name="LVM-activate"><parameters/><actions/></resource-agent>';;
 esac
 """
+# Our own agent, from the checkout.
+LEASE = f"""#!/bin/sh
+PYTHONPATH={Path(__file__).resolve().parents[2]} exec /usr/bin/python3 -m enforcer.cli.ocf_lease "$@"
+"""
 AGENTS = {"Filesystem": FILESYSTEM, "LVM-activate": LVM_ACTIVATE}
 
 
@@ -152,6 +156,7 @@ class Files:
         asking = WRAPPER.format(ask=" ".join(ask), device=self.device, place=self.place)
         for name, text in AGENTS.items():
             _script(self.place / "ocf/lab" / name, asking + text)
+        _script(self.place / "ocf/enforcer/lease", LEASE)
 
 
 def _script(path: Path, text: str) -> None:

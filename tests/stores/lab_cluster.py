@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -34,6 +33,7 @@ from enforcer.model.lease import Denied, Granted, Holder
 from enforcer.model.resource import Mode
 from enforcer.settings import Store
 from tools.lab.etcd import program
+from tools.lab.ports import free_ports
 
 GFS_CLUSTERD = Path(__file__).resolve().parents[2] / "tools/examples/gfs_clusterd.py"
 
@@ -82,13 +82,6 @@ class EtcdServer:
         self.process.send_signal(signal.SIGCONT)
 
 
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
-
-
 def serve(
     data: Path, *, scheme: str = "http", options: Sequence[str] = (), etcd: str = "", health: str = ""
 ) -> EtcdServer:
@@ -97,7 +90,7 @@ def serve(
     ``etcd``: the path of the program, if not that of all tests. ``health``: where it tells its health, if ``options``
     have moved that.
     """
-    client, peer, metrics = (f"http://127.0.0.1:{_free_port()}" for _ in range(3))
+    client, peer, metrics = (f"http://127.0.0.1:{port}" for port in free_ports(3))
     client = client.replace("http:", f"{scheme}:")
     command = [etcd or program(), "--name", "one", "--data-dir", str(data / "etcd"), "--unsafe-no-fsync"]
     command += ["--listen-client-urls", client, "--advertise-client-urls", client]

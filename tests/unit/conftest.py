@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""How many examples a property is tried on: few here, because every change runs them, and many in a soak.
+"""How many examples a property is tried on: few here, because somebody waits for them, more in CI.
 
 ``HYPOTHESIS_PROFILE=soak pytest tests/unit`` tries each property on thousands. No example has a time limit: how long
 one takes says how busy the machine is.
@@ -7,11 +7,27 @@ one takes says how busy the machine is.
 
 from __future__ import annotations
 
+import gc
 import os
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 ANY_SPEED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
-settings.register_profile("quick", max_examples=50, **ANY_SPEED)
+settings.register_profile("quick", max_examples=25, **ANY_SPEED)
+settings.register_profile("all", max_examples=100, **ANY_SPEED)
 settings.register_profile("soak", max_examples=5000, **ANY_SPEED)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "thorough: takes its time, so `make unit` leaves it to `make test`")
+
+
+gc.disable()  # there is no garbage while thousands of tests are collected
+
+
+def pytest_collection_finish() -> None:
+    """The collector need not look at the tests again and again."""
+    gc.freeze()
+    gc.enable()

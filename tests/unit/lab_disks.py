@@ -37,6 +37,7 @@ class Does(Enum):
     COUNT = auto()  # opens it so that the kernel counts who has it open
     DROP = auto()  # writes back and drops what is cached
     TABLE = auto()  # reads the partition table
+    LIST = auto()  # has another program read it
     REREAD = auto()  # has the kernel read the partition table
     MARKS = auto()  # reads what stands at its beginning
     READ = auto()  # reads anything else
@@ -61,6 +62,7 @@ class LabDisks(DiskAccess):
         self.first: dict[tuple[Does, DevNum], Callable[[], object]] = {}  # what happens before it is done
         self.targets: dict[DevNum, Target] = {}
         self.linear: dict[DevNum, tuple[int, int]] = {}  # maps of one piece: where it begins, how long it is
+        self.opens: dict[DevNum, int] = {}  # maps, and how many times they are open
         self._files: dict[DevNum, int] = {}
         weakref.finalize(self, _close, self._files)
 
@@ -91,9 +93,9 @@ class LabDisks(DiskAccess):
     def remove(self, dev: DevNum) -> None:
         os.close(self._files.pop(dev))
 
-    def partition(self, dev: DevNum, start: int, size: int) -> None:
+    def partition(self, dev: DevNum, start: int, size: int, kind: int = 0x83) -> None:
         """An MBR with one partition, in sectors."""
-        self.write(dev, _TABLE_AT, struct.pack("<B3xB3xII", 0, 0x83, start, size).ljust(64, b"\0") + b"\x55\xaa")
+        self.write(dev, _TABLE_AT, struct.pack("<B3xB3xII", 0, kind, start, size).ljust(64, b"\0") + b"\x55\xaa")
 
     def hang(self, what: Does, dev: DevNum) -> threading.Event:
         """Whoever does it waits in the kernel until the event is set."""
@@ -125,28 +127,33 @@ class LabDisks(DiskAccess):
         if flags & os.O_EXCL:
             self.does(Does.CLAIM, dev)
         fd = os.open(f"/proc/self/fd/{self._files[dev]}", os.O_RDONLY)
+        disk = _LabDisk(self, dev, fd, direct=bool(flags & os.O_DIRECT))
         try:
-            yield _LabDisk(self, dev, fd, direct=bool(flags & os.O_DIRECT))
+            yield disk
+            if not disk.asked and not flags & os.O_EXCL:
+                self.does(Does.LIST, dev)
         finally:
             os.close(fd)
 
     @contextlib.contextmanager
     def device_mapper(self) -> Iterator[OpenDisk]:
-        yield _Mapper(self.linear)
+        yield _Mapper(self.linear, self.opens)
 
 
 class _LabDisk(OpenDisk):
     def __init__(self, disks: LabDisks, dev: DevNum, fd: int, *, direct: bool) -> None:
         super().__init__(fd)
         self.disks, self.dev, self.direct = disks, dev, direct
-        self.asked_size = False
+        self.asked = self.asked_size = False
 
     def read(self, offset: int, length: int) -> bytes:
+        self.asked = True
         if not self.asked_size:
             self.disks.does(Does.MARKS if (offset, length) == (0, HEAD_BYTES) else Does.READ, self.dev)
         return super().read(offset, length)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
+        self.asked = True
         if request == caches.BLKSSZGET:
             self.asked_size = True
             self.disks.does(Does.TABLE if self.direct else Does.COUNT, self.dev)
@@ -170,12 +177,15 @@ class _LabDisk(OpenDisk):
 class _Mapper(OpenDisk):
     """Device-mapper, which knows maps of one linear target (include/uapi/linux/dm-ioctl.h)."""
 
-    def __init__(self, linear: dict[DevNum, tuple[int, int]]) -> None:
+    def __init__(self, linear: dict[DevNum, tuple[int, int]], opens: dict[DevNum, int]) -> None:
         super().__init__(-1)
-        self.linear = linear
+        self.linear, self.opens = linear, opens
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
         dev = decode_dev(struct.unpack_from("=Q", argument, 40)[0])
+        if request == dmtable.DM_DEV_STATUS and dev in self.opens:
+            struct.pack_into("=i", argument, 24, self.opens[dev])  # open_count
+            return 0
         if request != dmtable.DM_TABLE_STATUS or dev not in self.linear:
             raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
         start, size = self.linear[dev]

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,19 +21,37 @@ WITNESS = ROOT / "tools/witness"  # goes into the wheel too, as package data
 MAY = {
     "": {"old_paths"},
     "old_paths": set(),
+    "client": set(),
     "model": set(),
     "policy": {"model"},
     "lost": {"model"},
     "settings": {"model", "policy", "lost"},
     "audit": {"model", "policy", "settings"},
+    "history": {"model", "policy", "audit"},
     "cluster": {"model", "policy", "settings", "lost"},
     "kernel": {"model", "policy", "settings"},
     "storage": {"model", "policy", "settings"},
+    "uses": {"model", "storage", "cluster"},
+    "umount": {"model", "storage", "uses", "cluster"},
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {"", "model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage", "workflow"},
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
     "revoker": {"", "model", "settings", "lost"},
-    "cli": {"", "model", "policy", "settings", "audit", "kernel", "cluster", "storage"},
+    "cli": {
+        "",
+        "client",
+        "model",
+        "policy",
+        "settings",
+        "lost",
+        "audit",
+        "history",
+        "kernel",
+        "cluster",
+        "storage",
+        "uses",
+        "umount",
+    },
 }
 # What each folder of a part may import of the others. The files beside them serve all folders, and import none.
 FOLDERS = {
@@ -47,7 +66,8 @@ FOLDERS = {
         "disks": set(),
         "inspection": set(),
         "leasing": {"disks"},
-        "requests": {"disks", "leasing"},
+        "preparing": set(),
+        "requests": {"disks", "leasing", "preparing"},
     },
 }
 SMALL = {
@@ -62,9 +82,12 @@ LAZY = {
     ("cli", "kernel"),
     ("cli", "cluster"),
     ("cli", "storage"),
+    ("cli", "uses"),
+    ("cli", "umount"),
     ("audit", "elftools"),
+    ("audit", "msgspec"),
 }  # where it is needed: a broken part must not break the rest
-THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools"}}
+THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}}
 KEEPER_MIB, REVOKER_MIB = 30, 22
 KEEPER = "enforcer.keeper.main, enforcer.keeper.duties"
 REVOKER = "enforcer.revoker.main"
@@ -77,7 +100,8 @@ def part_of(file: Path) -> str:
     return "" if first == "__init__" else first
 
 
-def imports(file: Path) -> Iterator[Import]:
+@functools.cache
+def imports(file: Path) -> tuple[Import, ...]:
     """Every import of a file; one below ``if TYPE_CHECKING`` happens never and is left out."""
 
     def walk(node: ast.AST, top: bool) -> Iterator[Import]:
@@ -91,7 +115,7 @@ def imports(file: Path) -> Iterator[Import]:
                 inner = isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
                 yield from walk(child, top and not inner)
 
-    yield from walk(ast.parse(file.read_text()), True)
+    return tuple(walk(ast.parse(file.read_text()), True))
 
 
 def part_imported(module: str) -> str | None:

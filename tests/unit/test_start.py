@@ -134,8 +134,7 @@ from enforcer.model.lease import Holder
 chosen = settings.parse({text!r})
 access = backends.make_access(chosen)
 me = Holder("node-1", "boot-1", "s1")
-backends.make_store(chosen, me, access, backends.Guarantees())
-backends.make_board(chosen, me, access)
+backends.make_board(backends.make_store(chosen, me, access, backends.Guarantees()))
 backends.make_view(chosen, None, None)
 print(*sys.modules)
 """

@@ -24,6 +24,7 @@ from tools.at_end import pytest_testnodedown as pytest_testnodedown
 from tools.at_end import taken as taken
 from tools.lab import pace, ways
 from tools.lab.cluster import PATIENCE, Cluster, NotFree
+from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.test import STARVED, UNTIL
@@ -44,7 +45,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "full: runs in the whole suite of a kernel only")
-    config.addinivalue_line("markers", "debian: boots a whole Debian and installs packages: before a release")
+    config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
 
 
@@ -126,6 +127,21 @@ def one(cluster: Cluster) -> Node:
 @pytest.fixture
 def two(cluster: Cluster) -> Node:
     return cluster.nodes[1]
+
+
+@pytest.fixture
+def promising(cluster: Cluster, one: Node) -> Iterator[Node]:
+    """node-1, which promises a cut; afterwards it boots again, and promises nothing."""
+    promise(one, cluster)
+    yield one
+    one.link(True)
+    if one.alive:
+        one.power_off()
+    one.start()
+    cluster.configure(one)
+    ways.bring(one, ways.build(cluster.lab.workdir))
+    cluster.start(one)
+    cluster.ready(one)
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tools.lab import clusterfs, ways
+from tools.lab import clusterfs, lvm, ways
 from tools.lab.cluster import Cluster
 from tools.lab.story import Record, Story
 from tools.lab.vm import Node
@@ -207,17 +207,8 @@ def test_ocfs2_without_its_cluster_is_not_mounted(ocfs2: None, story: Story, clu
     story.works(one, clusterfs.START_O2CB)
 
 
-LVM = """devices { dir="/dev" scan="/dev" obtain_device_list_from_udev=0 use_devicesfile=0
-external_device_info_source="none" filter=["a|/dev/sd.*|","r|.*|"] multipath_component_detection=0 }
-activation { udev_sync=0 udev_rules=0 verify_udev_operations=1 monitoring=0 }
-global { use_lvmpolld=0 event_activation=0 }
-backup { backup=0 archive=0 }
-"""
-ENV = "export LVM_SYSTEM_DIR=/run/lvm-lab LVM_SUPPRESS_FD_WARNINGS=1; "
-
-
-ACTIVATE = Way("vgchange", ENV + "vgchange --noudevsync -ay labvg", comm="vgchange", kind="dm-load")
-DEACTIVATE = f"{ENV} vgchange -q --noudevsync -an labvg"
+ACTIVATE = Way("vgchange", lvm.ENV + "vgchange --noudevsync -ay labvg", comm="vgchange", kind="dm-load")
+DEACTIVATE = f"{lvm.ENV} vgchange -q --noudevsync -an labvg"
 
 
 @pytest.fixture(scope="module")
@@ -225,13 +216,13 @@ def group(story: Story, cluster: Cluster) -> Iterator[None]:
     """A volume group on the second partition, no lvmlockd anywhere; its volume is active on node-1."""
     one, dev = story.one, story.part(story.one, 2)
     for node in cluster.nodes:
-        node.put("/run/lvm-lab/lvm.conf", LVM, 0o644)
-    story.works(one, f"{ENV} pvcreate -qff -y {dev} && vgcreate -q labvg {dev}")
-    story.works(one, f"{ENV} lvcreate -q --noudevsync -an -Wn -Zn -L 32M -n lv1 labvg")
+        lvm.configure(node)
+    story.works(one, f"{lvm.ENV} pvcreate -qff -y {dev} && vgcreate -q labvg {dev}")
+    story.works(one, f"{lvm.ENV} lvcreate -q --noudevsync -an -Wn -Zn -L 32M -n lv1 labvg")
     cluster.wait_free(one, dev)
     story.works(one, ACTIVATE.begin)
     yield
-    story.works(one, f"{ENV} vgremove -qf labvg && pvremove -qff -y {dev}")
+    story.works(one, f"{lvm.ENV} vgremove -qf labvg && pvremove -qff -y {dev}")
     cluster.wait_free(one, dev)
 
 
@@ -239,12 +230,12 @@ def test_a_volume_group_is_active_on_one_node(
     group: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:
     dev = story.part(two, 2)
-    assert "labvg" in story.works(two, f"{ENV} vgs --noheadings -o vg_name").out
+    assert "labvg" in story.works(two, f"{lvm.ENV} vgs --noheadings -o vg_name").out
     mark = cluster.disk.mark()
     for way in (
         ACTIVATE,
-        Way("pvcreate", ENV + "pvcreate -ff -y {dev}", comm="pvcreate"),
-        Way("lvcreate", ENV + "lvcreate --noudevsync -an -Wn -Zn -L 4M -n lv2 labvg", comm="lvcreate"),
+        Way("pvcreate", lvm.ENV + "pvcreate -ff -y {dev}", comm="pvcreate"),
+        Way("lvcreate", lvm.ENV + "lvcreate --noudevsync -an -Wn -Zn -L 4M -n lv2 labvg", comm="lvcreate"),
         ways.RAW[3],
     ):
         story.refused(two, way, dev, "node-1")

@@ -125,7 +125,8 @@ def test_a_daemon_that_starts_without_its_store_says_so_and_refuses(stopped: Nod
         cluster.start(stopped)
         limit, status = pace.Limit(60), dict[str, Any]()
         while not (status.get("enforcing") and status["store"]["detail"]):
-            assert not limit.over(), (status, stopped.run("tail -n 20 /run/enforcerd.log").out)
+            if limit.over():
+                raise pace.TooLate(status, stopped.run("tail -n 20 /run/enforcerd.log").out)
             status = cluster.ask(stopped, "status")
         assert not status["store"]["reachable"], status
         before = cluster.now_ns(stopped)

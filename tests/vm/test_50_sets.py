@@ -96,7 +96,8 @@ def test_the_foreign_companion_alone_is_enough(made: Set, story: Story, one: Nod
     try:
         limit = pace.Limit(30)
         while cluster.state_of(one, theirs["other"]).get("state") != "live":
-            assert not limit.over(), holder.output()
+            if limit.over():
+                raise pace.TooLate(holder.output())
         marks = {disk.name: disk.mark() for disk in _disks(cluster)}
         for _ in ("before this node has heard of it", "afterwards"):
             before = cluster.now_ns(two)
@@ -108,7 +109,8 @@ def test_the_foreign_companion_alone_is_enough(made: Set, story: Story, one: Nod
             assert [w for disk in _disks(cluster) for w in disk.writes_of(two, since=marks[disk.name])] == []
             limit = pace.Limit(30)
             while cluster.state_of(two, names["other"]).get("state") != "elsewhere":
-                assert not limit.over(), cluster.state_of(two, names["other"])
+                if limit.over():
+                    raise pace.TooLate(cluster.state_of(two, names["other"]))
     finally:
         holder.kill()
         cluster.wait_free(one, theirs["other"])

@@ -50,7 +50,8 @@ def test_every_use_can_be_ended_after_the_session_has_run_out(in_use: dict[str, 
     two.run(KEEPER_KILLED, check=True)
     limit = pace.Limit(60)
     while two.run(f"/run/attempt open {next(iter(in_use))}").ok:
-        assert not limit.over(), "the session of node-2 did not run out"
+        if limit.over():
+            raise pace.TooLate("the session of node-2 did not run out")
         time.sleep(1)
     ended = {way.name: two.run(way.ended(dev)) for dev, way in in_use.items()}
     assert {name: said for name, said in ended.items() if not said.ok} == {}

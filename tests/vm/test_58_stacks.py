@@ -59,7 +59,8 @@ def _name(node: Node) -> str:
 def _until_live(cluster: Cluster, node: Node, dev: str) -> None:
     limit = pace.Limit(30)
     while cluster.state_of(node, dev).get("state") != "live":
-        assert not limit.over(), f"{dev} of {node.name} did not come to be leased"
+        if limit.over():
+            raise pace.TooLate(f"{dev} of {node.name} did not come to be leased")
         time.sleep(0.3)
 
 

@@ -126,7 +126,8 @@ def unanswered(story: Story, two: Node, cluster: Cluster) -> Iterator[Node]:
     story.works(two, ways.RAW[3].started(dev))
     name = two.run("dmsetup info --columns --noheadings -o blkdevname lab").out.strip()
     while cluster.state_of(two, name).get("state") != "live":
-        assert not limit.over(), "the map has no lease"
+        if limit.over():
+            raise pace.TooLate("the map has no lease")
         time.sleep(0.3)
     story.works(two, DAEMON_KILLED)
     yield two

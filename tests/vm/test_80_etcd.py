@@ -133,7 +133,8 @@ def test_without_a_quorum_mounts_are_refused_and_the_kernel_stops_by_itself(
         assert record["effect"] == "refuse" and "the lease store did not answer" in record["reason"], record
     reason, limit = "", pace.Limit(30)  # a busy machine may be too late with the members' own words
     while "it has no quorum now (1 of 3 members answers and knows no leader)" not in reason:
-        assert not limit.over(), reason
+        if limit.over():
+            raise pace.TooLate(reason)
         since = cluster.now_ns(two)
         assert two.run(f"/run/attempt mount {ext4} {ways.MOUNT_POINT} ext4").rc == 3
         reason = cluster.only_record(two, since)["reason"]

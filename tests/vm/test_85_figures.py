@@ -48,8 +48,8 @@ def test_the_processes_stay_small(cluster: Cluster, taken: Keep) -> None:
     assert [f.what for f in found if f.value > RSS_LIMIT_MB[f.what.rpartition(" ")[2]]] == []
 
 
-def test_a_thousand_tmpfs_mounts_ask_nobody(two: Node, cluster: Cluster, taken: Keep) -> None:
-    storm = figures.tmpfs(cluster, two)
+def test_a_thousand_tmpfs_mounts_ask_nobody(cluster: Cluster, taken: Keep) -> None:
+    storm = figures.tmpfs(cluster)
     taken([storm.cost])
     assert storm.asks == 0
     assert storm.passed >= STORM, "the gates must have seen every one of them"

@@ -87,7 +87,8 @@ def both(story: Story, cluster: Cluster) -> tuple[Lines, Lines]:
     watch = two.spawn(f"cd {CHECKOUT}; exec {sys.executable} -m enforcer.cli.main witness --json >{SEEN}")
     limit = pace.Limit(60)
     while "begin" not in two.run(f"cat {SEEN}").out:
-        assert not limit.over(), watch.output()
+        if limit.over():
+            raise pace.TooLate(watch.output())
         time.sleep(0.5)
 
     for way in ways.MOUNTS:

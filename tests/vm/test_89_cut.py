@@ -17,10 +17,9 @@ import pytest
 
 from tools import takeovers
 from tools.at_end import Keep
-from tools.lab import pace, ways
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.disk import Request, SharedDisk
-from tools.lab.promise import promise
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
@@ -90,26 +89,12 @@ def writes(node: Node, cluster: Cluster, since: list[int]) -> dict[str, list[Req
 def until(timeout_s: float, holds: Callable[[], bool], otherwise: Callable[[], object]) -> None:
     limit = pace.Limit(timeout_s)
     while not holds():
-        assert not limit.over(), otherwise()
+        if limit.over():
+            raise pace.TooLate(otherwise())
 
 
 def shell(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
-
-
-@pytest.fixture
-def promising(cluster: Cluster, one: Node) -> Iterator[Node]:
-    """node-1, which promises a cut; afterwards it boots again, and promises nothing."""
-    promise(one, cluster)
-    yield one
-    one.link(True)
-    if one.alive:
-        one.power_off()
-    one.start()
-    cluster.configure(one)
-    ways.bring(one, ways.build(cluster.lab.workdir))
-    cluster.start(one)
-    cluster.ready(one)
 
 
 @pytest.fixture

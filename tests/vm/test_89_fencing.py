@@ -7,14 +7,14 @@ The oracle of who wrote is the storage server's log.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace, ways
+from tools.lab import ways
 from tools.lab.cluster import Cluster
-from tools.lab.story import Story
+from tools.lab.pace import until
+from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 
 pytestmark = [pytest.mark.full, pytest.mark.own_lab]
@@ -51,13 +51,6 @@ def again(node: Node, cluster: Cluster, settings: str) -> None:
     cluster.ready(node)
 
 
-def until(timeout_s: float, holds: Callable[[], object], what: str) -> None:
-    limit = pace.Limit(timeout_s)
-    while not holds():
-        assert not limit.over(), what
-        time.sleep(0.1)
-
-
 @pytest.fixture
 def agent(cluster: Cluster, one: Node, two: Node) -> Iterator[None]:
     """node-2 can have node-1 switched off; afterwards node-1 boots again."""
@@ -75,8 +68,11 @@ def agent(cluster: Cluster, one: Node, two: Node) -> Iterator[None]:
 
 
 def granted(cluster: Cluster, node: Node, since: int) -> list[str]:
-    """What was done and permitted, by the records from number ``since`` on."""
-    return [r["kind"] for r in cluster.records(node)[since:] if r.get("effect") != "refuse"]
+    """What was done and permitted, by the records from number ``since`` on. Raises RefusedOrLate."""
+    records = cluster.records(node)[since:]
+    if failed := [r["reason"] for r in records if r["kind"] == "fence-failed"]:
+        raise RefusedOrLate(failed[0])
+    return [r["kind"] for r in records if r.get("effect") != "refuse" and r["kind"] != "lease-gone"]
 
 
 def test_who_writes_on_without_the_store_is_switched_off_and_then_taken_over(

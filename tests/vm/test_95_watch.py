@@ -4,11 +4,10 @@
 from __future__ import annotations
 
 import sys
-import time
 
 import pytest
 
-from tools.lab import ways
+from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
@@ -21,13 +20,10 @@ def test_watching_shows_and_refuses_nothing(story: Story, one: Node, cluster: Cl
     story.works(one, "while ! flock -n /run/enforcer/enforcerd.lock true; do sleep 0.2; done", 30)
     story.works(one, f"cd {CHECKOUT}; {sys.executable} -m enforcer.daemon.main --detach")
     watch = one.spawn(f"cd {CHECKOUT}; exec {sys.executable} -m tools.run")
-    for _ in range(120):
-        if "enforcement began" in watch.output():
-            break
-        time.sleep(0.5)
+    pace.until(90, lambda: "enforcement began" in watch.output(), watch.output, every_s=0.5)
     dev = one.device(cluster.ext4)
     story.works(one, f"mount -t ext4 {dev} {ways.MOUNT_POINT} && umount {ways.MOUNT_POINT}")
-    time.sleep(2)
+    pace.until(30, lambda: f"mount ext4 {dev}" in watch.output(), watch.output, every_s=0.5)
     watch.kill("INT")
     assert watch.wait(30) == 0, watch.output()
     shown = watch.output()

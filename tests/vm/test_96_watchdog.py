@@ -73,7 +73,8 @@ def until_fed(cluster: Cluster, node: Node) -> None:
         left_s = said["keeper"]["deadline_in_s"] or 0
         if left_s > 5 and said["lost"]["guarantee"] == "watchdog" and said["store"]["reachable"]:
             return
-        assert not limit.over(), (said, node.run("cat /run/keeper.log").out)
+        if limit.over():
+            raise pace.TooLate(said, node.run("cat /run/keeper.log").out)
         time.sleep(0.3)
 
 

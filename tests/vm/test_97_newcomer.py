@@ -6,21 +6,18 @@ It is run once, with a mount meanwhile and Ctrl-C in the end, then the machine r
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
 
 from tools.lab import debian, pace
-from tools.lab.debian import Debian
+from tools.lab.debian import CLONE, Debian, clone
 from tools.lab.disk import SharedDisk
-from tools.lab.images import CHECKOUT
 from tools.lab.prerequisites import BUILD
 
 pytestmark = pytest.mark.debian
 
-CLONE = "/root/mount-enforcer"
 NOT_FOR_WATCHING = ("corosync", "etcd-server", "pacemaker", "sanlock", "watchdog")
 
 
@@ -56,18 +53,6 @@ def look(node: Debian) -> Machine:
         running=first_words(node, f"systemctl list-units {units} --type=service --state=running"),
         enabled=first_words(node, f"systemctl list-unit-files {units} --state=enabled,enabled-runtime"),
     )
-
-
-def clone(node: Debian) -> None:
-    """The checkout as it would be committed now, without anything that was built in it."""
-    files = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--deduplicate"]
-    listed = subprocess.run(files, cwd=CHECKOUT, check=True, capture_output=True).stdout.split(b"\0")
-    there = b"\0".join(name for name in listed if name and (CHECKOUT / name.decode()).exists())
-    pack = ["tar", "--create", "--gzip", "--null", "--files-from=-"]
-    node.put(
-        "/root/clone.tar.gz", subprocess.run(pack, cwd=CHECKOUT, check=True, input=there, capture_output=True).stdout
-    )
-    node.run(f"mkdir {CLONE} && tar -xzf /root/clone.tar.gz --no-same-owner -C {CLONE}", check=True)
 
 
 @pytest.fixture(scope="module")

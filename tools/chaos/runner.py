@@ -30,15 +30,22 @@ HURT_S = 1.0  # how long a fault lasts; under a live lease so long that a renewa
 PATIENCE_S = 20.0  # for a state to come about, and for a store that was just silent
 WWN = 0x5000C50015EA7200
 MORE_DISKS = tuple(SharedDisk(f"chaos{n}", 16 << 20, wwn=WWN + n, serial=f"CHAOS{n}") for n in range(1, 6))
-POLICY = """
+JOBS = SharedDisk("jobs", 16 << 20, wwn=WWN + 6, serial="JOBS")  # kept by the lease of a name, and by nothing else
+POLICY = f"""
 [defaults]
 deadline = "15s"
+
+[[rule]]
+id      = "jobs"
+mode    = "off"
+on      = ["mount", "swap", "write-open", "dm-load", "loop"]
+match   = {{ device = ["wwn-0x{JOBS.wwn:016x}"] }}
 
 [[rule]]
 id      = "san"
 mode    = "enforce"
 on      = ["mount", "swap", "write-open", "dm-load", "loop"]
-match   = { device = ["wwn-0x5000c5*"] }
+match   = {{ device = ["wwn-0x5000c5*"] }}
 """
 
 
@@ -50,6 +57,7 @@ class Machine:
     node: Node
     homes: tuple[SharedDisk, ...]
     at_home: dict[str, User] = field(default_factory=dict)  # by the LUN's name
+    job: User | None = None  # writes, or waits for the other node's
     booting: Future[None] | None = None
     fenced: bool = False  # this boot was confirmed fenced
     stopped: User | None = None  # whose lease was taken over
@@ -88,7 +96,7 @@ class Runner:
             1: Machine(1, one, (cluster.xfs, homes[0])),
             2: Machine(2, two, (homes[1], homes[2])),
         }
-        self.disks = (*self.targets, *(disk for m in self.machines.values() for disk in m.homes))
+        self.disks = (*self.targets, *(disk for m in self.machines.values() for disk in m.homes), JOBS)
         self._boots = ThreadPoolExecutor(2)
         self._stamp = ways.build(cluster.lab.workdir, "stamp")
 
@@ -113,8 +121,7 @@ class Runner:
                 return
         for machine in self.machines.values():
             self._booted(machine)
-            for user in machine.at_home.values():
-                user.end()
+            self._leave_home(machine)
         time.sleep(2)
 
     def note(self, what: str) -> None:
@@ -234,9 +241,7 @@ class Runner:
         """What this node holds of the LUN is another's now, and the node runs on. Raises Missed."""
         if me.fenced:
             return
-        for user in me.at_home.values():
-            user.end()
-        me.at_home.clear()
+        self._leave_home(me)
         self._until(lambda: not self._records(disk), f"somebody still has {disk.name}")
         self._until(lambda: not self._all_records(me.name), f"{me.name} still has something")
         me.stopped = uses.begin(me.node, disk, Use.RAW)
@@ -262,6 +267,7 @@ class Runner:
             for taker in takers:
                 uses.outcome(taker, PATIENCE_S)
         me.at_home.clear()
+        me.job = None
         me.booting = self._boots.submit(self._boot, me)
 
     def _confirm(self, by: Machine, whom: Machine, boot_id: str, *, force: bool) -> None:
@@ -320,6 +326,15 @@ class Runner:
             user = machine.at_home.get(disk.name)
             if user is None or user.spawned.wait(0) is not None:
                 machine.at_home[disk.name] = uses.begin(machine.node, disk, Use.RAW, patience_s=60)
+
+        if machine.job is None or machine.job.spawned.wait(0) is not None:
+            machine.job = uses.begin_job(machine.node, JOBS)
+
+    def _leave_home(self, machine: Machine) -> None:
+        for user in (*machine.at_home.values(), *([machine.job] if machine.job else ())):
+            user.end()
+        machine.at_home.clear()
+        machine.job = None
 
     def _records(self, disk: SharedDisk) -> list[str]:
         """Keys of the leases of a LUN, as the store has them."""

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from tools.chaos import check, report
 from tools.chaos.history import Clock, Tenure, Write, tenures
 from tools.chaos.plan import plan
-from tools.chaos.runner import MORE_DISKS, POLICY, TTL_S, Runner
+from tools.chaos.runner import JOBS, MORE_DISKS, POLICY, TTL_S, Runner
+from tools.chaos.uses import JOB
 from tools.chaos.watch import Watch
 from tools.lab.cluster import Cluster
 from tools.lab.vm import CommandFailed, GuestError
@@ -35,7 +37,14 @@ class Evidence:
         Raises CommandFailed.
         """
         writes = [
-            Write(r.at_s, f"wwn-0x{d.wwn:016x}", r.node.replace("node", "node-"), r.connected_s, r.offset, r.count)
+            Write(
+                r.at_s,
+                f"name:{JOB}" if d is JOBS else f"wwn-0x{d.wwn:016x}",
+                r.node.replace("node", "node-"),
+                r.connected_s,
+                r.offset,
+                r.count,
+            )
             for d in self.runner.disks
             for r in d.requests()
             if r.changes
@@ -56,7 +65,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple
     """The result, and the time line of each violation. Raises LostVM, Inconclusive."""
     began, offset_s, failed = time.monotonic(), time.time() - time.monotonic(), ""
     planned = plan(seed, steps)
-    with Cluster(kernel, policy=POLICY, disks=MORE_DISKS, ttl_s=TTL_S, say=say) as cluster:
+    with Cluster(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say) as cluster:
         assert cluster.lab.etcd is not None
         with Watch(cluster.lab.etcd) as watch, Runner(cluster, say) as runner:
             evidence = Evidence(runner, watch)
@@ -71,6 +80,11 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple
     if abs(step_s) > report.CLOCK_STEP_S:
         raise Inconclusive(f"the host's clock was set by {step_s:.3f} s")
     tally = runner.tally
+    by_job = Counter(write.node for write in writes if write.lun == f"name:{JOB}")
+    wrote = ", ".join(f"{count} of {node}" for node, count in sorted(by_job.items()))
+    say(f"writes under the lease of a name: {wrote or 'none'}")
+    if not by_job:
+        failed = failed or "no command under the lease of a name wrote anything"
     result = report.Result(
         seed=seed,
         planned=steps,

@@ -13,11 +13,13 @@ from typing import Any
 
 from enforcer.model.deadlines import RENEWALS, margin_s
 from tools.chaos.plan import Use
+from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
 from tools.lab.vm import Node, Spawned
 
 STAMP = "/run/stamp"
 PERIOD_MS = 150
+JOB = "job"
 LIVE, CLOSING = 2, 3  # kernel/abi.py, GuardState
 
 # bpf(2) by hand: BPF_OBJ_GET (7) and BPF_MAP_LOOKUP_ELEM (1), include/uapi/linux/bpf.h; SYS_bpf is 321 on x86-64
@@ -118,6 +120,13 @@ def begin(node: Node, disk: SharedDisk, use: Use, *, patience_s: float = 30.0, c
         )
     user.spawned = node.spawn(command)
     return user
+
+
+def begin_job(node: Node, disk: SharedDisk) -> User:
+    """A writer under the lease of a name. It waits for the other node's as long as that runs."""
+    device = node.device(disk)
+    command = f"lease run --wait 100000 {JOB} -- {STAMP} {device} {node.name} 0 {PERIOD_MS} 0"
+    return User(node, disk, Use.RAW, device, node.spawn(Cluster.cli(command).replace("; ", "; exec env ", 1)))
 
 
 def outcome(user: User, timeout_s: float) -> str:

@@ -34,6 +34,7 @@ from tools.lab.disk import SharedDisk
 from tools.lab.images import CHECKOUT, ImageError, digest, forget, hold
 from tools.lab.kernels import Kernel
 from tools.lab.lab import Lab
+from tools.lab.network import Network
 from tools.lab.vm import Node
 
 RELEASES = {"trixie": "3.13", "bookworm": "3.11"}  # and their Python
@@ -41,6 +42,7 @@ RELEASES = {"trixie": "3.13", "bookworm": "3.11"}  # and their Python
 MINIMAL = ("ca-certificates", "dbus", "e2fsprogs", "iproute2", "kmod", "procps", "python3", "systemd-sysv", "udev")
 OFFERED = (*prerequisites.BUILD, "corosync", "sanlock")
 LAYOUT = 1  # raise the number when an image is made in another way
+CLONE = "/root/mount-enforcer"
 DISK = "6G"  # of which the image takes 1 GB
 
 SETTINGS = {
@@ -62,6 +64,7 @@ MODULES = (
     "erofs",
     "virtio_scsi",
     "sd_mod",
+    "virtio_net",
 )
 INIT = """\
 #!/bin/busybox sh
@@ -91,11 +94,11 @@ Description=The lab's agent
 Environment=HOME=/root LANG=C.UTF-8 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 ExecStart=/usr/bin/python3 -I -S -B /run/lab/agent.py
 """
-# Disks get their names and their units from udev; the rest of the hardware needs nothing.
+# Disks and network cards get their names and their units from udev; the rest of the hardware needs nothing.
 COLDPLUG = """\
 [Service]
 ExecStart=
-ExecStart=udevadm trigger --type=all --action=add --prioritized-subsystem=block --subsystem-match=block
+ExecStart=udevadm trigger --type=all --action=add --prioritized-subsystem=block -s block -s net
 """
 MASKED = (
     "apt-daily-upgrade.timer",
@@ -152,7 +155,7 @@ def _tool(*command: str) -> None:
         raise ImageError(f"{command[0]} failed: {(done.stderr or done.stdout).strip()[-500:]}")
 
 
-def _make(release: str, wheels: Sequence[str], target: Path, place: Path) -> None:
+def _make(release: str, more: Sequence[str], wheels: Sequence[str], target: Path, place: Path) -> None:
     root, draft = place / "root", place / "image"
     packages = root / "srv/packages"
     # apt itself tells what this root lacks
@@ -161,7 +164,7 @@ def _make(release: str, wheels: Sequence[str], target: Path, place: Path) -> Non
         f"apt-get -y --no-install-recommends --download-only install {shlex.join(OFFERED)}; "
         'mv "$1"/var/cache/apt/archives/*.deb "$1"/srv/packages'
     )
-    options = ["--mode=root", "--variant=minbase", "--format=directory", f"--include={','.join(MINIMAL)}"]
+    options = ["--mode=root", "--variant=minbase", "--format=directory", f"--include={','.join((*MINIMAL, *more))}"]
     # dpkg would wait for the disk after every file, here and, for this stays in the root, in the guest
     options.append("--dpkgopt=force-unsafe-io")
     # It mounts /proc, /sys and parts of /dev in the new root. Nobody else sees them, and they end with it: whoever
@@ -179,19 +182,19 @@ def _make(release: str, wheels: Sequence[str], target: Path, place: Path) -> Non
     draft.rename(target)
 
 
-def image(release: str = "trixie") -> Path:
-    """A release as it was installed, in an ext4 filesystem; from the cache if it was made before. Raises ImageError."""
+def image(release: str = "trixie", more: Sequence[str] = ()) -> Path:
+    """A release with ``more`` packages, in an ext4 filesystem; from the cache if it is there. Raises ImageError."""
     wheels = wheels_wanted((CHECKOUT / "pyproject.toml").read_text())
     base = kernels.cache_dir() / "images"
     base.mkdir(parents=True, exist_ok=True)
-    target = base / f"{release}.{digest([LAYOUT, MINIMAL, OFFERED, wheels, SETTINGS, DISK])}.ext4"
+    target = base / f"{release}.{digest([LAYOUT, MINIMAL, OFFERED, wheels, SETTINGS, DISK, *more])}.ext4"
     with (base / f"{release}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.exists():
             took = pace.here(120)
             print(f"debian: installing {release} into an image, once: about {took}", file=sys.stderr, flush=True)
             with tempfile.TemporaryDirectory(prefix=f"{release}.", dir=base) as place:
-                _make(release, wheels, target, Path(place))
+                _make(release, more, wheels, target, Path(place))
         os.utime(target)
         hold(target)
         forget(base.glob(f"{release}.*.ext4"))
@@ -240,8 +243,13 @@ class Debian(Node):
 @contextmanager
 def machine(release: str = "trixie", kernel: str = "6.12", disks: Sequence[SharedDisk] = ()) -> Iterator[Debian]:
     """A machine that has booted, with a fresh copy of the image for its root."""
-    installed = image(release)
-    lab = Lab(kernel, 0, disks, etcd=False, say=lambda _: None)
+    with machine_in(Lab(kernel, 0, disks, etcd=False, say=lambda _: None), image(release)) as node:
+        yield node
+
+
+@contextmanager
+def machine_in(lab: Lab, installed: Path, networks: tuple[Network, ...] = ()) -> Iterator[Debian]:
+    """The same beside the nodes, disks and etcd of a lab, which starts and ends with it."""
     disk, archive = lab.workdir / "root.qcow2", lab.workdir / "debian.initramfs"
     root = ("-drive", f"file={disk},if=none,id=root,format=qcow2,cache=unsafe")
     node = Debian(
@@ -249,7 +257,8 @@ def machine(release: str = "trixie", kernel: str = "6.12", disks: Sequence[Share
         kernel=lab.kernel,
         initramfs=archive,
         workdir=lab.workdir,
-        disks=tuple(disks),
+        disks=tuple(lab.disks),
+        networks=networks,
         images={"modules": images.modules(lab.kernel)},
         memory_mib=2048,
         cpus=2,
@@ -264,6 +273,18 @@ def machine(release: str = "trixie", kernel: str = "6.12", disks: Sequence[Share
     finally:
         node.kill()
         lab.stop()
+
+
+def clone(node: Debian) -> None:
+    """The checkout as it would be committed now, without anything that was built in it."""
+    files = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--deduplicate"]
+    listed = subprocess.run(files, cwd=CHECKOUT, check=True, capture_output=True).stdout.split(b"\0")
+    there = b"\0".join(name for name in listed if name and (CHECKOUT / name.decode()).exists())
+    pack = ["tar", "--create", "--gzip", "--null", "--files-from=-"]
+    node.put(
+        "/root/clone.tar.gz", subprocess.run(pack, cwd=CHECKOUT, check=True, input=there, capture_output=True).stdout
+    )
+    node.run(f"mkdir {CLONE} && tar -xzf /root/clone.tar.gz --no-same-owner -C {CLONE}", check=True)
 
 
 def main() -> int:

@@ -15,7 +15,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import time
 import urllib.request
@@ -24,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from tools.lab import pace, process
+from tools.lab.ports import free_ports
 
 
 class EtcdError(Exception):
@@ -38,18 +38,6 @@ def program() -> str:
         remedy = "apt install etcd-server" if wanted == "etcd" else "correct the variable LAB_ETCD"
         raise EtcdError(f"{wanted} is no program: {remedy}")
     return str(Path(found).absolute())
-
-
-def free_ports(count: int) -> list[int]:
-    """Loopback ports that nobody listens on at this moment."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for sock in sockets:
-            sock.bind(("127.0.0.1", 0))
-        return [int(sock.getsockname()[1]) for sock in sockets]
-    finally:
-        for sock in sockets:
-            sock.close()
 
 
 @dataclass(slots=True)

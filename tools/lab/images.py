@@ -29,7 +29,7 @@ KEPT = 3  # images of one kind: whoever goes from one state of the sources to an
 # Big, and of no use to a guest of the lab. What is missing here costs seconds, no more.
 NOT_IN_USR = (
     *("games", "include", "lib32", "libx32", "local", "src"),
-    *(f"lib/{name}" for name in ("debug", "firmware", "gcc", "git-core", "google-cloud-sdk", "jvm")),
+    *(f"lib/{name}" for name in ("chromium", "debug", "firmware", "gcc", "git-core", "google-cloud-sdk", "jvm")),
     *(f"lib/{name}" for name in ("node_modules", "postgresql", "rustlib", "x86_64-linux-gnu/dri")),
     *(f"share/{name}" for name in ("doc", "fonts", "icons", "info", "locale", "man", "qemu", "vim")),
 )

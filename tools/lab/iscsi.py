@@ -13,6 +13,7 @@ SIZE_BYTES = 64 << 20
 STORE = "/sys/kernel/config/target/core/fileio_0/lun7"
 
 _EXPORT = f"""
+[ ! -e {STORE} ] || exit 0
 set -e
 modprobe -a configfs target_core_mod target_core_file iscsi_target_mod
 mountpoint -q /sys/kernel/config || mount -t configfs none /sys/kernel/config
@@ -63,7 +64,7 @@ while not result and time.monotonic() < end:
 
 
 def export(node: Node) -> None:
-    """Make the target. Raises CommandFailed."""
+    """Make the target, unless it is there. Raises CommandFailed."""
     node.run(_EXPORT, 60, check=True)
 
 

@@ -86,9 +86,9 @@ class Lab:
         if self.etcd is not None:
             found.append(network.etcd_network(number, [member.client_port for member in self.etcd.members]))
         if peer:
-            if nodes != 2:
-                raise ValueError("the peer network is one cable between two nodes")
-            found.append(network.peer_network(number, self.workdir))
+            if nodes < 2:
+                raise ValueError("the peer network needs two nodes or more")
+            found.append(network.peer_network(number, self.workdir, nodes))
         return tuple(found)
 
     @property

@@ -18,26 +18,34 @@ SUBNET = "10.0.77"
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """One network card: ``etcd`` with its forwards, or ``peer`` with the two ends of a cable."""
+    """One network card: ``etcd`` with its forwards, or ``peer`` with its cables."""
 
     name: str
     address: str  # with prefix length
     mac: str
     forwards: tuple[tuple[str, int], ...] = ()  # ("10.0.77.100:2379", port on the host's loopback)
-    ends: tuple[Path, Path] | None = None  # of a cable: ours, theirs
+    cables: tuple[tuple[Path, Path], ...] = ()  # the ends of each: ours, theirs
 
     def arguments(self) -> list[str]:
         """For QEMU's command line."""
-        if self.ends is not None:
-            ours, theirs = self.ends
-            netdev = f"dgram,id={self.name},local.type=unix,local.path={ours}"
-            netdev += f",remote.type=unix,remote.path={theirs}"
+        hub: list[str] = []
+        if len(self.cables) == 1:
+            netdev = _cable(self.name, *self.cables[0])
+        elif self.cables:
+            netdev = f"hubport,id={self.name},hubid=0"
+            for at, ends in enumerate(self.cables):
+                plug = f"hubport,id=port{at},hubid=0,netdev=cable{at}"
+                hub += ["-netdev", _cable(f"cable{at}", *ends), "-netdev", plug]
         else:
             netdev = f"user,id={self.name},restrict=on,ipv6=off,net={SUBNET}.0/24"
             for guest, port in self.forwards:
                 command = f"/usr/bin/python3 -I -S -B '{RELAY}' {port}".replace(",", ",,")
                 netdev += f",guestfwd=tcp:{guest}-cmd:{command}"
-        return ["-netdev", netdev, "-device", f"virtio-net-pci,netdev={self.name},mac={self.mac},romfile="]
+        return [*hub, "-netdev", netdev, "-device", f"virtio-net-pci,netdev={self.name},mac={self.mac},romfile="]
+
+
+def _cable(name: str, ours: Path, theirs: Path) -> str:
+    return f"dgram,id={name},local.type=unix,local.path={ours},remote.type=unix,remote.path={theirs}"
 
 
 def etcd_address(index: int) -> str:
@@ -57,7 +65,8 @@ def etcd_network(number: int, ports: list[int]) -> Network:
     return Network("etcd", f"{SUBNET}.{14 + number}/24", f"52:54:00:77:00:{number:02x}", forwards)
 
 
-def peer_network(number: int, workdir: Path) -> Network:
-    """One end of the cable between node 1 and node 2."""
-    ends = (workdir / f"cable{number}", workdir / f"cable{3 - number}")
-    return Network("peer", f"192.0.2.{number}/24", f"52:54:00:02:00:{number:02x}", ends=ends)
+def peer_network(number: int, workdir: Path, nodes: int = 2) -> Network:
+    """The card that leads to the other nodes. Each has a cable to node 1, which is their hub."""
+    others = range(2, nodes + 1) if number == 1 else (1,)
+    cables = tuple((workdir / f"cable{number}-{other}", workdir / f"cable{other}-{number}") for other in others)
+    return Network("peer", f"192.0.2.{number}/24", f"52:54:00:02:00:{number:02x}", cables=cables)

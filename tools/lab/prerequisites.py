@@ -74,6 +74,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "lvm2",
     "mdadm",
     "mmdebstrap",
+    "nginx",
     "ocfs2-tools",
     "open-iscsi",
     "openipmi",
@@ -86,7 +87,8 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "sg3-utils",
     "systemd",
 )
-SETS = {"build": BUILD, "story": STORY, "stores": STORES, "clusters": CLUSTERS}
+SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
+SETS = {"build": BUILD, "story": STORY, "stores": STORES, "clusters": CLUSTERS, "screens": SCREENS}
 PACKAGES = tuple(sorted({name for packages in SETS.values() for name in packages}))
 BASIC = {f"{name}.service" for name in ("dbus", "kmod", "procps", "udev")}  # what other services stand on
 DEBIAN_12 = {"fence-agents-ipmilan": "fence-agents"}  # all agents are one package there

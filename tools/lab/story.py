@@ -200,7 +200,7 @@ def show_audit(files: dict[str, bytes], workdir: Path) -> None:
         path = workdir / f"{node}.jsonl"
         path.write_bytes(content)
         print(f"\nThe audit log of {node}:", flush=True)
-        cli(["audit", "--file", str(path)])
+        cli(["audit", "--no-pager", "--file", str(path)])
 
 
 def main(arguments: Sequence[str] = ()) -> int:

@@ -51,6 +51,7 @@ SAID = (
     "assert ",
     "AssertionError",
     "Failed: DID NOT RAISE",
+    "tools.lab.pace.TooLate",
     "tools.lab.story.NotAsTold",
     "tools.lab.story.RefusedOrLate",
     "tools.lab.cluster.NotFree",

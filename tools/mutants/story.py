@@ -247,8 +247,8 @@ DEAD_MUTANTS = (
         "silence-refuses-everything",
         "Without a daemon everything that is not guarded mounts as ever.",
         "bpf/gate.h",
-        "\t\terror = how == ENF_FS_ASK_DENY_DEAD ? -EBUSY : 0; /* 0: the guard refuses guarded devices by itself */\n",
-        "\t\terror = -EBUSY;\n",
+        "errno_of(a, answer, how == ENF_FS_ASK_DENY_DEAD ? -EBUSY : 0)",
+        "errno_of(a, answer, -EBUSY)",
         f"{DEAD}::test_everything_else_mounts_as_ever",
     ),
     Mutant(

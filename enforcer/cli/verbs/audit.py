@@ -1,122 +1,82 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer audit``: the log, filtered, drawn, followed or verified. Works with the daemon dead."""
+"""``enforcer audit``: the log, filtered, drawn, summed up, followed or verified. Works with the daemon dead."""
 
 from __future__ import annotations
 
 import time
 from argparse import Namespace
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 from enforcer.audit import reader
 from enforcer.audit.verify import Verification, verify
-from enforcer.audit.view import Record
 from enforcer.cli.output import Output
-from enforcer.cli.when import since
-from enforcer.model.errors import Exit
+from enforcer.cli.viewer import choice, records
+from enforcer.cli.viewer.pager import paged
+from enforcer.model.errors import Exit, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.model.options import meant
 
-_BATCH = 200
-
-Filter = Callable[[Record], bool]
+_VIEWS = {"summary": ("", 0, 0), "timeline": (" [LUN]", 0, 1), "ready": (" RULE", 1, 1)}  # what follows, how many words
+_OF_RECORDS = ("follow", "lines", "verify", "csv", "wide", "columns")
+#: With each of these, the others would have no effect.
+_NOT_WITH = {
+    "summary": _OF_RECORDS,
+    "ready": (*_OF_RECORDS, "effect", "rule"),
+    "timeline": (*_OF_RECORDS, *(key for key in choice.FILTERS if key != "device")),
+    "--html": _OF_RECORDS,
+    "--follow": ("cluster", "until", "at"),
+    "--verify": ("cluster", "csv"),
+    "--json": ("wide", "columns"),
+}
 
 
 def run(options: Namespace, output: Output) -> int:
+    _check(options)
     if options.verify:
-        return _verify(options, output)
-    keep = _filter(options)
-    records: Iterable[Record] = ()
-    if options.file.exists() or not options.follow:
-        rotated = options.since is not None
-        records = (record for record in reader.read(options.file, rotated=rotated) if keep(record))
-    if options.lines is not None:
-        records = deque(records, maxlen=max(0, options.lines))
-    elif options.follow and not options.since:
-        records = deque(records, maxlen=10)
-    show = _Json(output) if options.json else _Tables(output)
-    show.all(records)
-    if options.follow:
-        for fresh in reader.follow(options.file):
-            if fresh is None:
-                continue
-            if keep(fresh):
-                show.all([fresh])
-    return Exit.OK
+        return max([_verify(file, options, output) for file in options.file or [reader.LOG]])
+    if options.view or options.html:
+        from enforcer.cli.viewer import views
+
+        return views.run(options, output)
+    wanted = choice.wanted_by(options)
+    with choice.logs_of(options, wanted.since) as logs:
+        if options.follow:
+            records.follow(logs, wanted, options.lines, records.shower(options, logs, output))
+            return Exit.OK
+        rotated, clocks = any(choice.span(options)) or options.cluster, records.Clocks()
+        found = records.merged(logs, wanted, options.lines, rotated=rotated)
+        found, count = clocks.watch(found) if logs.paths[1:] else found, None
+        with paged(output, wanted=not (options.no_pager or options.json or options.csv)) as shown:
+            count = records.show_all(found, records.shower(options, logs, shown))
+        if count == 0 and options.lines != 0 and not options.json:
+            logs.notes.append(choice.why_none(options, logs))
+    for note in (*logs.notes, *clocks.notes()):
+        choice.remark(note)
+    return Exit.FAILURE if logs.missing else Exit.OK
 
 
-class _Json:
-    def __init__(self, output: Output) -> None:
-        self._output = output
-
-    def all(self, records: Iterable[Record]) -> None:
-        for record in records:
-            self._output.json(record.raw)
-
-
-class _Tables:
-    def __init__(self, output: Output) -> None:
-        self._output = output
-        self._day: str | None = None
-
-    def all(self, records: Iterable[Record]) -> None:
-        from enforcer.cli import render
-
-        for day, batch in _batches(records, render.day):
-            header = self._day is None
-            if day != self._day:
-                self._output.draw(render.cell(("" if header else "\n") + day, "dim") if day else "")
-            width = self._output.console.width
-            self._output.draw(render.audit_table(batch, width, header=header))
-            self._day = day
+def _check(options: Namespace) -> None:
+    """Raises UsageError."""
+    for view in options.view[:1]:
+        if view not in _VIEWS:
+            hint = "the views are summary, timeline and ready; a log is named by --file, a disk by --device"
+            raise UsageError(f"there is no view {view!a}{meant(view, _VIEWS)}", hint=hint)
+        follows, least, most = _VIEWS[view]
+        if not least <= len(options.view) - 1 <= most:
+            raise UsageError(f"the form is: enforcer audit {view}{follows}", hint="enforcer help audit")
+    given = {key for key, value in vars(options).items() if value is not None and value is not False}
+    for word in (*options.view[:1], *(f"--{key}" for key in sorted(given))):
+        for key in _NOT_WITH.get(word, ()):
+            if key in given:
+                raise UsageError(f"--{key.replace('_', '-')} does not go with {word}", hint="leave one of them out")
 
 
-def _batches(records: Iterable[Record], day_of: Callable[[Record], str]) -> Iterator[tuple[str, list[Record]]]:
-    batch: list[Record] = []
-    day = ""
-    for record in records:
-        if batch and (day_of(record) != day or len(batch) >= _BATCH):
-            yield day, batch
-            batch = []
-        day = day_of(record)
-        batch.append(record)
-    if batch:
-        yield day, batch
-
-
-def _filter(options: Namespace) -> Filter:
-    checks: list[Filter] = []
-    if options.since:
-        start = since(options.since, datetime.now().astimezone())
-        checks.append(lambda record: (record.when or start) >= start)
-    if options.effect:
-        checks.append(lambda record: record.effect == options.effect)
-    if options.device:
-        checks.append(lambda record: _meets(record, options.device))
-    if options.rule:
-        checks.append(lambda record: options.rule in (record.rule, record.default))
-    if options.node_pid is not None:
-        checks.append(lambda record: options.node_pid in (record.caller.pid, record.caller.tid))
-    return lambda record: all(check(record) for check in checks)
-
-
-def _meets(record: Record, mask: str) -> bool:
-    names = [record.source_path, record.device_name]
-    if record.device:
-        device = record.device
-        names += [device.dev, device.name, f"/dev/{device.name}", *device.aliases, *device.resources]
-        names += [resource.partition("/")[0] for resource in device.resources]
-    return any(fnmatchcase(name, mask) for name in names if name)
-
-
-def _verify(options: Namespace, output: Output) -> int:
+def _verify(log: Path, options: Namespace, output: Output) -> int:
     began = time.monotonic()
     last: str | None = None
     results: list[tuple[Path, Verification]] = []
-    for file in reader.files(options.file):
-        found = verify(reader.own_lines(file) if file == options.file else reader.lines(file), last)
+    for file in reader.files(log):
+        found = verify(reader.own_lines(file) if file == log else reader.lines(file), last)
         results.append((file, found))
         last = found.last_digest or last
     ok = all(found.ok for _, found in results)

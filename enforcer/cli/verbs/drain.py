@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer drain``: unmount what is guarded, and wait until its leases are given back.
+"""``enforcer drain``: unmount what is guarded, deactivate its volumes, and wait until its leases are given back.
 
 enforcer-drain.service runs it at shutdown, while network and keeper are still there: systemd itself unmounts what
 nobody wrote into fstab only after them, when the store cannot be told any more. Services that use the filesystems are
@@ -10,6 +10,7 @@ umount(8) and swapoff(8) run as processes of their own: one that waits for a dea
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import stat
@@ -18,12 +19,15 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from shutil import which
 
-from enforcer.audit.loose import mapping, mappings, text
+from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.model.lease_names import name_of
+from enforcer.model.resource import ResourceId
 
 POLL_S = 0.3
 TRY_S = 1.0  # how long one umount is waited for before others have their turn
@@ -48,7 +52,8 @@ def run(options: Namespace, output: Output) -> int:
             break
         if time.monotonic() >= end:
             break
-        for command in reversed(list(commands(data))):
+        _end_leases_of_names(data, Client(options.socket, timeout=TRY_S))
+        for command in list(commands(data))[::-1] or deactivations(data):
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
@@ -84,6 +89,14 @@ def live(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
     return (device for device in mappings(data, "devices") if text(device, "state") in ("live", "closing"))
 
 
+def _end_leases_of_names(data: Mapping[str, object], client: Client) -> None:
+    """Those that are for no disk. First, because their commands may use a filesystem; enforcerd goes on with it."""
+    for lease in held(data):
+        if name := name_of(ResourceId.parse(lease)):
+            with contextlib.suppress(EnforcerError):
+                client.ask("lease-release", {"name": name})
+
+
 def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Command]:
     """What ends the uses of our devices in this mount namespace, oldest mount first."""
     ours = {text(device, "dev") for device in live(data)}
@@ -96,6 +109,13 @@ def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Com
         dev, target, fstype, source = fields.split()[2], _plain(fields.split()[4]), *map(_plain, rest.split()[:2])
         if dev in ours or (fstype in WITHOUT_NUMBER and _number(source) in ours):
             yield ("umount", "--no-canonicalize", target)
+
+
+def deactivations(data: Mapping[str, object]) -> list[Command]:
+    """An active volume keeps the lease of its disks. LVM refuses to deactivate one that is open."""
+    names = (alias for device in live(data) if not text(device, "system") for alias in texts(device, "aliases"))
+    volumes = {name.removeprefix("lv:") for name in names if name.startswith("lv:")} if which("lvchange") else set()
+    return [("lvchange", "--activate", "n", "--", *sorted(volumes))] if volumes else []
 
 
 def _advance(command: Command, running: dict[Command, subprocess.Popen[bytes]], why: dict[Command, str]) -> None:

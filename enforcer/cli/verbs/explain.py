@@ -16,10 +16,12 @@ from enforcer.model.escape import for_terminal
 
 
 def run(options: Namespace, output: Output) -> int:
-    record = _last(options.file) if options.id == "last" else reader.find(options.file, options.id)
+    files = options.file or [reader.LOG]
+    latest = (_last(file) if options.id == "last" else reader.find(file, options.id) for file in files)
+    record = max(filter(None, latest), key=lambda each: each.time, default=None)
     if record is None:
         raise EnforcerError(
-            f"no event {for_terminal(options.id)} in {options.file}",
+            f"no event {for_terminal(options.id)} in {', '.join(map(str, files))}",
             hint="enforcer audit -n 20 shows the latest; an event is logged on the node where it happened",
         )
     if options.json:
@@ -34,11 +36,8 @@ def run(options: Namespace, output: Output) -> int:
 
 def _last(path: Path) -> Record | None:
     """The latest refusal."""
-    last = None
-    for record in reader.read(path):
-        if record.effect in ("refuse", "would-refuse"):
-            last = record
-    return last
+    found = reader.last(path, 1, wanted=reader.ALL.by_refusal())
+    return found[0] if found else None
 
 
 def _rule_place(record: Record) -> str:

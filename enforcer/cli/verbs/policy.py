@@ -8,6 +8,7 @@ answer, so that a policy can be written, checked and tested on a machine that en
 from __future__ import annotations
 
 import dataclasses
+import shlex
 from argparse import Namespace
 from enum import Enum, StrEnum
 from pathlib import Path
@@ -19,6 +20,7 @@ from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.model.options import meant
 from enforcer.policy.fields import show_duration
 from enforcer.policy.words import spelling
 
@@ -30,7 +32,11 @@ if TYPE_CHECKING:
 
 def run(options: Namespace, output: Output) -> int:
     actions = {"check": _check, "test": _test, "show": _show, "which": _which, "reload": _reload}
-    return actions[options.action](options, output)
+    if options.action in actions:
+        return actions[options.action](options, output)
+    from enforcer.cli import policy_trials
+
+    return policy_trials.ACTIONS[options.action](options, output)
 
 
 def _load(places: list[Path] | None) -> Policy:
@@ -40,6 +46,7 @@ def _load(places: list[Path] | None) -> Policy:
 
 
 def _check(options: Namespace, output: Output) -> int:
+    from enforcer.policy import programs
     from enforcer.policy.document import LocatedErrors
     from enforcer.policy.lint import lint
 
@@ -48,9 +55,9 @@ def _check(options: Namespace, output: Output) -> int:
     warnings: list[Problem] = []
     notes: tuple[Problem, ...] = ()
     try:
-        policy = _load(options.places)
+        policy = _load([*options.places, *(options.dir or ())])
         found = _held_against_disks(policy, options.socket)
-        warnings, notes = [*lint(policy), *found.warnings], found.notes
+        warnings, notes = [*lint(policy), *found.warnings], (*found.notes, *programs.notes(policy))
     except LocatedErrors as error:
         errors = error.problems
     failed = bool(errors) or (options.strict and bool(warnings))
@@ -74,9 +81,15 @@ def _check(options: Namespace, output: Output) -> int:
     for problem in notes:
         output.line("note: " + for_terminal(str(problem), 2048))
     if policy is not None:
+        _say_all_audit(policy, output)
         rules, files = len(policy.rules), len(policy.files)
         output.line(f"{rules} rules in {files} files, {len(warnings)} warnings, digest {policy.digest[:16]}")
     return Exit.NOT_CONFIGURED if failed else Exit.OK
+
+
+def _say_all_audit(policy: Policy, output: Output) -> None:
+    if policy.all_audit:
+        output.line(f'note: {for_terminal(policy.all_audit)}: with mode = "audit" in [defaults], nothing is refused.')
 
 
 def _held_against_disks(policy: Policy, socket: Path) -> Findings:
@@ -135,12 +148,19 @@ def _test(options: Namespace, output: Output) -> int:
     return Exit.FAILURE if failed else Exit.OK
 
 
+def _is_policy(place: Path) -> bool:
+    return any(place.glob("[0-9][0-9]-*.toml")) or (place.suffix == ".toml" and place.is_file())
+
+
 def _show(options: Namespace, output: Output) -> int:
+    if options.rule and ("/" in options.rule or (not options.dir and _is_policy(Path(options.rule)))):
+        options.dir, options.rule = [*(options.dir or ()), Path(options.rule)], None
     policy = _load(options.dir)
     rules = [rule for rule in policy.rules if options.rule in (None, rule.id)]
     if options.rule and not rules:
         raise EnforcerError(
-            f"there is no rule {for_terminal(options.rule)}", hint="enforcer policy show lists them all"
+            f"there is no rule {for_terminal(options.rule)}{meant(options.rule, (r.id for r in policy.rules))}",
+            hint="enforcer policy show lists them all",
         )
     if options.json:
         output.json(
@@ -165,6 +185,7 @@ def _show(options: Namespace, output: Output) -> int:
     output.draw(render.plain_table(("rule", "mode", "on", "if", "where"), table, styles))
     defaults = ", ".join(f"{key} {_short(value)}" for key, value in _flat(policy.defaults))
     output.line(f"\nwhere no rule matches: {defaults}")
+    _say_all_audit(policy, output)
     return Exit.OK
 
 
@@ -217,6 +238,8 @@ def _as_written(name: str, value: object) -> tuple[str, object]:
         return name, errno_name(value)
     if name.endswith("_s") and isinstance(value, float):
         return name.removesuffix("_s"), show_duration(value)
+    if name in ("on_mounted", "on_gone") and isinstance(value, tuple):
+        return name, shlex.join(value)  # its order counts
     return name, value
 
 

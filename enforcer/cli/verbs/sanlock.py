@@ -22,6 +22,9 @@ def run(options: Namespace, output: Output) -> int:
     store = load(options.config).store
     asyncio.run(initialise.make(options.device, store.cluster, int(store.io_timeout_s), options.sanlock_socket or ""))
     shown = for_terminal(options.device)
+    if options.json:
+        output.json({"schema": 1, "device": shown, "cluster": store.cluster})
+        return Exit.OK
     output.line(f"{shown} holds the leases of the cluster {for_terminal(store.cluster)} now")
     output.line(f'  on every node: [store] kind = "sanlock", device = "{shown}", and a host_id of its own')
     return Exit.OK

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer who [DEVICE|NAME]``: who holds what, as the store tells it and as this node's kernel sees it.
+"""``enforcer who [--cluster] [DEVICE|NAME]``: who holds what, as the store tells it and as this node's kernel sees it.
 
 With a name, every layer of the devices that it means is shown side by side, the disks themselves included. That takes a
 few seconds where a mark on a disk has to be watched, so without a name the disks are not read.
@@ -20,6 +20,8 @@ WATCH_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
 
 
 def run(options: Namespace, output: Output) -> int:
+    if options.cluster:
+        return _cluster(options, output)
     data = Client(options.socket).ask("who")
     if options.name:
         data = select(data, options.name)
@@ -45,8 +47,28 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
+def _cluster(options: Namespace, output: Output) -> int:
+    """What every node has mounted, or what of it concerns a name."""
+    from enforcer.cli import mount_table
+
+    data = Client(options.socket).ask("cluster-mounts")
+    if options.name:
+        data = mount_table.select(data, options.name)
+        if not data["nodes"]:
+            raise EnforcerError(
+                f"no node has {for_terminal(options.name)} mounted",
+                hint="enforcer who --cluster, without a name, shows everything",
+            )
+    if options.json:
+        output.json({"schema": 1, **data})
+    else:
+        output.draw(*mount_table.drawn(data))
+    return Exit.OK
+
+
 def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     """The part of the answer that concerns a device, a LUN, or a node."""
+    from enforcer.model.lease_names import name_of
     from enforcer.model.resource import ResourceId
 
     short = name.removeprefix("/dev/")
@@ -56,7 +78,7 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     leases = [
         lease
         for lease in mappings(data, "leases")
-        if text(mapping(lease, "holder"), "node") == name
+        if name in (text(mapping(lease, "holder"), "node"), name_of(ResourceId.parse(text(lease, "resource"))))
         or any(ResourceId.parse(text(lease, "resource")).meets(resource) for resource in resources)
     ]
     luns = {resource.lun for resource in resources}

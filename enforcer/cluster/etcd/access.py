@@ -55,10 +55,10 @@ _PLAIN = "HTTP request to an HTTPS server"  # Go's net/http
 class EtcdAccess:
     """Calls etcd as [store] says. Belongs to one event loop."""
 
-    def __init__(self, store: Store) -> None:
-        """Raises BadConfiguration for endpoints that are none."""
+    def __init__(self, store: Store, node: str = "") -> None:
+        """``node``: who asks, so that the nodes spread over the members. Raises BadConfiguration."""
         self._store = store
-        self._client = EtcdClient(store.endpoints, tls=_tls(store))
+        self._client = EtcdClient(store.endpoints, tls=_tls(store), node=node)
         self._token = ""
         self._open = False  # etcd wants no login
         self._logging_in = asyncio.Lock()

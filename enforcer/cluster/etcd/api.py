@@ -3,7 +3,8 @@
 
 Message and field names are those of etcd's ``rpc.proto`` (api/etcdserverpb, 3.4 and later) in their JSON
 mapping. All reads are linearizable: this module cannot ask for a serializable one, because that answers from
-a member that was cut off long ago and shows leases that are over.
+a member that was cut off long ago and shows leases that are over. (A transaction without any operation would be one:
+isTxnSerializable, v3_server.go.)
 
 Revisions never go back within one etcd cluster. If they do, somebody restored a backup or the endpoints
 belong to different clusters; tokens would fall, so that is no answer (StoreUnavailable).
@@ -11,15 +12,17 @@ belong to different clusters; tokens would fall, so that is no answer (StoreUnav
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import binascii
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, Json
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 
 GRPC_NOT_FOUND = 5
+GRPC_OUT_OF_RANGE = 11  # here: the revision that was asked for has been compacted
 GROUP = 50  # operations in each of the transactions that make up a large one
 _PLAIN = 100  # so many operations go without that; etcd takes 128
 _TOO_MANY = "too many operations in txn request"
@@ -35,20 +38,59 @@ class KeyValue:
 
 
 @dataclass(frozen=True, slots=True)
+class Page:
+    """What a range told."""
+
+    pairs: tuple[KeyValue, ...]  # in the order of their keys
+    count: int  # of all keys in the range, told or not
+    more: bool  # there are pairs beyond the limit
+
+
+@dataclass(frozen=True, slots=True)
 class TxnAnswer:
-    """``ranges`` holds one tuple of pairs for each operation that was a read, in order."""
+    """``pages`` holds one for each operation that was a read, in order."""
 
     succeeded: bool
-    revision: int
-    ranges: tuple[tuple[KeyValue, ...], ...]
+    revision: int  # grows with every write, deletions and sessions that expire included, and with nothing else
+    pages: tuple[Page, ...]
+
+    @property
+    def ranges(self) -> tuple[tuple[KeyValue, ...], ...]:
+        """The pairs alone."""
+        return tuple(page.pairs for page in self.pages)
 
 
 def get(key: str) -> Json:
     return {"request_range": {"key": _b64(key)}}
 
 
+def get_as_of(key: str, revision: int) -> Json:
+    """The key as it stood at that revision, without its value."""
+    return {"request_range": {"key": _b64(key), "keys_only": True, "revision": str(revision)}}
+
+
 def get_prefix(prefix: str) -> Json:
     return {"request_range": {"key": _b64(prefix), "range_end": _b64(_prefix_end(prefix))}}
+
+
+def get_written(prefix: str, since: int, limit: int, *, after: str = "", revision: int = 0) -> Json:
+    """The first ``limit`` pairs below ``prefix`` that were written after the revision ``since``.
+
+    ``after``: only keys behind this one. ``revision``: as everything stood then; 0 for now. The answer counts all keys
+    of the range, whenever they were written: etcd filters after it has counted (executeRange, txn/range.go; in 3.4
+    applierV3backend.Range, apply.go).
+    """
+    begin = after + "\0" if after else prefix
+    asked: Json = {"key": _b64(begin), "range_end": _b64(_prefix_end(prefix)), "limit": str(limit)}
+    if since:
+        asked["min_mod_revision"] = str(since + 1)
+    return {"request_range": asked | ({"revision": str(revision)} if revision else {})}
+
+
+def count(first: str, last: str, revision: int) -> Json:
+    """How many keys there were from ``first`` to ``last`` at that revision."""
+    asked = {"key": _b64(first), "range_end": _b64(last + "\0"), "count_only": True, "revision": str(revision)}
+    return {"request_range": asked}
 
 
 def put(key: str, value: bytes, *, lease: int = 0) -> Json:
@@ -89,7 +131,27 @@ class Etcd:
         self._cluster_id: object = None
 
     async def read(self, ops: Sequence[Json], *, budget_s: float) -> TxnAnswer:
-        """All ranges at one revision: a transaction that only reads is one linearizable snapshot."""
+        """All ranges at one revision: a transaction that only reads is one linearizable snapshot.
+
+        If there are more than etcd takes at once, the others are asked for as they stood at the first one's revision.
+        """
+        end = asyncio.get_running_loop().time() + budget_s
+        while True:
+            first = await self._read(ops[:_PLAIN], budget_s)
+            pages = list(first.pages)
+            try:
+                for at in range(_PLAIN, len(ops), _PLAIN):
+                    left_s = max(0.0, end - asyncio.get_running_loop().time())
+                    then = [_as_of(op, first.revision) for op in ops[at : at + _PLAIN]]
+                    pages += (await self._read(then, left_s)).pages
+            except EtcdRefused as refused:
+                if refused.code != GRPC_OUT_OF_RANGE:
+                    raise
+                budget_s = max(0.0, end - asyncio.get_running_loop().time())  # compacted meanwhile: once more
+                continue
+            return replace(first, pages=tuple(pages))
+
+    async def _read(self, ops: Sequence[Json], budget_s: float) -> TxnAnswer:
         answer = await self._txn([], ops, budget_s=budget_s, retry=True)
         if not answer.succeeded:
             raise _nonsense("txn")  # it compared nothing
@@ -106,7 +168,18 @@ class Etcd:
         floor = self._highest  # as known when the request is sent: answers may overtake each other
         body: Json = {"compare": list(compares), "success": list(ops)}
         answer = await self.client.call("/kv/txn", body, budget_s=budget_s, retry=retry)
-        header = _object(answer, "header")
+        revision = self._revision(_object(answer, "header"), floor)
+        succeeded = answer.get("succeeded", False)
+        responses = answer.get("responses", [])
+        if not isinstance(succeeded, bool) or not isinstance(responses, list):
+            raise _nonsense("txn")
+        if len(responses) != (len(ops) if succeeded else 0):
+            raise _nonsense("txn.responses")
+        pages = [_page(response, op) for op, response in zip(ops, responses, strict=False) if "request_range" in op]
+        return TxnAnswer(succeeded, revision, tuple(pages))
+
+    def _revision(self, header: Mapping[str, object], floor: int) -> int:
+        """``floor``: the highest revision that was known when the request was sent."""
         self._check_cluster(header)
         revision = _int(header, "revision")
         if revision < max(1, floor):
@@ -116,14 +189,7 @@ class Etcd:
             )
         self._cluster_id = header.get("cluster_id")
         self._highest = max(self._highest, revision)
-        succeeded = answer.get("succeeded", False)
-        responses = answer.get("responses", [])
-        if not isinstance(succeeded, bool) or not isinstance(responses, list):
-            raise _nonsense("txn")
-        if len(responses) != (len(ops) if succeeded else 0):
-            raise _nonsense("txn.responses")
-        ranges = [_pairs(response) for op, response in zip(ops, responses, strict=False) if "request_range" in op]
-        return TxnAnswer(succeeded, revision, tuple(ranges))
+        return revision
 
     def _check_cluster(self, header: Mapping[str, object]) -> None:
         """What another cluster says of our leases, that it knows none, must not be believed."""
@@ -236,14 +302,22 @@ def _bytes(container: Mapping[str, object], name: str) -> bytes:
     raise _nonsense(name)
 
 
-def _pairs(response: object) -> tuple[KeyValue, ...]:
+def _as_of(op: Json, revision: int) -> Json:
+    """A read of what stood at that revision, if it does not name another one."""
+    return {"request_range": {"revision": str(revision), **_object(op, "request_range")}}
+
+
+def _page(response: object, op: Json) -> Page:
+    """The answer to ``op``, which is whole if it was not asked for a part."""
     if not isinstance(response, dict):
         raise _nonsense("response")
-    found = _object(response, "response_range")
-    kvs = found.get("kvs", [])
-    if not isinstance(kvs, list) or _int(found, "count") != len(kvs):
+    found, asked = _object(response, "response_range"), _object(op, "request_range")
+    kvs, total, more = found.get("kvs", []), _int(found, "count"), found.get("more", False)
+    if not isinstance(kvs, list) or not isinstance(more, bool) or total < len(kvs):
         raise _nonsense("response_range")
-    return tuple(_pair(kv) for kv in kvs)
+    if total != len(kvs) and not asked.keys() & {"limit", "count_only"}:
+        raise _nonsense("response_range")
+    return Page(tuple(_pair(kv) for kv in kvs), total, more)
 
 
 def _pair(kv: object) -> KeyValue:

@@ -13,8 +13,9 @@ import json
 from collections.abc import Sequence
 
 from enforcer.cluster.board import DoubleUse
-from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, get_prefix, put
+from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, put
 from enforcer.cluster.etcd.client import EtcdCaller
+from enforcer.cluster.etcd.record_copy import RecordCopy, Records
 from enforcer.cluster.etcd.records import MAX_FACT, VERSION, Layout, read_fence, read_holder
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
@@ -27,8 +28,10 @@ MOST = 100  # uses in one record; more of them say nothing new
 class EtcdBoard:
     """The Board of one cluster, as one node writes on it."""
 
-    def __init__(self, client: EtcdCaller, cluster: str, holder: Holder) -> None:
+    def __init__(self, client: EtcdCaller, cluster: str, holder: Holder, copy: RecordCopy | None = None) -> None:
+        """``copy``: that of the store, if this node has one."""
         self._etcd, self._layout, self._holder = Etcd(client), Layout(cluster), holder
+        self._copy = copy or RecordCopy(self._etcd, self._layout)
 
     async def post(self, mine: Sequence[DoubleUse]) -> None:
         key = self._layout.conflict(self._holder.node)
@@ -36,17 +39,23 @@ class EtcdBoard:
         await self._etcd.write([], [op], budget_s=CALL_S)
 
     async def read(self) -> tuple[DoubleUse, ...]:
-        layout = self._layout
-        ops = [get_prefix(prefix) for prefix in (layout.conflicts, layout.nodes, layout.fences)]
-        records, nodes, fences = (await self._etcd.read(ops, budget_s=CALL_S)).ranges
-        present = {holder.node: holder.boot_id for holder in (read_holder(layout, layout.nodes, kv) for kv in nodes)}
-        over = {fence.boot for fence in (read_fence(layout, kv) for kv in fences) if not fence.promised}
-        found = [use for kv in records for use in read(layout, kv)]
-        return tuple(
-            use
-            for use in found
-            if (use.node, use.boot_id) not in over and present.get(use.node, use.boot_id) == use.boot_id
-        )
+        return uses(self._layout, await self._copy.read(budget_s=CALL_S))
+
+
+def uses(layout: Layout, now: Records) -> tuple[DoubleUse, ...]:
+    """What stands on the board, without those of boots that are proven over. Raises StoreUnavailable."""
+    found = [use for kv in now.below[layout.conflicts] for use in read(layout, kv)]
+    if not found:
+        return ()
+    nodes = (read_holder(layout, layout.nodes, kv) for kv in now.below[layout.nodes])
+    present = {holder.node: holder.boot_id for holder in nodes}
+    fences = (read_fence(layout, kv) for kv in now.below[layout.fences])
+    over = {fence.boot for fence in fences if not fence.promised}
+    return tuple(
+        use
+        for use in found
+        if (use.node, use.boot_id) not in over and present.get(use.node, use.boot_id) == use.boot_id
+    )
 
 
 def write(holder: Holder, uses: Sequence[DoubleUse]) -> bytes:

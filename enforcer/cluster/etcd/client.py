@@ -23,11 +23,16 @@ Five rules follow from how etcd fails:
   StoreUnavailable: no answer at all, never a crash and never a permit.
 
 Each request in flight has a connection of its own; idle ones are kept and used again.
+
+**Which member.** Each node has an order of its own, which follows from its name, so the nodes spread over the members.
+Whoever had to leave its first member goes back after a while. Otherwise a restart of one member after the other would
+leave all nodes on one of them.
 """
 
 from __future__ import annotations
 
 import asyncio
+import binascii
 import contextlib
 import json
 from collections.abc import Mapping, Sequence
@@ -43,6 +48,7 @@ if TYPE_CHECKING:
 PER_TRY_S = 0.7
 MAX_IDLE = 4  # connections kept per endpoint
 PAUSE_S = 0.02  # between two tries
+HOME_S = 60.0  # after which the first member is tried again, by a request that may be sent twice
 LOOK_S = 1.0  # at most, at the end of a budget, to find out why there was no answer
 SPARE_S = 1.0  # at most, of a budget, left to the caller: its own time-out must not come before our reason
 
@@ -117,10 +123,11 @@ class EtcdClient:
         *,
         per_try_s: float = PER_TRY_S,
         tls: Tls | None = None,
+        node: str = "",
     ) -> None:
-        """Raises BadConfiguration for endpoints that are none."""
-        self._per_try_s = per_try_s
-        self._at = 0
+        """``node``: whose order of the members it is; "" for the given one. Raises BadConfiguration."""
+        self._per_try_s, self._node = per_try_s, node
+        self._at, self._left_s = 0, 0.0  # index of the member in use; when the one before it was left
         self._idle: dict[Endpoint, list[Connection]] = {}
         self._epoch = 0
         self.change(endpoints, tls)
@@ -132,7 +139,8 @@ class EtcdClient:
         parsed = tuple(Endpoint.parse(url) for url in endpoints)
         if tls is None and any(endpoint.tls for endpoint in parsed):
             raise BadConfiguration("an https endpoint needs a certificate authority", hint="set [store] ca")
-        self.endpoints, self._tls = parsed, tls
+        self.endpoints, self._tls = in_order_of(self._node, parsed), tls
+        self._at = 0
         self._epoch += 1
         self._drop()
 
@@ -171,12 +179,18 @@ class EtcdClient:
         useless: set[Endpoint] = set()
         per_try_s = per_try_s or self._per_try_s
         request = "/v3" + path, payload, {**HEADERS, **(headers or {})}
+        goes_home = retry and self._at % len(self.endpoints) > 0 and clock() >= self._left_s + HOME_S
+        if goes_home:
+            self._left_s = clock()  # nobody else tries it meanwhile: it may still hang
         while (left := end - look_s - spare_s - clock()) > 0:
-            endpoint = self.endpoints[self._at % len(self.endpoints)]
+            endpoint = self.endpoints[0 if goes_home else self._at % len(self.endpoints)]
             try:
-                return await self._ask(endpoint, request, min(per_try_s, left))
+                answer = await self._ask(endpoint, request, min(per_try_s, left))
+                if goes_home:
+                    self._at = 0
+                return answer
             except _NoAnswer as error:
-                missing = error
+                missing, goes_home = error, False
             if last is None or not missing.late or left >= per_try_s:  # what is left at the end is too short to tell
                 last = missing
             if missing.lasts:
@@ -184,7 +198,7 @@ class EtcdClient:
             if useless.issuperset(self.endpoints):
                 raise EtcdUnusable(f"the lease store cannot be used: {missing}", hint=missing.remedy)
             if self.endpoints[self._at % len(self.endpoints)] is endpoint:
-                self._at += 1
+                self._at, self._left_s = self._at + 1, clock()
             if missing.perhaps_done and not retry:
                 break
             await asyncio.sleep(min(PAUSE_S, max(0.0, left)))
@@ -280,6 +294,15 @@ class EtcdClient:
             idle.append(connection)
         else:
             connection.abort()
+
+
+def in_order_of(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
+    """The members in the order in which a node of that name asks them; each order is as likely as any other."""
+    number, left, order = binascii.crc32(node.encode("utf-8", "surrogateescape")), list(members), list[Endpoint]()
+    while node and left:
+        number, at = divmod(number, len(left))
+        order.append(left.pop(at))
+    return (*order, *left)
 
 
 def _parse(raw: bytes, status: int) -> Json:

@@ -10,6 +10,7 @@ from enforcer.cluster.etcd.api import delete, put
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.records import Layout, write_fence, write_lease, write_turn
 from enforcer.model.lease import Guarantee
+from enforcer.model.lease_names import is_name
 
 
 def grant_ops(layout: Layout, ruling: Ruling, promised: Guarantee, facts: Mapping[str, str], since: str) -> list[Json]:
@@ -18,7 +19,9 @@ def grant_ops(layout: Layout, ruling: Ruling, promised: Guarantee, facts: Mappin
     ours = {layout.resource(r, me.node): mode for r, mode in ruling.wanted.items()}
     gone = [layout.resource(h.lease.resource, h.lease.holder.node) for h in ruling.taken_over]
     puts = [put(key, write_lease(me, mode, since, promised, facts)) for key, mode in ours.items()]
-    turns = [put(layout.turn(lun), write_turn(me.node)) for lun in {r.lun for r in ruling.wanted}]
+    # a name has no blocks that could be out of date, and every job may have a new one: no trace of it is kept
+    luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}
+    turns = [put(layout.turn(lun), write_turn(me.node)) for lun in luns]
     facts_of_silence = [
         put(layout.fence(node, boot_id), write_fence(f"taken over by {me.node}", promised=True))
         for node, boot_id in sorted(ruling.silenced)

@@ -10,6 +10,7 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``turn/LUN``                              none     node: who was granted something on it last
 ``fenced/NODE/BOOT_ID``                   none     by, at, promised: proven silent
 ``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
+``mount/NODE/ID``                         none     a guarded mount of it, for people (etcd/mount_board.py)
 ========================================  =======  ==========================================================
 
 Names are percent-quoted, so a slash in a key is always a separator; PATH is one quoted component, empty for
@@ -28,6 +29,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
+from sys import intern
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -45,6 +48,7 @@ class Layout:
     """The keys of one cluster."""
 
     def __init__(self, cluster: str) -> None:
+        self.cluster = cluster
         self.root = f"/enforcer/{_quote(cluster)}/"
         self.nodes = self.root + "node/"
         self.seens = self.root + "seen/"
@@ -52,6 +56,7 @@ class Layout:
         self.resources = self.root + "res/"
         self.turns = self.root + "turn/"
         self.conflicts = self.root + "conflict/"
+        self.mounts = self.root + "mount/"
 
     def node(self, name: str) -> str:
         return self.nodes + _quote(name)
@@ -60,13 +65,22 @@ class Layout:
         return self.seens + _quote(name)
 
     def fence(self, name: str, boot_id: str) -> str:
-        return f"{self.fences}{_quote(name)}/{_quote(boot_id)}"
+        return f"{self.fences_of(name)}{_quote(boot_id)}"
+
+    def fences_of(self, name: str) -> str:
+        return f"{self.fences}{_quote(name)}/"
 
     def turn(self, lun: str) -> str:
         return self.turns + _quote(lun)
 
     def conflict(self, name: str) -> str:
         return self.conflicts + _quote(name)
+
+    def mounts_of(self, name: str) -> str:
+        return f"{self.mounts}{_quote(name)}/"
+
+    def mount(self, name: str, mount_id: str) -> str:
+        return self.mounts_of(name) + _quote(mount_id)
 
     def subtree(self, lun: str) -> str:
         return f"{self.resources}{_quote(lun)}/"
@@ -141,6 +155,7 @@ def write_node(holder: Holder) -> bytes:
     return _dump({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now()})
 
 
+@lru_cache(maxsize=16)  # each grant reads this node's own record
 def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
     """Whose ``node/``, ``seen/`` or ``conflict/`` record it is. Raises StoreUnavailable."""
     (node,) = layout.parts(kv.key, below, 1)
@@ -159,7 +174,7 @@ def read_seen(kv: KeyValue) -> tuple[tuple[str, ...], str]:
     luns = value.get("luns")
     if not isinstance(luns, list) or not all(isinstance(lun, str) for lun in luns):
         raise _unreadable(kv.key)
-    return tuple(luns), _text(kv, value, "policy")
+    return tuple(map(intern, luns)), _text(kv, value, "policy")  # a thousand nodes may see the same LUNs
 
 
 def write_turn(node: str) -> bytes:
@@ -203,6 +218,7 @@ def utc_now() -> str:
     return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+@lru_cache(maxsize=256)  # a grant names its node and its LUN a dozen times
 def _quote(text: str) -> str:
     return quote(text, safe="", errors="surrogateescape")
 

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Leases in etcd (3.4 or later): read a snapshot, judge it, write only if nothing has changed since.
 
-**Acquire.** One read-only transaction gives, at one revision R, the subtree of every LUN of the set, the live
-nodes and the fencing facts. ``conflicts.judge`` says what is in the way. Then one transaction writes all
-records of the set and deletes what is taken over, if (a) nothing was put into any of the subtrees after R,
-(b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced. Deletions
-after R go unnoticed by (a), which is well: they only free, and what was ours and got deleted by a taker goes
-along with the taker's put. Whoever loses the race reads again. A permit for what we hold already is the
-linearizable snapshot itself. A set of any size is one transaction: a large one compares the tree of all LUNs, and
-its writes are nested (``api._grouped``).
+**Acquire.** One read-only transaction gives, at one revision R, the subtree of every LUN of the set, and the sessions
+and fencing facts of this node and of whoever holds a lease there. ``claims.judge`` says what is in the way. Then one
+transaction writes all records of the set and deletes what is taken over, if (a) nothing was put into any of the
+subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced.
+Deletions after R go unnoticed by (a), which is well: they only free, and what was ours and got deleted by a taker goes
+along with the taker's put. Whoever loses the race reads again. A permit for what we hold already is the linearizable
+snapshot itself. A set of any size is one transaction: a large one compares the tree of all LUNs, and its writes are
+nested (``api._grouped``).
 
 **The token** of a set is the revision of the transaction that wrote it, the ``mod_revision`` of all its
 records; revisions only grow, over the whole cluster. A set that mixes kept and new records is put anew as a
@@ -26,6 +26,10 @@ an answer, or found without having been granted to or adopted by this process, i
 anew, which changes the revision that a late deletion compares. A late put cannot take from anybody, but it
 can leave a record that nobody here uses; ``leases`` shows it.
 
+**What is read.** Whether a lease can be taken is decided by what was read for it in that moment. What is asked about
+the whole cluster goes by a copy in memory, which each question brings up to date first (``record_copy.py``). If
+something is written because of that, the transaction compares what it goes by.
+
 Nothing here waits for a node to expire: etcd does that, and a node that expired is stranded until it is
 proven silent.
 """
@@ -35,13 +39,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
 
 from enforcer.cluster.claims import (
-    Absences,
     Ruling,
-    Witness,
     check_fence,
     exclusive_only,
     judge,
@@ -51,33 +52,29 @@ from enforcer.cluster.claims import (
 from enforcer.cluster.etcd.api import (
     GRPC_NOT_FOUND,
     Etcd,
-    KeyValue,
     delete,
-    get_prefix,
+    get,
     if_created_at,
     if_modified_at,
     if_unwritten_since,
     put,
 )
+from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, EtcdUnusable, Json
 from enforcer.cluster.etcd.grants import grant_ops
+from enforcer.cluster.etcd.mount_board import EtcdMountBoard
+from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import (
     Layout,
-    StoredLease,
-    read_fence,
     read_holder,
-    read_lease,
-    read_seen,
-    read_turn,
     trim_facts,
     utc_now,
     write_fence,
     write_lease,
     write_seen,
 )
+from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.session import SessionFacts
-from enforcer.model.clock import boot_ns
-from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
     Claim,
@@ -95,20 +92,6 @@ from enforcer.model.resource import ResourceId
 BATCH = 50  # records per transaction; etcd's default limit is 128 operations and 128 compares
 CALL_S = 3.0  # budget of calls that bring none of their own
 NO_SESSION = "this node has no live session in the lease store"
-
-
-@dataclass(frozen=True, slots=True)
-class _Snapshot:
-    """All that was read at one revision."""
-
-    revision: int
-    stored: tuple[StoredLease, ...]
-    nodes: Mapping[str, KeyValue]
-    witness: Witness
-
-    def held(self) -> tuple[HeldLease, ...]:
-        found = (HeldLease(s.lease, self.witness.liveness(s.lease.holder, s.lease.guarantee)) for s in self.stored)
-        return tuple(sorted(found, key=lambda h: (h.lease.resource, h.lease.holder.node)))
 
 
 class EtcdStore:
@@ -132,8 +115,9 @@ class EtcdStore:
         self.holder, self._client = holder, client
         self._etcd = Etcd(client)
         self._layout = Layout(cluster)
+        self._copy = RecordCopy(self._etcd, self._layout)
+        self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s)
         self._session, self._guarantee = session, guarantee
-        self._absences = Absences()
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
 
@@ -142,6 +126,14 @@ class EtcdStore:
 
     async def close(self) -> None:
         await self._client.close()
+
+    def board(self) -> EtcdBoard:
+        """Where this node tells what it uses of others'."""
+        return EtcdBoard(self._client, self._layout.cluster, self.holder, self._copy)
+
+    def mount_board(self) -> EtcdMountBoard:
+        """Where this node tells what it has mounted."""
+        return EtcdMountBoard(self._client, self._layout.cluster, self.holder)
 
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         try:
@@ -161,13 +153,13 @@ class EtcdStore:
         clock = asyncio.get_running_loop().time
         end = clock() + budget_s
         for attempt in itertools.count():
-            now = await self._snapshot(subtrees, max(0.0, end - clock()))
+            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()))
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
-            ruling = judge(claims, self.holder, now.held(), preempts=promised is Guarantee.RESERVATION)
+            ruling = judge(claims, self.holder, now.held, preempts=promised is Guarantee.RESERVATION)
             if any(lease.guarantee is not promised for lease in ruling.mine.values()):
                 promised = Guarantee.NONE  # what is in use already never comes to promise more
-                ruling = judge(claims, self.holder, now.held())
+                ruling = judge(claims, self.holder, now.held)
             if ruling.blocking:
                 return refusal(ruling.blocking)
             if token := ruling.permit(self._sure):
@@ -203,27 +195,33 @@ class EtcdStore:
         return Granted(token, leases, fresh)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
+        clock = asyncio.get_running_loop().time
+        end = clock() + CALL_S
+        granted_here = all(self._told.get(resource) == token for resource in resources)
         for resource in resources:
             if self._told.get(resource) == token:
                 del self._told[resource]
             self._sure.pop(resource, None)
-        subtrees = self._subtrees(sorted({r.lun for r in resources}))
         asked: set[str] = set()  # keys whose deletion was sent: if they are gone now, that was us
-        clock = asyncio.get_running_loop().time
-        end = clock() + CALL_S
+        if (
+            granted_here and 0 < len(resources) <= BATCH
+        ):  # their records bear the token as their revision: no need to look
+            keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
+            try:
+                if await self._delete(dict.fromkeys(keys, token), end):
+                    return
+            except StoreUnavailable:
+                asked.update(keys)
+        luns = sorted({r.lun for r in resources})
         while True:
-            now = await self._snapshot(subtrees, max(0.0, end - clock()))
+            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()))
             ours = {s.lease.resource: s for s in now.stored if self._same_boot(s.lease.holder)}
             mine = [ours[r] for r in under_token({r: s.lease for r, s in ours.items()}, resources, token)]
             if not mine:
                 break
             asked.update(stored.key for stored in mine[:BATCH])
             try:
-                await self._etcd.write(
-                    [if_modified_at(stored.key, stored.mod_revision) for stored in mine[:BATCH]],
-                    [delete(stored.key) for stored in mine[:BATCH]],
-                    budget_s=max(0.0, end - clock()),
-                )
+                await self._delete({stored.key: stored.mod_revision for stored in mine[:BATCH]}, end)
             except StoreUnavailable:
                 if clock() >= end:
                     raise
@@ -233,41 +231,49 @@ class EtcdStore:
         if lost:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
 
+    async def _delete(self, records: Mapping[str, int], end: float) -> bool:
+        """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable."""
+        answer = await self._etcd.write(
+            [if_modified_at(key, revision) for key, revision in records.items()],
+            [delete(key) for key in records],
+            budget_s=max(0.0, end - asyncio.get_running_loop().time()),
+        )
+        return answer.succeeded
+
+    async def look(self) -> Overview:
+        """See TellsAtOnce. One small request, as long as nothing changes."""
+        return await self._snapshots.overview(budget_s=CALL_S)
+
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
-        return (await self._snapshot([self._below(lun)], CALL_S)).held()
+        if lun is None:
+            return await (await self.look()).leases()
+        return (await self._snapshots.around([lun], self.holder.node, budget_s=CALL_S)).held
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
-        answer = await self._etcd.read([get_prefix(self._layout.turns)], budget_s=CALL_S)
-        turns = (read_turn(self._layout, kv) for kv in _flat(answer.ranges))
-        return {lun: (node, token) for lun, node, token in turns}
+        return await (await self.look()).last_grants()
 
     async def fences(self) -> Mapping[tuple[str, str], str]:
-        now, facts = await self._snapshot_and([], [self._layout.fences], CALL_S)
-        found = {f.boot: f.at for f in (read_fence(self._layout, kv) for kv in facts) if not f.promised}
-        renewing = {(holder.node, holder.boot_id) for holder in now.witness.present.values()}
-        return {boot: at for boot, at in found.items() if boot not in renewing}
+        return await self._snapshots.fences(budget_s=CALL_S)
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        now, seens = await self._snapshot_and([self._layout.resources], [self._layout.seens], CALL_S)
-        seen = {read_holder(self._layout, self._layout.seens, kv): read_seen(kv) for kv in seens}
-        live = set(now.witness.present.values())
-        gone = {s.lease.holder for s in now.stored if now.witness.present.get(s.lease.holder.node) is None}
-        silent = set(seen) - live - gone  # gone, and holding nothing; or back, and not at work yet
-        return tuple(
-            NodeRecord(holder, seen.get(holder, ((), ""))[1], seen.get(holder, ((), ""))[0], holder in live)
-            for holder in sorted(live | gone | silent, key=lambda h: (h.node, h.boot_id, h.session))
-        )
+        return await (await self.look()).nodes()
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         facts = self._session()
         if facts is None:
             raise StoreUnavailable(NO_SESSION, hint="systemctl status enforcer-keeper")
-        value = write_seen(self.holder, luns, policy_digest)
+        layout, node = self._layout, self.holder.node
+        key, value = layout.seen(node), write_seen(self.holder, luns, policy_digest)
+        mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
+        session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
+        alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
+        if alive and any(pair.value == value for pair in seen):
+            return  # to write it again would make every other node read it again
         try:
             answer = await self._etcd.write(
                 self._if_session(facts),
                 # without a TTL: a node that fell silent may still have mounted what it saw
-                [put(self._layout.seen(self.holder.node), value)],
+                [put(key, value)],
                 budget_s=CALL_S,
             )
         except EtcdRefused as error:
@@ -280,14 +286,15 @@ class EtcdStore:
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         fence = self._layout.fence(node, boot_id)
         while True:
-            now, uses = await self._snapshot_and([self._layout.resources], [self._layout.conflicts], CALL_S)
+            seen = await self.look()
+            now = seen.now
             if (node, boot_id) in now.witness.fenced and not force:
                 return
-            known = [read_holder(self._layout, self._layout.conflicts, kv) for kv in uses]
+            known = [read_holder(self._layout, self._layout.conflicts, kv) for kv in seen.conflicts]
             check_fence(
                 now.witness, [*known, *(s.lease.holder for s in now.stored)], self.holder, node, boot_id, force=force
             )
-            record = now.nodes.get(node)
+            record = now.sessions.get(node)
             unchanged = if_modified_at(self._layout.node(node), record.mod_revision if record else 0)
             answer = await self._etcd.write([unchanged], [put(fence, write_fence(by))], budget_s=CALL_S)
             if answer.succeeded:
@@ -299,7 +306,7 @@ class EtcdStore:
     async def adopt(self) -> tuple[Lease, ...]:
         done: set[str] = set()
         while True:
-            now = await self._snapshot([self._layout.resources], CALL_S)
+            now = (await self.look()).now
             me = self._require_session(now)
             ours = [s for s in now.stored if self._same_boot(s.lease.holder)]
             others = [s for s in ours if s.lease.holder != self.holder or s.key not in done][:BATCH]
@@ -326,7 +333,7 @@ class EtcdStore:
     async def forget_old_boots(self) -> tuple[Lease, ...]:
         forgotten: dict[str, Lease] = {}
         while True:
-            now = await self._snapshot([self._layout.resources], CALL_S)
+            now = (await self.look()).now
             me = self._require_session(now)
             node = self.holder.node
             old = [s for s in now.stored if s.lease.holder.node == node and not self._same_boot(s.lease.holder)]
@@ -347,38 +354,14 @@ class EtcdStore:
             await asyncio.sleep(random.uniform(0, 0.02))
         return answer.succeeded
 
-    async def _snapshot(self, prefixes: Sequence[str], budget_s: float) -> _Snapshot:
-        return (await self._snapshot_and(prefixes, [], budget_s))[0]
-
-    async def _snapshot_and(
-        self, prefixes: Sequence[str], extra: Sequence[str], budget_s: float
-    ) -> tuple[_Snapshot, tuple[KeyValue, ...]]:
-        layout = self._layout
-        ops = [get_prefix(prefix) for prefix in (layout.nodes, layout.fences, *prefixes, *extra)]
-        answer = await self._etcd.read(ops, budget_s=budget_s)
-        nodes, fences, *rest = answer.ranges
-        present = [(read_holder(layout, layout.nodes, kv), kv) for kv in nodes]
-        facts = [read_fence(layout, kv) for kv in fences]
-        stored = tuple(read_lease(layout, kv) for kv in _flat(rest[: len(prefixes)]))
-        live = {holder.node: holder for holder, _ in present}
-        self._absences = self._absences.noted(live, [s.lease.holder for s in stored], boot_ns())
-        gone = self._absences.gone(boot_ns(), Deadlines(self.ttl_s or 0.0))
-        now = _Snapshot(
-            answer.revision,
-            stored,
-            {holder.node: kv for holder, kv in present},
-            Witness(live, {f.boot for f in facts if not f.promised}, gone, {f.boot for f in facts if f.promised}),
-        )
-        return now, tuple(_flat(rest[len(prefixes) :]))
-
-    def _require_session(self, now: _Snapshot) -> list[Json]:
+    def _require_session(self, now: Snapshot) -> list[Json]:
         """Compares that hold while this node has the right to act. Raises StoreUnavailable, LeaseLost."""
         facts = self._session()
         if (self.holder.node, self.holder.boot_id) in now.witness.barred:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if facts is None:
             raise StoreUnavailable(NO_SESSION, hint="systemctl status enforcer-keeper")
-        record = now.nodes.get(self.holder.node)
+        record = now.sessions.get(self.holder.node)
         if now.witness.present.get(self.holder.node) != self.holder or record is None:
             raise LeaseLost(NO_SESSION, hint="systemctl status enforcer-keeper")
         if record.create_revision != facts.create_revision:
@@ -402,10 +385,3 @@ class EtcdStore:
         grant makes us read again, which costs time and nothing else.
         """
         return [self._layout.subtree(lun) for lun in luns] if len(luns) <= BATCH else [self._layout.resources]
-
-    def _below(self, lun: str | None) -> str:
-        return self._layout.resources if lun is None else self._layout.subtree(lun)
-
-
-def _flat(ranges: Iterable[tuple[KeyValue, ...]]) -> Iterable[KeyValue]:
-    return (kv for found in ranges for kv in found)

@@ -279,15 +279,18 @@ class Peer:
         process = line.process
         if process is None:
             with contextlib.suppress(OSError, TimeoutError):
-                await asyncio.wait_for(line.writer.wait_closed(), END_S)
+                async with asyncio.timeout(END_S):
+                    await line.writer.wait_closed()
             return
         if gently:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), END_S)
+                async with asyncio.timeout(END_S):
+                    await process.wait()
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)  # its own session: what it started goes with it
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), END_S)
+            async with asyncio.timeout(END_S):
+                await process.wait()
 
 
 __all__ = ["Peer"]

@@ -35,6 +35,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from enforcer.model.errors import BadConfiguration, StoreUnavailable
@@ -277,7 +278,16 @@ class Area:
                 os.close(fd)
         except (OSError, struct.error, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else error
-            raise self._trouble(f"cannot be used: {reason}", "look for disk errors in the kernel log") from None
+            hint = _HINTS.get(type(error), "look for disk errors in the kernel log")
+            if Path(self.device).is_dir() or Path(self.device).is_char_device():
+                reason, hint = "it is no disk", _HINTS[FileNotFoundError]
+            raise self._trouble(f"cannot be used: {reason}", hint) from None
+
+
+_HINTS: dict[type, str] = {
+    **dict.fromkeys((FileNotFoundError, NotADirectoryError), "check the name; ls /dev/disk/by-id lists the disks"),
+    PermissionError: "run it as root",
+}
 
 
 def _pread(fd: int, at: int, size: int) -> bytes:

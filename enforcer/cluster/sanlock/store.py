@@ -41,6 +41,7 @@ from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
+from enforcer.model.lease_names import is_name
 from enforcer.model.resource import ResourceId
 
 log = logging.getLogger(__name__)
@@ -132,7 +133,8 @@ class SanlockStore:
             )
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = tuple(lease for lease in now.records.leases if lease not in gone)
-            turns = dict.fromkeys({r.lun for r in ruling.wanted}, (self.holder.node, now.token))
+            luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
+            turns = dict.fromkeys(luns, (self.holder.node, now.token))
             after = replace(now.records, leases=kept + new, turns={**now.records.turns, **turns})
             return Granted(now.token, new, fresh), after
 

@@ -1,25 +1,28 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Every block device of the node, what it lies on, and its entry in the kernel's guard table.
+"""Every block device of the node: what it lies on, and whether it is guarded.
 
-The table is compiled from three truths: the policy says whether a device is guarded, the storage says which LUNs it
-touches, the leases say whether they are ours. Whenever one of them changes, the entries are made anew here and
-nowhere else, so the kernel and the daemon cannot come to disagree in two places.
+A device is *looked at* in sysfs when the kernel tells of it, or when somebody wants to use it. It is *judged* after
+that, and again whenever the policy changes, or what is known of other nodes. Judging reads no file, and ends with the
+device's entry in the guard table.
+
+There may be thousands of devices. So those of one LUN are found without a look at the others. Many devices are looked
+at in a thread, and judged in portions.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
-from enum import StrEnum
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
-from enforcer.kernel import abi
-from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.kernel.abi import GuardFlag
 from enforcer.kernel.tables import Tables
 from enforcer.model.disk_facts import Published
+from enforcer.model.index import Index
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.engine import Facts, guards
 from enforcer.policy.loops import against_loops
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.dmtable import DmTable
@@ -28,62 +31,21 @@ from enforcer.storage.names import is_node_only
 from enforcer.storage.system import SystemDevices
 from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.grips import Grip, most_specific
+from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.guarded_swap import GuardedSwap
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.other_names import OtherNames, described
+from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
+LOOKS = 20  # devices that a thread looks at before they are judged
+TRIES = 3  # looks at a device that changes meanwhile
 _LOOPS = {
     RuleMode.OFF: GuardFlag(0),
     RuleMode.AUDIT: GuardFlag.LOOP,
     RuleMode.ENFORCE: GuardFlag.LOOP | GuardFlag.LOOP_REFUSE,
 }
-
-
-class Hold(StrEnum):
-    """What this node has of one resource, as the guard table needs it."""
-
-    LIVE = "live"
-    CLOSING = "closing"
-
-
-@dataclass(frozen=True, slots=True)
-class Known:
-    """One device, classified."""
-
-    device: Device
-    guarding: Guarding
-    facts: Facts
-    also: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
-    loops: GuardFlag = _LOOPS[RuleMode.OFF]  # what rules say of loop devices on it
-
-    @property
-    def own(self) -> Device:
-        """The device without them."""
-        return (
-            self.device
-            if not self.also
-            else replace(self.device, resources=tuple(r for r in self.device.resources if r not in self.also))
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Grip:
-    """A held resource as the guard table needs it."""
-
-    hold: Hold
-    token: int
-    stale: bool = False  # cached blocks of it are not to be trusted yet: whoever comes must ask
-    shared: bool = False  # other nodes may have it too: it covers a cluster filesystem alone
-
-
-def covers(held: ResourceId, wanted: ResourceId) -> bool:
-    """True if holding ``held`` is enough to use ``wanted``: the same, or the whole that it is a part of."""
-    return held.lun == wanted.lun and wanted.path[: len(held.path)] == held.path
-
-
-def most_specific(held: Iterable[ResourceId], wanted: ResourceId) -> ResourceId | None:
-    """The narrowest held resource that covers ``wanted``: the one that its uses are counted for."""
-    return max((h for h in held if covers(h, wanted)), key=lambda h: len(h.path), default=None)
 
 
 class Devices:
@@ -104,30 +66,44 @@ class Devices:
         ``deadline``: leases hang on a session.
         """
         self._tables, self._identities = tables, identities
-        self._policy, self._find_system, self._deadline = policy, system, deadline
-        self._swap = GuardedSwap(self._guarded_by_table, run_dir)
+        self._policy, self._find_system = policy, system
+        self.table = GuardTable(tables, policy, deadline=deadline)
+        self._swap = GuardedSwap(self.table.guards, run_dir)
         self._seen_by: Mapping[str, frozenset[str]] | None = None if deadline else {}
-        self._grips: dict[ResourceId, Grip] = {}
-        self._elsewhere: frozenset[ResourceId] = frozenset()
         self.others = OtherNames()
-        self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
         self._adopted: dict[DevNum, str] = {}
         self._gone: set[DevNum] = set()  # not in sysfs any more, but still open
+        self._loading: set[DevNum] = set()  # maps that are given another table
+        self._looks = 0
+        self._last_look: dict[DevNum, int] = {}  # the number of the look that says what is known of a device
         self._renamed = False  # a disk has another name than when it was classified
-        self.known: dict[DevNum, Known] = {}
+        self.known: dict[DevNum, Known] = {}  # written by remember() and forget() alone
+        self._on_lun = Index[str, DevNum]()  # also by names that only other nodes have for a LUN
+        self._above = Index[DevNum, DevNum]()  # a device -> what stands on it
+        self._unwritten: set[str] = set()  # LUNs whose entries are out of date
+        self._perhaps_lost: set[DevNum] = set()
+        self._of_system: set[DevNum] = set()
+        self.changes = 0  # of devices
+        self._published: tuple[int, Published] | None = None  # and after how many changes it was made
         self.alone = False  # the lease store is for this node only
         self.unseen = False  # a look at all processes does not end, so any device may be in use, uncounted
 
-    def find_system(self) -> bool:
-        """Compute anew what the system lives on; True if it changed. May wait for an automount: not for the loop."""
+    # -- looking at devices ------------------------------------------------------------------------------------------
+
+    def find_system(self) -> set[DevNum]:
+        """Find out anew what the system lives on. Devices of which that has changed: they are to be looked at.
+
+        It may wait for an automount: not for the loop.
+        """
         found = self._find_system(guarded=self._swap.was_guarded)
         self._swap.looked(at_everything=not found.unresolved)
-        changed = dict(found.reasons) != dict(self._identities.system)
-        if changed:
-            for sentence in found.unresolved:
-                log.warning("system devices: %s", sentence)
-            self._identities.system = found.reasons
-        return changed
+        before, now = dict(self._identities.system), dict(found.reasons)
+        if before == now:
+            return set()
+        for sentence in found.unresolved:
+            log.warning("system devices: %s", sentence)
+        self._identities.system = found.reasons
+        return {dev for dev in before.keys() | now.keys() if before.get(dev) != now.get(dev)}
 
     def rescan(self) -> None:
         """At start: system devices, given names, every block device, the whole table."""
@@ -140,21 +116,72 @@ class Devices:
         if self._identities.learn():
             self._renamed = True
 
-    def apply_names(self) -> None:
-        """Classify everything anew if a name has changed since."""
+    async def apply_names(self) -> None:
+        """Look at everything anew if a name has changed since."""
         if self._renamed:
             self._renamed = False
-            self.reclassify()
+            await self.look_again()
 
     def reclassify(self) -> None:
-        """Look at every block device anew, and write the whole table."""
+        """Look at every block device anew, and write the whole table. It takes long: not for the loop."""
         there = self._identities.devices()
         for dev in there:
             self.classify(dev)
-        for dev in set(self.known) - set(there):
-            self.forget(dev)
-        for dev in self._tables.devices() - set(there):
-            self._tables.guard.delete(dev.to_kernel())
+        self._only(there)
+
+    async def look_again(self, lun: str | None = None) -> None:
+        """The same beside other work. ``lun``: only at what lies on this LUN, and at devices that are new."""
+        there = await asyncio.to_thread(self._identities.devices)
+        self._only(there)
+        if lun is not None:
+            on_it = {device.dev for device in self.on_lun(lun)}
+            there = tuple(dev for dev in there if dev in on_it or dev not in self.known)
+        await self.look_at(there)
+
+    async def look_at(self, devices: Collection[DevNum]) -> None:
+        """Look at these devices anew, in a thread. One that changes meanwhile is left out: an event tells of it."""
+        wanted = list(devices)
+        for begin in range(0, len(wanted), LOOKS):
+            await self._look(wanted[begin : begin + LOOKS], self._identities.resolve)
+
+    async def find(self, devices: Sequence[DevNum]) -> tuple[Device, ...]:
+        """What these devices are now, for somebody who wants to use them.
+
+        It may wait for a new disk, or for a lock of its driver. A device may be there only once it is opened.
+        """
+        found = dict[DevNum, Device]()
+        for _ in range(TRIES):
+            if left := [dev for dev in devices if dev not in found]:
+                found.update(await self._look(left, self.resolve, opened=True))
+        return tuple(
+            found.get(dev) or Device(dev, str(dev), (), (), problem=f"{dev} kept changing while it was looked at")
+            for dev in devices
+        )
+
+    async def _look(
+        self, devices: Sequence[DevNum], resolve: Callable[[DevNum], Device], *, opened: bool = False
+    ) -> dict[DevNum, Device]:
+        """Without those that have changed meanwhile: such a number may stand for another device now."""
+        self._looks += 1
+        look, generation = self._looks, self._identities.generation
+        looked = await asyncio.to_thread(lambda: [(generation(dev), resolve(dev)) for dev in devices])
+        found = dict[DevNum, Device]()
+        for before, device in looked:
+            dev = device.dev
+            if generation(dev) != before or (before is None and not opened):
+                continue
+            if look > self._last_look.get(dev, 0):
+                self._last_look[dev] = look
+                found[dev] = self.classify(dev, device).device
+            elif dev in self.known and dev not in self._loading:
+                found[dev] = self.known[dev].device  # from a look that began later and was faster
+        return found
+
+    def _only(self, there: Collection[DevNum]) -> None:
+        """Forget what is not there any more. ``there``: what was a moment ago; more may have come since."""
+        for dev in (self.known.keys() | self._tables.devices()) - set(there):
+            if self._identities.generation(dev) is None:
+                self.forget(dev)
 
     def resolve(self, dev: DevNum) -> Device:
         """What a device is now; may wait for a new disk or for a lock of its driver, so not for the loop."""
@@ -167,32 +194,63 @@ class Devices:
     def classify(self, dev: DevNum, resolved: Device | None = None) -> Known:
         """Resolve one device now and write its entry. What cannot be resolved is guarded, never free."""
         self._gone.discard(dev)
-        device = replace(resolved or self._identities.resolve(dev), in_use=self._adopted.get(dev, ""))
+        self._loading.discard(dev)
+        return self._judge(dev, resolved or self._identities.resolve(dev))
+
+    # -- judging them ------------------------------------------------------------------------------------------------
+
+    async def judge_again(self, devices: Iterable[DevNum] | None = None) -> None:
+        """The policy has changed, or what is known of other nodes. ``devices``: None for all."""
+        async for dev in in_portions(self.known if devices is None else devices):
+            self._judge_anew(dev)
+
+    def _judge_anew(self, dev: DevNum) -> None:
+        known = self.known.get(dev)
+        if dev in self._gone and not self._in_use(dev):
+            self.forget(dev)  # its last use has ended
+        elif known is not None:
+            self._judge(dev, known.found or known.own)
+
+    def _judge(self, dev: DevNum, found: Device) -> Known:
+        device = replace(found, in_use=self._adopted.get(dev, ""))
         before = self.known.get(dev)
         if before is not None and self._in_use(dev):  # what is used of it now was taken before it lost its paths
             resources = tuple(sorted({*device.resources, *before.own.resources}))
             device = replace(device, resources=resources, aliases=device.aliases or before.device.aliases)
-        also = self.others.also_taken(device, self._grips)
+        also = self.others.also_taken(device, self.table.grips)
         device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
         facts = self.facts(device, device.problem)
         policy = self._policy.now
-        known = Known(device, guards(policy, device, facts), facts, also, _LOOPS[against_loops(policy, device)])
-        self.known[dev] = known
+        loops = _LOOPS[against_loops(policy, device)]
+        known = Known(device, guards(policy, device, facts), facts, also, loops, found)
+        self.remember(known)
         self._write(known)
         return known
+
+    def remember(self, known: Known) -> None:
+        """Take note of a device, so that it is found by its LUN."""
+        device, before = known.device, self.known.get(known.device.dev)
+        self.known[device.dev] = known
+        if before is None or (before.device, before.also) != (device, known.also):
+            self.changes += 1
+            self._on_lun.put(device.dev, (r.lun for r in (*device.resources, *device.former)))
+            self._above.put(device.dev, device.below)
+        (self._perhaps_lost.add if known.may_be_lost else self._perhaps_lost.discard)(device.dev)
+        (self._of_system.add if device.system else self._of_system.discard)(device.dev)
 
     def forget(self, dev: DevNum) -> None:
         """The device is gone from sysfs. As long as something still has it open, its uses go on to count."""
         self._adopted.pop(dev, None)
-        if not self._in_use(dev):
-            self.known.pop(dev, None)
-        else:
+        if self._in_use(dev):
             self._gone.add(dev)
-        self._tables.guard.delete(dev.to_kernel())
-
-    def _guarded_by_table(self, dev: DevNum) -> bool:
-        entry = self._tables.guard.get(dev.to_kernel())
-        return entry is not None and entry.state != GuardState.UNGUARDED
+        else:
+            self.changes += self.known.pop(dev, None) is not None
+            self._last_look.pop(dev, None)
+            for index in (self._on_lun, self._above):
+                index.drop(dev)
+            for some in (self._gone, self._loading, self._perhaps_lost, self._of_system):
+                some.discard(dev)
+        self.table.delete(dev)
 
     def _in_use(self, dev: DevNum) -> bool:
         counts = self._tables.ledger.get(dev.to_kernel())
@@ -201,6 +259,13 @@ class Devices:
     def facts(self, device: Device, unresolved: str) -> Facts:
         """What the policy has to know of a device. ``unresolved``: why part of its use cannot be told."""
         return Facts(self.seen_by(device), unresolved, alone=self.alone)
+
+    def _write(self, known: Known) -> None:
+        dev = known.device.dev
+        if dev not in self._gone and dev not in self._loading:  # else it is unknown what the number will stand for
+            self.table.write(known)
+
+    # -- what other nodes see ----------------------------------------------------------------------------------------
 
     def seen_by(self, device: Device) -> frozenset[str]:
         """The other nodes that see any LUN of the device."""
@@ -217,47 +282,79 @@ class Devices:
         """LUN -> the other nodes that see it."""
         return self._seen_by or {}
 
-    def set_seen_by(self, seen: Mapping[str, frozenset[str]]) -> bool:
-        """What the other nodes publish; a LUN that turns out to be multi-attached is guarded. True if it changed."""
-        if seen == self._seen_by:
-            return False
-        self._seen_by = dict(seen)
-        for dev in list(self.known):
-            self.classify(dev)
-        return True
+    async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
+        """What the other nodes publish: a LUN that turns out to be multi-attached is guarded. True if that has changed,
+        or what a device lies on.
 
-    def set_others(self, others: OtherNames) -> bool:
-        """What other nodes call the disks. True if a device has other resources now."""
-        if others == self.others:
+        ``others``: what they call the disks; None if that is as before. Both are heard at once, because a node that is
+        upgraded goes from the one to the other.
+        """
+        before, others = self._seen_by, others or self.others
+        if (seen, others) == (before, self.others):
             return False
-        self.others, before = others, {dev: known.device.resources for dev, known in self.known.items()}
-        for dev, known in list(self.known.items()):
-            self.classify(dev, known.own)
-        return any(known.device.resources != before[dev] for dev, known in self.known.items())
+        renamed, resources = others != self.others, {dev: known.device.resources for dev, known in self.known.items()}
+        self._seen_by, self.others = dict(seen), others
+        if renamed or before is None:
+            await self.judge_again()
+        else:
+            luns = {lun for lun in seen.keys() | before.keys() if seen.get(lun) != before.get(lun)}
+            await self.judge_again(dict.fromkeys(dev for lun in luns for dev in self._on_lun.of(lun)))
+        return seen != before or any(
+            dev in resources and known.device.resources != resources[dev] for dev, known in self.known.items()
+        )
 
-    def set_grips(self, grips: Mapping[ResourceId, Grip], elsewhere: frozenset[ResourceId]) -> None:
-        """What this node holds and what it knows others hold; writes every entry that this changes."""
-        if (dict(grips), elsewhere) == (self._grips, self._elsewhere):
-            return
-        changed = {r.lun for r in set(grips) | set(self._grips) | elsewhere | self._elsewhere}
-        self._grips, self._elsewhere = dict(grips), elsewhere
-        for dev, known in list(self.known.items()):
-            if known.device.former and self.others.also_taken(known.own, self._grips) != known.also:
-                self.classify(dev, known.own)
-            elif any(r.lun in changed for r in known.device.resources):
-                self._write(known)
+    def published(self) -> Published:
+        """What this node tells the others of its disks. It may be called in a thread."""
+        changes = self.changes
+        if self._published is None or self._published[0] != changes:
+            shown = [known.own for known in tuple(self.known.values()) if not known.device.system]
+            luns, former = (
+                frozenset(r.lun for r in resources if not is_node_only(r.lun))
+                for resources in ([r for d in shown for r in d.resources], [r for d in shown for r in d.former])
+            )
+            disks = {lun: disk for lun, disk in described(shown).items() if lun in luns}
+            self._published = changes, Published(luns, former - luns, disks)
+        return self._published[1]
+
+    def luns(self) -> frozenset[str]:
+        """All LUNs that this node sees and that could be seen by another."""
+        return self.published().luns
+
+    # -- what is held ------------------------------------------------------------------------------------------------
+
+    def set_grips(
+        self, held: Mapping[ResourceId, Grip | None], others: Mapping[str, Collection[ResourceId]] | None = None
+    ) -> None:
+        """What has changed; every entry is written that this changes. Raises KernelError: it is done next time.
+
+        ``held``: by this node; None for what it holds no more. ``others``: LUN -> what other nodes hold of it.
+        """
+        self._unwritten |= self.table.learn(held, others or {})
+        for lun in tuple(self._unwritten):
+            for dev in self._on_lun.of(lun):
+                known = self.known[dev]
+                if known.device.former and self.others.also_taken(known.own, self.table.grips) != known.also:
+                    self._judge_anew(dev)
+                else:
+                    self._write(known)
+            self._unwritten.discard(lun)
 
     def set_double(self, double: Mapping[ResourceId, str]) -> None:
         """What is in use on two nodes, and a sentence each: nothing new may begin on it, here neither."""
-        changed = {r.lun for r in set(double) ^ set(self._double)}
-        self._double = dict(double)
-        for known in self.known.values():
-            if any(r.lun in changed for r in known.device.resources):
-                self._write(known)
+        for lun in self.table.learn_double(double):
+            for dev in self._on_lun.of(lun):
+                self._write(self.known[dev])
 
-    def double(self, device: Device) -> str:
-        """Why nothing new may begin on a device that two nodes use, or ""."""
-        return next((s for r, s in self._double.items() if any(r.meets(own) for own in device.resources)), "")
+    def counted_for(self, resource: ResourceId) -> list[DevNum]:
+        """Devices whose uses keep the lease of ``resource``."""
+        grips = self.table.grips
+        return [
+            dev
+            for dev in self._on_lun.of(resource.lun)
+            if any(most_specific(grips, r) == resource for r in self.known[dev].device.resources)
+        ]
+
+    # -- what is in use ----------------------------------------------------------------------------------------------
 
     def note_use(self, dev: DevNum, sentence: str) -> None:
         """Remember a use that began before enforcement did ("mounted at /srv"), or that it ended ("")."""
@@ -265,8 +362,8 @@ class Devices:
             self._adopted[dev] = sentence
         else:
             self._adopted.pop(dev, None)
-        if dev in self.known:
-            self.classify(dev)
+        if dev in self.known and self.known[dev].device.in_use != sentence:
+            self._judge_anew(dev)
 
     def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """True if one of them was in use, uncounted, when the whole machine was last looked at, or may have been."""
@@ -277,28 +374,22 @@ class Devices:
 
         They are multipath maps whose paths had gone before, and disks whose given name cannot be told.
         """
-        found = []
-        for dev, known in self.known.items():
-            device = known.device
-            if device.resources:
-                lost = bool(device.problem and device.unidentified and not device.system)
-            else:
-                lost = known.guarding.guarded and self._identities.is_multipath(dev)
-            found += [dev] if lost else []
-        return found
+        return [
+            dev for dev in self._perhaps_lost if self.known[dev].device.resources or self._identities.is_multipath(dev)
+        ]
 
     def on_lun(self, lun: str) -> list[Device]:
         """All devices that lie on a LUN, whole disks first."""
-        found = [k.device for k in self.known.values() if any(r.lun == lun for r in k.device.resources)]
-        return sorted(found, key=lambda d: (len(d.below), d.dev))
+        found = [self.known[dev].device for dev in self._on_lun.of(lun)]
+        return sorted((d for d in found if any(r.lun == lun for r in d.resources)), key=lambda d: (len(d.below), d.dev))
 
-    def counted_for(self, resource: ResourceId) -> list[DevNum]:
-        """Devices whose uses keep the lease of ``resource``."""
-        return [
-            dev
-            for dev, known in self.known.items()
-            if any(most_specific(self._grips, r) == resource for r in known.device.resources)
-        ]
+    def of_system(self) -> list[Device]:
+        """All devices that the system itself lives on."""
+        return [self.known[dev].device for dev in sorted(self._of_system)]
+
+    def above(self, dev: DevNum) -> list[Device]:
+        """All devices that stand on this one."""
+        return [self.known[each].device for each in self._above.of(dev)]
 
     def carries(self, dev: DevNum) -> bool:
         """True if all that holds a device are multipath maps, or pieces of one: that is no use of it.
@@ -323,59 +414,7 @@ class Devices:
         """A table is about to be loaded: what its map was says nothing of what it will be."""
         known = self.known.get(device.dev) if device is not None else None
         if known is not None and not known.guarding.guarded and not known.device.system:
-            self._tables.guard.delete(known.device.dev.to_kernel())
-
-    def luns(self) -> frozenset[str]:
-        """All LUNs that this node sees and that could be seen by another."""
-        return self.published().luns
-
-    def published(self) -> Published:
-        """What this node tells the others of its disks."""
-        shown = [known.own for known in self.known.values() if not known.device.system]
-        luns, former = (
-            frozenset(r.lun for r in resources if not is_node_only(r.lun))
-            for resources in ([r for d in shown for r in d.resources], [r for d in shown for r in d.former])
-        )
-        disks = {lun: disk for lun, disk in described(shown).items() if lun in luns}
-        return Published(luns, former - luns, disks)
-
-    def entry(self, known: Known) -> abi.Guard:
-        """The guard table's entry of a device as everything stands now."""
-        guarding = known.guarding
-        if not guarding.guarded and not (known.device.system and self._closing(known)):
-            return abi.Guard(state=GuardState.UNGUARDED, generation=self._policy.now.generation)
-        flags = (GuardFlag.AUDIT if guarding.audit else GuardFlag(0)) | (
-            GuardFlag.DEADLINE if self._deadline else GuardFlag(0)
-        )
-        flags |= GuardFlag.MAP if known.device.name.startswith("dm-") else 0
-        flags |= known.loops
-        entry = abi.Guard(flags=flags, error=-(guarding.errno or 16), generation=self._policy.now.generation)
-        wanted = known.device.resources
-        held = [most_specific(self._grips, r) for r in wanted]
-        grips = [self._grips[h] for h in held if h is not None]
-        if any(mine.meets(other) for mine in wanted for other in self._elsewhere):
-            entry.state = GuardState.ELSEWHERE
-        elif not wanted or known.device.problem or len(grips) < len(wanted) or any(g.stale for g in grips):
-            entry.state = GuardState.FREE
-        elif any(grip.hold is Hold.CLOSING for grip in grips):
-            entry.state = GuardState.CLOSING
-        elif self.double(known.device):
-            entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
-        else:
-            entry.state = GuardState.LIVE
-            entry.token = max(grip.token for grip in grips)
-            entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
-        return entry
-
-    def _closing(self, known: Known) -> bool:
-        """A lease of it is just being given back (swap that was guarded before it was used): nothing may start."""
-        held = (most_specific(self._grips, r) for r in known.device.resources)
-        return any(h is not None and self._grips[h].hold is Hold.CLOSING for h in held)
-
-    def _write(self, known: Known) -> None:
-        if known.device.dev in self._gone:
-            return  # whatever gets this number next is another device: it is born unknown
-        if known.device.name.startswith("dm-") and not known.device.size_bytes and not known.device.below:
-            self._tables.guard.delete(known.device.dev.to_kernel())  # a map without a table is nothing yet
-            return
-        self._tables.guard.put(known.device.dev.to_kernel(), self.entry(known))
+            self._looks += 1
+            self._last_look[known.device.dev] = self._looks  # a look that has begun may see the table of before
+            self._loading.add(known.device.dev)
+            self.table.delete(known.device.dev)

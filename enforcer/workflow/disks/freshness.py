@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping, Sequence
 from functools import partial
+from typing import Any
 
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import Device, ResourceId
 from enforcer.storage import caches
-from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.workflow.disks.devices import Devices, most_specific
+from enforcer.storage.disk_access import DiskAccess, Patience, Question
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.use_counts import Uses
 
@@ -32,25 +34,41 @@ class Freshness:
         self._dropping: dict[str, asyncio.Task[None]] = {}
         self._known: dict[str, int] = {}  # by LUN, the token of the last grant that we know of
 
-    async def renew(self, lun: str, wanted: Collection[ResourceId], ours: Collection[ResourceId]) -> str:
-        """Before ``wanted`` on the LUN is used. Why that could not be done, or "".
+    async def renew(
+        self, lun: str, wanted: Collection[ResourceId], ours: Container[ResourceId], more: Sequence[Question] = ()
+    ) -> tuple[str, list[Any]]:
+        """Before ``wanted`` on the LUN is used. Why that could not be done, or ""; and the answers to ``more``.
 
-        ``ours``: what is live here and not stale; devices that it covers never were out of our hands.
+        ``ours``: what is live here and not stale; devices that it covers never were out of our hands. ``more`` is asked
+        after the cached blocks have gone. It has no answers if the partition table has changed.
         """
-        for device in reversed(self._devices.on_lun(lun)):  # the upper ones first
-            if all(most_specific(ours, r) is not None for r in device.resources):
-                continue
-            try:
-                await self._disks.ask(CACHES, device.dev, partial(caches.drop_caches, self._disks, device.dev))
-            except FileNotFoundError:
-                continue  # it has gone meanwhile
-            except TimeoutError:
-                return f"{device.name} did not answer within {CACHES.within_s:g} s"
-            except (OSError, EnforcerError) as error:
-                if await asyncio.to_thread(self._devices.carries, device.dev):
-                    continue  # one path that fails is what there are several for
-                return f"cached blocks of {device.name} could not be dropped: {error}"
-        return await self._partitions.renew(lun, wanted)
+        cached = [
+            device
+            for device in reversed(self._devices.on_lun(lun))  # the upper ones first
+            if not all(most_specific(ours, r) is not None for r in device.resources)
+        ]
+        drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
+        tables = self._partitions.questions(lun)
+        answers = await self._disks.ask_in_turn([*drops, *tables, *more])
+        for device, failed in zip(cached, answers, strict=False):
+            if failed is not None and (trouble := await self._still_cached(device, failed)):
+                return trouble, []
+        seen = {each.about: table for each, table in zip(tables, answers[len(drops) :], strict=False)}
+        moved = self._partitions.changed(seen)  # then the kernel has looked for the answers in the wrong place
+        trouble = await self._partitions.renew(lun, wanted, seen)
+        return trouble, [] if moved else answers[len(drops) + len(tables) :]
+
+    async def _still_cached(self, device: Device, failed: Exception) -> str:
+        """What is wrong if the caches of a device could not be dropped, or "" if that does not matter."""
+        if isinstance(failed, FileNotFoundError):
+            return ""  # it has gone meanwhile
+        if isinstance(failed, TimeoutError):
+            return f"{device.name} did not answer within {CACHES.within_s:g} s"
+        if not isinstance(failed, (OSError, EnforcerError)):
+            raise failed
+        if await asyncio.to_thread(self._devices.carries, device.dev):
+            return ""  # one path that fails is what there are several for
+        return f"cached blocks of {device.name} could not be dropped: {failed}"
 
     def had_by_others(self, grants: Mapping[str, tuple[str, int]], me: str) -> set[str]:
         """LUNs on which another node was granted something since this was asked last, held or not any more."""

@@ -145,6 +145,8 @@ class Reservations:
 
     def left_by_earlier_boots(self) -> set[ResourceId]:
         """LUNs on which only an earlier boot of this node can have left something: see :meth:`end_earlier`."""
+        if self._luns.none:
+            return set()
         return {ResourceId(lun) for lun in self._devices.luns() if self._luns.named(lun) and self._luns.due(lun)}
 
     async def end_earlier(

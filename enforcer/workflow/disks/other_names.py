@@ -23,13 +23,14 @@ only shown: a LUN that was enlarged has its old size on each node that has not s
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from enforcer.model.disk_facts import MOST_MODEL, DiskFacts, Published
 from enforcer.model.resource import GIVE_A_NAME, Device, ResourceId
 from enforcer.storage.constants import shipped_with
 from enforcer.storage.names import is_node_only, sanitise
+from enforcer.workflow.disks.grips import most_specific
 
 DRBD, GIVEN = "drbd-", "given-"  # kinds of names that the first version did not have
 VIRTIO = "virtio-"
@@ -54,7 +55,7 @@ class OtherNames:
     two_disks: Mapping[str, str] = field(default_factory=dict)  # LUN name -> the sentence that says so
     disagreements: tuple[str, ...] = ()  # for people
 
-    def also_taken(self, device: Device, held: Collection[ResourceId]) -> frozenset[ResourceId]:
+    def also_taken(self, device: Device, held: Container[ResourceId]) -> frozenset[ResourceId]:
         """What a use of the device takes besides its resources. ``held``: what this node holds."""
         return frozenset(
             each
@@ -160,12 +161,8 @@ def _new_name(device: Device) -> str:
     return next((r.lun for r in device.resources if r.lun.startswith((DRBD, GIVEN)) and r.lun not in told), "")
 
 
-def _all_held(wanted: Collection[ResourceId], held: Collection[ResourceId]) -> bool:
-    return bool(wanted) and all(any(_covers(mine, each) for mine in held) for each in wanted)
-
-
-def _covers(held: ResourceId, wanted: ResourceId) -> bool:
-    return held.lun == wanted.lun and wanted.path[: len(held.path)] == held.path
+def _all_held(wanted: Collection[ResourceId], held: Container[ResourceId]) -> bool:
+    return bool(wanted) and all(most_specific(held, each) is not None for each in wanted)
 
 
 def _is_constant(lun: str) -> bool:

@@ -10,19 +10,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from functools import partial
 from subprocess import SubprocessError
+from typing import Any
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage import caches, parttable
-from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.workflow.disks.devices import Devices, covers
+from enforcer.storage.caches import TableSeen
+from enforcer.storage.disk_access import DiskAccess, Patience, Question
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import covers
+from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
 TABLE = Patience(4.0)  # a disk that does not answer within this is looked at another time, or denied
 LIST = Patience(4.0)
+Listing = dict[int, tuple[int, int]]  # number of a partition -> (start, size)
 
 
 class PartitionTables:
@@ -31,72 +36,95 @@ class PartitionTables:
     def __init__(self, devices: Devices, disks: DiskAccess) -> None:
         self._devices, self._disks = devices, disks
         self._digests: dict[DevNum, str] = {}
+        self._lists: dict[DevNum, tuple[str, Listing]] = {}  # what partx said, and of which table
         self._looks: dict[DevNum, asyncio.Task[None]] = {}
 
     def forget(self, dev: DevNum) -> None:
         """The kernel has read the table anew, or the disk is another one."""
         self._digests.pop(dev, None)
+        self._lists.pop(dev, None)
 
     async def learn(self) -> None:
         """Look at the tables of guarded disks that are not known yet. Raises nothing, and waits for no dead disk."""
         guarded = {r.lun for k in self._devices.known.values() if k.guarding.guarded for r in k.device.resources}
-        for device in (device for lun in sorted(guarded) for device in self._wholes(lun)):
-            if device.dev not in self._digests.keys() | self._looks.keys():
-                self._looks[device.dev] = asyncio.create_task(self._learn(device))
+        async for lun in in_portions(sorted(guarded)):
+            for device in self._wholes(lun):
+                if device.dev not in self._digests and device.dev not in self._looks:
+                    self._looks[device.dev] = asyncio.create_task(self._learn(device))
         if self._looks:
             await asyncio.wait(self._looks.values(), timeout=TABLE.within_s)
 
     async def _learn(self, device: Device) -> None:
         """One look at a time for a disk."""
         try:
-            self._digests[device.dev] = await self._digest(device)
+            self._digests[device.dev] = (await self._table(device)).digest
         except (OSError, EnforcerError) as error:
             log.debug("the partition table of %s cannot be read: %s", device.name, error)
         finally:
             self._looks.pop(device.dev, None)
 
-    async def renew(self, lun: str, wanted: Collection[ResourceId]) -> str:
-        """Before ``wanted`` on a LUN is used that was out of our hands: why its table is not what the kernel thinks."""
+    def questions(self, lun: str) -> list[Question]:
+        """What :meth:`renew` has to know of the LUN."""
+        return [self._question(device) for device in self._wholes(lun)]
+
+    def changed(self, tables: Mapping[DevNum, Any]) -> bool:
+        """True if the kernel knows an older table than one of these answers. :meth:`renew` has it read the new one."""
+        return any(
+            isinstance(seen, TableSeen) and self._digests.get(dev, seen.digest) != seen.digest
+            for dev, seen in tables.items()
+        )
+
+    async def renew(self, lun: str, wanted: Collection[ResourceId], tables: Mapping[DevNum, Any]) -> str:
+        """Before ``wanted`` on a LUN is used that was out of our hands: why its table is not what the kernel thinks.
+
+        ``tables``: by disk, the answers to :meth:`questions`. A disk that is newer than they are is asked now.
+        """
         for device in self._wholes(lun):
             try:
-                digest = await self._digest(device)
+                table = tables[device.dev] if device.dev in tables else await self._table(device)
+                if isinstance(table, Exception):
+                    raise table
+                digest, whole = table
                 if self._digests.get(device.dev, digest) != digest:
                     log.info("%s: the partition table has changed", device.name)
                     # refused while a partition is in use, and by a map: then each part that is wanted is compared
                     await asyncio.to_thread(caches.reread_partitions, self._disks, device.dev)
-                    self._devices.reclassify()
+                    await self._devices.look_again(lun)
             except (OSError, TimeoutError, EnforcerError) as error:
                 return _unread(device, error)
             self._digests[device.dev] = digest
-            trouble = await self._misplaced(device, wanted)
+            trouble = await self._misplaced(device, wanted, whole)
             if trouble:
                 return trouble
         return ""
 
-    async def _misplaced(self, disk: Device, wanted: Collection[ResourceId]) -> str:
-        """Why a wanted partition of a disk is not the one that the disk's table means, or ""."""
+    async def _misplaced(self, disk: Device, wanted: Collection[ResourceId], table: str = "") -> str:
+        """Why a wanted partition of a disk is not the one that the disk's table means, or "".
+
+        ``table``: ``TableSeen.whole`` of a moment ago.
+        """
         parts = [
-            known.device
-            for known in self._devices.known.values()
-            if known.device.below[:1] == (disk.dev,) and not set(known.device.resources).isdisjoint(wanted)
+            device
+            for device in self._devices.above(disk.dev)
+            if device.below[0] == disk.dev and not set(device.resources).isdisjoint(wanted)
         ]
         for part in parts:
             try:
                 there = await asyncio.to_thread(parttable.in_kernel, self._disks, part.dev)
             except (OSError, EnforcerError) as error:
                 return _unread(disk, error)
-            if there is not None and (trouble := await self.misfit(disk, f"{part.name} is not", there)):
+            if there is not None and (trouble := await self.misfit(disk, f"{part.name} is not", there, table)):
                 return f"{trouble} (partx --update {disk.name})"
         return ""
 
-    async def misfit(self, disk: Device, is_not: str, place: tuple[int, int, int]) -> str:
+    async def misfit(self, disk: Device, is_not: str, place: tuple[int, int, int], table: str = "") -> str:
         """Why a part does not lie where the disk's own table has it, or "".
 
         ``is_not``: how that sentence begins, as in "sda1 is not" or "partition 1 would not be". ``place``: number,
-        start and size, in sectors of 512 bytes.
+        start and size, in sectors of 512 bytes. ``table``: as for :meth:`_misplaced`.
         """
         try:
-            listed = await self._disks.ask(LIST, disk.dev, partial(parttable.on_disk, self._disks, disk.dev))
+            listed = await self._list(disk, table)
         except (OSError, TimeoutError, SubprocessError, EnforcerError) as error:
             return _unread(disk, error)
         if parttable.agrees(place, listed):
@@ -121,8 +149,20 @@ class PartitionTables:
         maps = [d for d in whole if d.carrier and d.below]
         return maps or [d for d in whole if not d.below]
 
-    async def _digest(self, device: Device) -> str:
-        return await self._disks.ask(TABLE, device.dev, partial(caches.partition_digest, self._disks, device.dev))
+    async def _table(self, device: Device) -> TableSeen:
+        seen: TableSeen = await self._disks.ask(*self._question(device))
+        return seen
+
+    def _question(self, device: Device) -> Question:
+        return Question(TABLE, device.dev, partial(caches.partition_table, self._disks, device.dev))
+
+    async def _list(self, disk: Device, table: str) -> Listing:
+        """Another program reads the list. That takes longer than a lease, so the same table is not read twice."""
+        of, listed = self._lists.get(disk.dev, ("", {}))
+        if not table or table != of:
+            listed = await self._disks.ask(LIST, disk.dev, partial(parttable.on_disk, self._disks, disk.dev))
+            self._lists[disk.dev] = table, listed
+        return listed
 
 
 def _unread(disk: Device, error: Exception) -> str:

@@ -33,6 +33,11 @@ class ReservedLuns:
         self._readable = True
         self._not_before: dict[str, float] = {}
 
+    @property
+    def none(self) -> bool:
+        """True if the settings want no LUN to be reserved."""
+        return not self._patterns
+
     def named(self, lun: str) -> bool:
         """True if the settings want the LUN to be reserved."""
         return any(fnmatch.fnmatchcase(lun, pattern) for pattern in self._patterns)

@@ -11,14 +11,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from functools import partial
 
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.storage import caches, claims
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.storage.usage import Usage
-from enforcer.workflow.disks.devices import Devices, most_specific
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.use_counts import Uses
 
 log = logging.getLogger(__name__)
@@ -80,14 +81,13 @@ class Vacancy:
         return self._disks.uses()
 
     async def sure(
-        self, resource: ResourceId, devices: Iterable[DevNum], held: Iterable[ResourceId], wrote: bool
+        self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool
     ) -> bool:
         """True if nothing claims these devices of ``resource`` and nothing waits to be written to them.
 
         ``held``: everything that this node holds; ``wrote``: something may wait. If not, a disk that takes no writes
         here keeps no lease that another node could use.
         """
-        held = list(held)
         for dev in devices:
             if not self._disks.exists(dev):
                 continue
@@ -105,14 +105,13 @@ class Vacancy:
                 return False
         return True
 
-    async def _claimed(self, resource: ResourceId, dev: DevNum, held: list[ResourceId]) -> bool:
+    async def _claimed(self, resource: ResourceId, dev: DevNum, held: Container[ResourceId]) -> bool:
         look = partial(claimed, self._devices, self._disks, dev)
         return await self._disks.ask(CLAIM, dev, look) and not self._claimed_by_part(dev, resource, held)
 
-    def _claimed_by_part(self, dev: DevNum, resource: ResourceId, held: list[ResourceId]) -> bool:
+    def _claimed_by_part(self, dev: DevNum, resource: ResourceId, held: Container[ResourceId]) -> bool:
         """A whole cannot be opened exclusively while a part of it is claimed; that part has a lease of its own."""
-        for known in self._devices.known.values():
-            below = dev in known.device.below and self._uses.busy(known.device.dev)
-            if below and all(most_specific(held, r) not in (None, resource) for r in known.device.resources):
-                return True
-        return False
+        return any(
+            self._uses.busy(part.dev) and all(most_specific(held, r) not in (None, resource) for r in part.resources)
+            for part in self._devices.above(dev)
+        )

@@ -47,6 +47,13 @@ class Uses:
         """True unless nothing has the device open, or is about to."""
         return self.of(dev)[0] > 0 or self._opened_by_kernel(dev)
 
+    def mounted_or_open(self, dev: DevNum) -> bool:
+        """The same for any device, guarded or not, and for the number that btrfs gives itself."""
+        number, supers = dev.to_kernel(), self._tables.supers
+        return self.busy(dev) or any(
+            entry is not None and entry.dev == number for entry in map(supers.get, supers.each_key())
+        )
+
     def permitted(self, dev: DevNum) -> int:
         """How many files of the device are in use: without those that wait for a verdict or were refused."""
         counts = self._tables.ledger.get(dev.to_kernel())

@@ -18,14 +18,16 @@ import errno
 import functools
 import os
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Any
 
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.resource import Device, ResourceId
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, marks, medium, ocfs2
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
@@ -33,12 +35,14 @@ from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
-MARKS = Patience(4.0)  # for all disks of one use, each time they are looked at
+MARKS = Patience(4.0)  # each time that a disk is looked at
 WATCH_S = 2.0  # between two looks, where there are two
 UNREADABLE = "unreadable"  # stands in for the layer
 
 _NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
+#: What others hold of one LUN.
+OnLun = Mapping[ResourceId, HeldLease]
 #: Device, so that one mark on two disks stays two -> its marks.
 Looked = dict[Device, tuple[Mark, ...]]
 
@@ -48,54 +52,77 @@ class _Refused(Exception):
         self.device, self.objection = device, objection
 
 
+@dataclass(frozen=True, slots=True)
+class Look:
+    """One look at the disks of a use, and the questions that take it."""
+
+    media: list[list[Device]]  # each by all its paths
+    here: Callable[[], Local]
+    questions: list[Question]
+
+
 class Vetoes:
     """Looks at disks before they are used; remembers who has let go of what."""
 
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
         self._store, self._devices, self._uses, self._node, self._disks = store, devices, uses, node, disks
-        self._let_go: dict[ResourceId, dict[str, Silence]] = {}
+        self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
 
-    def heard(self, before: Mapping[ResourceId, HeldLease], now: Mapping[ResourceId, HeldLease]) -> None:
-        """What others hold was read of the store anew: whose lease is gone, has let go or is proven silent."""
+    def heard(self, lun: str, before: OnLun, now: OnLun) -> None:
+        """What others hold of a LUN has changed: whose lease is gone, has let go or is proven silent."""
         for resource, held in before.items():
             after = now.get(resource)
             if after is None or after.lease.holder.node != held.lease.holder.node:
                 self._note(resource, held)
         for resource, held in now.items():
-            for known, silent in self._let_go.items():
+            for known, silent in self._let_go.get(lun, {}).items():
                 if known.meets(resource):
                     silent.pop(held.lease.holder.node, None)
 
-    def granted(self, resources: Collection[ResourceId], others: Mapping[ResourceId, HeldLease]) -> None:
+    def granted(self, resources: Collection[ResourceId], others: Callable[[str], OnLun]) -> None:
         """We were granted these: what others held of them, when the store was last read, they hold no more."""
-        for resource, held in others.items():
-            if any(resource.meets(mine) for mine in resources):
-                self._note(resource, held)
+        for lun in {r.lun for r in resources}:
+            for resource, held in others(lun).items():
+                if any(resource.meets(mine) for mine in resources):
+                    self._note(resource, held)
 
     def _note(self, resource: ResourceId, held: HeldLease) -> None:
         how = "it gave its lease back" if held.liveness is Liveness.LIVE else "its lease was taken over"
-        self._let_go.setdefault(resource, {})[held.lease.holder.node] = Silence(time.time(), how)
+        let_go = self._let_go.setdefault(resource.lun, {})
+        let_go.setdefault(resource, {})[held.lease.holder.node] = Silence(time.time(), how)
 
-    async def against(self, wanted: Collection[ResourceId], *, shared: bool = False) -> Denied | None:
+    def look(self, wanted: Collection[ResourceId]) -> Look:
+        """How to look at the disks of ``wanted``."""
+        here = functools.cache(lambda: local.learn(self._node, root=self._disks.root))
+        media = self._media(wanted)
+        ask = functools.partial
+        return Look(media, here, [Question(MARKS, paths[0].dev, ask(self._read, paths, here)) for paths in media])
+
+    async def against(
+        self, wanted: Collection[ResourceId], look: Look, answers: Sequence[Any], *, shared: bool = False
+    ) -> Denied | None:
         """Why ``wanted``, whose leases are ours and which nobody uses here, cannot be used. Raises nothing.
+
+        ``answers``: what the disks have answered to the questions of ``look``, since the leases are ours.
 
         Takes one look; a second one, WATCH_S later, only if there is a mark that moves when its owner lives and that
         would be no objection otherwise. ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
         """
         theirs = frozenset({ocfs2.LAYER}) if shared else frozenset[str]()
         try:
-            here = functools.cache(lambda: local.learn(self._node, root=self._disks.root))
-            media = self._media(wanted)
-            before = await self._look(media, here, theirs)
+            if not answers or look.media != self._media(wanted):  # another partition table was on the disk
+                look = self.look(wanted)
+                answers = await self._disks.ask_in_turn(look.questions)
+            before = _seen(look, answers, theirs)
             if not any(before.values()):
                 return None
-            facts = MarkOwners((await asyncio.to_thread(here)).names, _latest(self._released(wanted)))
+            facts = MarkOwners((await asyncio.to_thread(look.here)).names, _latest(self._released(wanted)))
             if any(marks.objections(found, facts) for found in before.values()):
                 facts = MarkOwners(facts.own, _latest([*facts.silent.items(), *await self._fenced()]))
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
                 await asyncio.sleep(WATCH_S)
-                after = await self._look(media, here, theirs)
+                after = _seen(look, await self._disks.ask_in_turn(look.questions), theirs)
                 self._judge(after, facts)
                 for device, found in after.items():
                     for objection in marks.moved(before.get(device, ()), found):
@@ -112,7 +139,8 @@ class Vetoes:
                 raise _Refused(device, objection)
 
     def _released(self, wanted: Collection[ResourceId]) -> list[tuple[str, Silence]]:
-        known = [silent for r, silent in self._let_go.items() if any(r.meets(mine) for mine in wanted)]
+        near = [each for lun in {r.lun for r in wanted} for each in self._let_go.get(lun, {}).items()]
+        known = [silent for r, silent in near if any(r.meets(mine) for mine in wanted)]
         return [each for silent in known for each in silent.items()]
 
     async def _fenced(self) -> list[tuple[str, Silence]]:
@@ -139,22 +167,6 @@ class Vetoes:
         """True for another part of the LUN that we use. All opens of what is wanted itself still wait for a verdict."""
         return self._uses.busy(device.dev) and not all(r in wanted for r in device.resources)
 
-    async def _look(self, media: list[list[Device]], here: Callable[[], Local], but: Collection[str] = ()) -> Looked:
-        """Raises _Refused if what may stand on a disk cannot be known."""
-        found: Looked = {}
-        if not media:
-            return found
-        last = media[0][0]
-        try:
-            async with asyncio.timeout(MARKS.within_s):
-                for paths in media:
-                    last, read = paths[0], functools.partial(self._read, paths, here)
-                    device, seen = await self._disks.ask(MARKS, last.dev, read)
-                    found[device] = tuple(mark for mark in seen if mark.layer not in but)
-        except TimeoutError:
-            raise _Refused(last, _unread(f"no answer within {MARKS.within_s:g} s")) from None
-        return found
-
     def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]]:
         """By the first path that can be read. Raises _Refused."""
         trouble: OSError | None = None
@@ -168,6 +180,19 @@ class Vetoes:
         if trouble is not None:
             raise _Refused(paths[0], _unread(trouble.strerror or os.strerror(trouble.errno or 0)))
         return paths[0], ()
+
+
+def _seen(look: Look, answers: Sequence[Any], but: Collection[str]) -> Looked:
+    """Raises _Refused if what may stand on a disk cannot be known."""
+    found: Looked = {}
+    for paths, answer in zip(look.media, answers, strict=True):
+        if isinstance(answer, TimeoutError):
+            raise _Refused(paths[0], _unread(f"no answer within {MARKS.within_s:g} s"))
+        if isinstance(answer, Exception):
+            raise answer
+        device, marks_there = answer
+        found[device] = tuple(mark for mark in marks_there if mark.layer not in but)
+    return found
 
 
 def _latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:

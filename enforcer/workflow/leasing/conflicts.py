@@ -12,7 +12,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
-from enforcer.cluster.board import Board, DoubleUse
+from enforcer.cluster.board import Board, DoubleUse, TellsUses
+from enforcer.cluster.store import Telling
 from enforcer.model.lease import Denied, Holder
 from enforcer.model.resource import Device, ResourceId
 from enforcer.workflow.disks.devices import Devices
@@ -60,12 +61,15 @@ class Conflicts:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence)
 
-    async def settle(self, held: Collection[ResourceId]) -> None:
-        """The round is over: tell the others, hear them, shout, refuse. ``held``: here. Raises StoreUnavailable."""
+    async def settle(self, held: Collection[ResourceId], now: Telling | None = None) -> None:
+        """The round is over: tell the others, hear them, shout, refuse. Raises StoreUnavailable.
+
+        ``held``: here. ``now``: the round's look at the store; if it did not see the board, that is read.
+        """
         mine = tuple(self._mine[resource] for resource in sorted(self._mine))
         # nothing new from now on, even if the store is silent
         self._refuse((*mine, *(use for use in self.known if use.node != self._me.node)))
-        posted = await self._board.read()
+        posted = now.uses() if isinstance(now, TellsUses) else await self._board.read()
         if tuple(sorted((u for u in posted if u.node == self._me.node), key=lambda u: u.resource)) != mine:
             await self._board.post(mine)
         self._refuse((*mine, *(use for use in posted if use.node != self._me.node)))

@@ -6,8 +6,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from enforcer.cluster.fence_agent import switch_off, untrusted
+from enforcer.cluster.fence_agent import switch_off
 from enforcer.model.errors import EnforcerError
+from enforcer.model.programs import untrusted
 from enforcer.settings import FenceAgent, Fencing
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,8 @@ A node that is off before its agent did anything may be suspended only, so an ad
 (``was_off``), as for a confirmed fencing. What this process itself saw going off needs no such word: a run whose fact
 could not be recorded is repeated, without the agent: by then another boot may be up.
 
-The agent may take minutes before it comes to the power. So the store and the quorum are asked once more just then.
+The agent may take minutes before it comes to the power. So the store and the quorum are asked once more just then. A
+store that does not answer is asked again for ``SLACK_S``: it may have lost its leader together with that node.
 
 On demand the same is done without an administrator, more carefully: only if everybody in the way is gone and has an
 agent, not for a use that a rule in mode audit lets pass, not without the cluster's quorum where there is a cluster
@@ -40,7 +41,7 @@ from enforcer.workflow.leasing.fence_agents import Agents
 log = logging.getLogger(__name__)
 GONE = (Liveness.STRANDED, Liveness.PREEMPTIBLE)  # what a fencing fact would free
 FIRST_PAUSE_S, MOST_PAUSE_S = 30.0, 600.0  # after a failure on demand
-AGAIN_S = 1.0  # between two tries to record
+AGAIN_S = 1.0  # between two questions to a store that does not answer
 SEEN_NS = 600_000_000_000  # so long it counts that a boot was seen going off; a wrong plug may show only later
 SLACK_S = 10.0
 CLOSE_S = 2.0
@@ -154,9 +155,7 @@ class Fences:
 
     async def _in_the_way(self, node: str, *, alive: bool, demanded: bool) -> list[HeldLease]:
         """What ``node`` holds and its fencing would free, if it may be fenced now. Raises EnforcerError."""
-        if demanded and (quorum := await self._view.quorum()) not in (Quorum.HELD, Quorum.NONE):
-            raise EnforcerError(f"the cluster's quorum is {quorum}")
-        held = [h for h in await self._store.leases() if h.lease.holder.node == node]
+        held = [h for h in await self._leases(demanded=demanded) if h.lease.holder.node == node]
         live = {h.lease.holder.boot_id for h in held if h.liveness is Liveness.LIVE}
         for boot_id in live:
             self._went_off.pop((node, boot_id), None)  # what was seen going off was another machine
@@ -169,6 +168,20 @@ class Fences:
                 hint=f"unmount there; or enforcer fence run {node} --alive, which ends its uses with its power",
             )
         return wanted
+
+    async def _leases(self, *, demanded: bool) -> tuple[HeldLease, ...]:
+        """All leases; if ``demanded``, only while the cluster has its quorum. Raises EnforcerError."""
+        clock = asyncio.get_running_loop().time
+        end = clock() + SLACK_S
+        while True:
+            if demanded and (quorum := await self._view.quorum()) not in (Quorum.HELD, Quorum.NONE):
+                raise EnforcerError(f"the cluster's quorum is {quorum}")
+            try:
+                return await self._store.leases()
+            except StoreUnavailable:
+                if clock() >= end:
+                    raise
+            await asyncio.sleep(AGAIN_S)
 
     def _helps(self, held: HeldLease) -> bool:
         """Whether switching the holder off would free this lease, and nothing else will in a moment.

@@ -7,10 +7,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
+from enforcer.model.index import Index
 from enforcer.model.lease import Denied, Granted, Lease, Standing
 from enforcer.model.lifecycle import Action, Event, Phase, State, step
 from enforcer.model.resource import Mode, ResourceId
-from enforcer.workflow.disks.devices import Hold
+from enforcer.workflow.disks.grips import Grip, Hold
 
 
 @dataclass(slots=True)
@@ -32,6 +33,11 @@ class Held:
         return Hold.LIVE if self.life.live else Hold.CLOSING
 
     @property
+    def grip(self) -> Grip:
+        """All that the guard table needs."""
+        return Grip(self.hold, self.lease.token, self.stale, self.lease.mode is Mode.CW)
+
+    @property
     def stale(self) -> bool:
         """Another node may have written since: cached blocks must go before it is used."""
         return self.life.stale
@@ -42,6 +48,8 @@ class Holdings(dict[ResourceId, Held]):
 
     def __init__(self) -> None:
         super().__init__()
+        self.changed: set[ResourceId] = set()  # until that is published
+        self._by_lun = Index[str, ResourceId]()
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
 
     def happened(self, resource: ResourceId, event: Event, lease: Lease | None = None) -> tuple[Action, ...]:
@@ -49,8 +57,10 @@ class Holdings(dict[ResourceId, Held]):
         held = self.get(resource)
         life, actions = step(held.life if held else State(highest=self._highest.get(resource, 0)), event)
         self._highest[resource] = life.highest
+        self.changed.add(resource)
         if life.phase is Phase.FREE:
             self.pop(resource, None)
+            self._by_lun.drop(resource)
         elif held is not None:
             held.life = life
             if lease is not None:
@@ -58,7 +68,19 @@ class Holdings(dict[ResourceId, Held]):
                 held.lease = replace(lease, mode=mode_known(held.lease.mode, lease.mode, fresh=fresh))
         elif lease is not None:
             self[resource] = Held(lease, life)
+            self._by_lun.put(resource, (resource.lun,))
         return actions
+
+    def outdated(self, told: Lease) -> bool:
+        """True if a lease that the store told of has been given back since, whatever came after that."""
+        held = self.get(told.resource)
+        if held is None:
+            return told.token <= self._highest.get(told.resource, 0)
+        return told.token < held.life.token
+
+    def on(self, *luns: str) -> tuple[ResourceId, ...]:
+        """What is held of these LUNs."""
+        return tuple(resource for lun in luns for resource in self._by_lun.of(lun))
 
     def refused(self, granted: Iterable[ResourceId]) -> None:
         """These were granted anew for somebody who is not permitted to use them."""

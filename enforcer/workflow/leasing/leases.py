@@ -14,18 +14,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease_names import is_name
 from enforcer.model.lifecycle import Action, step
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.workflow.disks.devices import Devices, Grip, Hold, most_specific
+from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
+from enforcer.workflow.disks.grips import Hold, most_specific
 from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
@@ -34,12 +37,15 @@ from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.holdings import Held, Holdings, forgetful
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.lun_locks import Turns
+from enforcer.workflow.leasing.others_leases import OnLun, OthersLeases
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, Sharing, Want, covers, want_in_use
+from enforcer.workflow.portions import PORTION, in_portions
 
 log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
 RESCAN_USES_NS = 5_000_000_000  # how often uses that the kernel did not count are looked for
+ALL_S = 1.0  # how often everything is looked at that is held
 REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
 
 
@@ -68,16 +74,17 @@ class Leases:
         uses: Uses,
         disks: DiskAccess,
         reservations: Reservations,
-        tell: Callable[[Iterable[Lease], Iterable[ResourceId]], None] = lambda *_: None,
+        tell: Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None] = lambda *_: None,
     ) -> None:
-        """``tell`` hears of all that is held, and what of it is closing, before the guard's table does."""
+        """``tell`` hears of all that is held, and what of it has changed, before the guard's table does."""
         store, node = client.store, client.me.node
         self._client, self._store, self._devices, self._uses = client, store, devices, uses
         self._reservations, self._tell = reservations, tell
         self._held = Holdings()
-        self._elsewhere: dict[ResourceId, HeldLease] = {}
+        self._others = OthersLeases()
         self._turns = Turns(lambda: boot_ns())
         self._wake, self._giving = asyncio.Event(), dict[ResourceId, asyncio.Task[None]]()
+        self._ended: set[ResourceId] | None = set()  # whose uses may have ended; None: of everything
         self._sharing = Sharing(self._held, devices, uses)
         # what is done with the disks themselves
         self._partitions = PartitionTables(devices, disks)
@@ -103,8 +110,17 @@ class Leases:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""
         return any(ResourceId(r.lun, (*r.path, f"p{number}")) in self._held for r in disk.resources)
 
-    def wake(self) -> None:
-        """Something may have ended: look soon whether a lease can go."""
+    def use_ended(self, dev: DevNum) -> None:
+        """Something may have let go of a device: look soon whether its lease can go."""
+        known = self._devices.known.get(dev)
+        self._look_soon(known.device.resources if known is not None else None)
+
+    def _look_soon(self, resources: Iterable[ResourceId] | None) -> None:
+        """``None``: at everything."""
+        if resources is None:
+            self._ended = None
+        elif self._ended is not None:
+            self._ended.update(h for r in resources if (h := most_specific(self._held, r)) is not None)
         self._wake.set()
 
     async def acquire(
@@ -133,7 +149,7 @@ class Leases:
         outcome = await self._take(_Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
-        self.wake()
+        self._look_soon(device.resources)
         if device.in_use:
             self.mark_uncounted(device)
         return None
@@ -193,7 +209,7 @@ class Leases:
             if need.request is not None:
                 self._held.refused(new)
                 self.permit_over(need.request)
-            self.wake()
+            self._look_soon(granted)
             return denied
         self._permit(outcome.leases, need)
         return outcome
@@ -221,29 +237,38 @@ class Leases:
 
     def permit_over(self, request: int) -> None:
         """The permitted use has begun (and is counted now) or has failed."""
-        for held in self._held.values():
-            held.permits.pop(request, None)
-        self.wake()
+        self._look_soon([r for r, held in self._held.items() if held.permits.pop(request, None) is not None])
 
     async def adopt(self) -> list[str]:
         """At start: take up what this node held before (same boot), drop what an earlier boot held.
 
         Returns sentences for the audit log. Raises StoreUnavailable, LeaseLost.
         """
-        old, ours = await self._store.forget_old_boots(), await self._store.adopt()
+        old = await self._store.forget_old_boots()
+        ours = [lease for lease in await self._store.adopt() if not is_name(lease.resource.lun)]
         told = [f"{lease.resource} was held by an earlier boot of this node and is released" for lease in old]
-        new = {lease.resource for lease in ours} - self._held.keys()  # somebody may have asked meanwhile
-        told += [f"{each.resource} is re-adopted with token {each.token}" for each in ours if each.resource in new]
+        on_luns: dict[str, list[Lease]] = {}
         for lease in ours:
+            on_luns.setdefault(lease.resource.lun, []).append(lease)
+        async for leases in in_portions(on_luns.values()):
+            told += self._take_up(leases)
+        return told
+
+    def _take_up(self, told: list[Lease]) -> list[str]:
+        """All leases of one LUN, at once: a use counts for the narrowest of them. One that was given back since the
+        store told of it may be another node's."""
+        leases = [lease for lease in told if not self._held.outdated(lease)]
+        new = [lease for lease in leases if lease.resource not in self._held]  # somebody may have asked meanwhile
+        for lease in leases:
             self._held.happened(lease.resource, lifecycle.Adopted(lease.token, idle=True), lease)
-        self._publish()  # all at once: a use counts for the narrowest of them
-        for held in (self._held[lease.resource] for lease in ours):
+        self._publish()
+        for held in (self._held[lease.resource] for lease in leases):
             held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
-        for resource in new:
+        for resource in (lease.resource for lease in new):
             if any(self._uses.seems_used(dev) for dev in self._devices.counted_for(resource)):
                 self._held.happened(resource, lifecycle.Freshened())  # it never was out of our hands
         self._publish()
-        return told
+        return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
 
     def covered(self, device: Device) -> bool:
         """True if everything that the device lies on is held here, and the store has not said otherwise."""
@@ -252,8 +277,7 @@ class Leases:
 
     def held_by_others(self, device: Device) -> tuple[HeldLease, ...]:
         """What other nodes hold of what the device lies on, as the store was last read."""
-        mine = device.resources
-        return tuple(h for r, h in sorted(self._elsewhere.items()) if any(r.meets(own) for own in mine))
+        return self._others.meeting(device)
 
     def mark_uncounted(self, device: Device) -> None:
         """The device is in use by something that the kernel's counts do not know."""
@@ -265,23 +289,34 @@ class Leases:
                 self._held.happened(resource, lifecycle.Freshened())
         self._publish()
 
-    async def refresh(self) -> tuple[HeldLease, ...]:
-        """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable."""
-        everything = await self._store.leases()
-        stored = {known.lease.resource: known.lease.token for known in everything if self._client.is_mine(known)}
+    async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
+        """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable.
+
+        ``now``: a look at the store that has just been taken.
+        """
+        now = now or self._store
+        everything = await now.leases()
+        stored, theirs = dict[ResourceId, int](), list[HeldLease]()
+        async for known in in_portions(everything):
+            if is_name(known.lease.resource.lun):
+                continue  # named_leases.py
+            if self._client.is_mine(known):
+                stored[known.lease.resource] = known.lease.token
+            else:
+                theirs.append(known)
         for resource in stored.keys() ^ self._held.keys() | {
             r for r, held in self._held.items() if stored.get(r) != held.lease.token
         }:
             await self._reconcile(resource)
-        mine = {held.lease.token for held in self._held.values()}
-        turns = await self._store.last_grants()
-        known, before = self._elsewhere, {(r.lun, h.lease.token) for r, h in self._elsewhere.items()}
-        self._elsewhere = {
-            h.lease.resource: h for h in everything if h.lease.token not in mine and h.lease.resource not in self._held
-        }
-        self._vetoes.heard(known, self._elsewhere)
-        ended = {lun for lun, _ in before - {(r.lun, h.lease.token) for r, h in self._elsewhere.items()}}
-        self._freshness.outdated(ended | self._freshness.had_by_others(turns, self._client.me.node))
+        turns = await now.last_grants()
+        async for lun, before in self._others.replace(theirs, self._held):
+            there = self._others.on(lun)
+            self._vetoes.heard(lun, before, there)
+            if _tokens(before) - _tokens(there):
+                self._freshness.outdated({lun})
+            if len(self._others.changed) >= PORTION:
+                self._publish()
+        self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
         self._publish()
         return everything
 
@@ -303,13 +338,23 @@ class Leases:
 
     async def run(self) -> None:
         """Give back what is no longer used; runs until it is cancelled."""
+        clock = asyncio.get_running_loop().time
+        all_at = clock()  # an event may be lost, so everything is looked at again and again
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(1.0):
+                async with asyncio.timeout_at(all_at):
                     await self._wake.wait()
             self._wake.clear()
-            for resource in (self._held.keys() | self._reservations.left_by_earlier_boots()) - self._giving.keys():
-                self._giving[resource] = asyncio.create_task(self._give_back(resource))
+            ended, self._ended = self._ended, set()
+            if ended is None or clock() >= all_at:
+                ended, all_at = self._held.keys() | self._reservations.left_by_earlier_boots(), clock() + ALL_S
+            async for resource in in_portions(ended - self._giving.keys()):
+                if resource not in self._giving and not self._has_files(resource):
+                    self._giving[resource] = asyncio.create_task(self._give_back(resource))
+
+    def _has_files(self, resource: ResourceId) -> bool:
+        """True if it is held, and programs or filesystems plainly have it open."""
+        return resource in self._held and any(self._uses.of(dev)[0] for dev in self._devices.counted_for(resource))
 
     async def _give_back(self, resource: ResourceId) -> None:
         """A task for each: a disk that hangs delays no other."""
@@ -398,7 +443,7 @@ class Leases:
 
     async def _part_strays(self, resource: ResourceId) -> bool:
         """True if a part of it is held here, too, and lies elsewhere than its lease says. That uses the whole."""
-        trouble = await self._partitions.strayed(resource, self._held)
+        trouble = await self._partitions.strayed(resource, self._held.on(resource.lun))
         if trouble:
             log.info("%s is kept: %s", resource, trouble)
         return bool(trouble)
@@ -408,38 +453,49 @@ class Leases:
         if boot_ns() - held.looked_ns < RESCAN_USES_NS:
             return False
         held.looked_ns = boot_ns()
-        strays = await self._partitions.strayed(resource, self._held)
+        strays = await self._partitions.strayed(resource, self._held.on(resource.lun))
         held.uncounted = bool(strays) or await self._vacancy.used_uncounted(devices)
         return not held.uncounted
 
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
-        self._vetoes.granted(granted, self._elsewhere)
+        self._vetoes.granted(granted, self._others.on)
         stale = {r for r in granted if self._held[r].stale}
-        ours = {r for r, held in self._held.items() if held.hold is Hold.LIVE and not held.stale}
-        for lun in {r.lun for r in stale}:
-            trouble = await self._freshness.renew(lun, granted, ours)
+        luns = {r.lun for r in stale}
+        touched = {r.lun for lun in luns for device in self._devices.on_lun(lun) for r in device.resources}
+        near = {r: self._held[r] for r in self._held.on(*touched)}
+        ours = {r for r, held in near.items() if held.hold is Hold.LIVE and not held.stale}
+        # what is in use here already has marks of our own, and a refusal would prevent nothing
+        look = self._vetoes.look(stale if not in_use else ())
+        marks = list[object]()
+        for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
+            more = look.questions if number == len(luns) else ()
+            trouble, marks = await self._freshness.renew(lun, granted, ours, more)
             if trouble:
                 return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
-        # what is in use here already has marks of our own, and a refusal would prevent nothing
-        denied = await self._vetoes.against(stale, shared=want.mode is Mode.CW) if stale and not in_use else None
+        shared = want.mode is Mode.CW
+        denied = await self._vetoes.against(stale, look, marks, shared=shared) if stale and not in_use else None
         for resource in () if denied else stale:
             self._held.happened(resource, lifecycle.Freshened())
         return denied
 
     def _learn(self, denied: Denied) -> None:
         if denied.standing is Standing.ELSEWHERE:
-            for blocking in denied.blocking:
-                self._elsewhere[blocking.lease.resource] = blocking
+            self._others.learn(denied.blocking)
             self._publish()
 
     def _publish(self) -> None:
-        closing = [resource for resource, held in self._held.items() if held.hold is Hold.CLOSING]
-        self._tell([held.lease for held in self._held.values()], closing)
-        grips = {
-            resource: Grip(held.hold, held.lease.token, held.stale, held.lease.mode is Mode.CW)
-            for resource, held in self._held.items()
-        }
+        """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""
+        held, changed = self._held, self._held.changed
+        self._tell(held, changed)
+        luns = self._others.changed | {r.lun for r in changed}
         # what we were granted is newer than what we had read of others
-        others = frozenset(r for r in self._elsewhere if not any(r.meets(mine) for mine in self._held))
-        self._devices.set_grips(grips, others)
+        others = {
+            lun: [r for r in self._others.on(lun) if not any(r.meets(mine) for mine in held.on(lun))] for lun in luns
+        }
+        self._devices.set_grips({r: held[r].grip if r in held else None for r in changed}, others)
+        held.changed, self._others.changed = set(), set()
+
+
+def _tokens(held: OnLun) -> set[int]:
+    return {each.lease.token for each in held.values()}

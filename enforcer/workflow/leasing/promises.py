@@ -15,16 +15,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
 from enforcer.cluster.identity import read_tiers
 from enforcer.lost.files import Promise, read_promises, read_resets, revoker_trouble, write_promises
 from enforcer.model.guarantee import Offer, Ready, offer
-from enforcer.model.lease import Guarantee, Lease
-from enforcer.model.resource import Device, ResourceId
+from enforcer.model.lease import Guarantee
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.system import SWAP
-from enforcer.workflow.disks.devices import Devices, Known, covers
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import Hold, most_specific
+from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.store_state import StoreState
 
 log = logging.getLogger(__name__)
@@ -49,10 +52,13 @@ class Promises:
         """
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
         self._reserved = reserved
-        self._leases: Mapping[ResourceId, Lease] = {}
+        self._held: Mapping[ResourceId, Held] = {}
+        self._cut: set[ResourceId] = set()  # whose leases promise a cut
+        self._resets: set[ResourceId] = set()  # what may be in use under the promise of a reset
+        self._promises: dict[DevNum, Promise] = {}
+        self._on_lun: dict[str, list[DevNum]] = {}  # the devices of which something was promised
         self._warned = False
-        self._closing: frozenset[ResourceId] = frozenset()
-        self._told: tuple[object, object] | None = None  # None: unknown what an earlier daemon has told
+        self._told: tuple[object, object] | None = None  # None: unknown what the file says
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
         """What leases of these, granted now, may promise. They are one set, so the weakest device decides."""
@@ -67,47 +73,81 @@ class Promises:
         """The promise of :meth:`offer` alone, as a store wants it."""
         return self.offer(resources).guarantee
 
-    def tell(self, leases: Iterable[Lease], closing: Iterable[ResourceId] = ()) -> None:
-        """All that is held now, before anything is permitted under it; ``closing``: of these only what the kernel
-        counts may be in use. Raises OSError, ValueError."""
-        self._leases, self._closing = {lease.resource: lease for lease in leases}, frozenset(closing)
-        told = {promise.dev: promise for promise in self._promises()}
-        live = [lease for r, lease in self._leases.items() if r not in self._closing]
-        resets = {str(lease.resource) for lease in live if lease.guarantee is Guarantee.WATCHDOG}
+    def tell(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId] | None = None) -> None:
+        """All that is held now, before anything is permitted under it. Raises OSError, ValueError.
+
+        ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
+        """
+        self._held, everything = held, changed is None
+        if changed is None:
+            changed = held.keys() | self._cut | self._resets
+        cut = {r for r in changed if r in held and held[r].lease.guarantee is Guarantee.CUT}
+        resets = {  # of what is being given back, only what the kernel counts may be in use
+            r
+            for r in changed
+            if r in held and held[r].lease.guarantee is Guarantee.WATCHDOG and held[r].hold is Hold.LIVE
+        }
+        luns = {r.lun for r in changed if r in cut or r in self._cut}
+        if not (luns or everything) and resets == self._resets.intersection(changed) and self._told is not None:
+            return  # most leases promise nothing
+        self._cut = self._cut.difference(changed) | cut
+        self._resets = self._resets.difference(changed) | resets
+        for lun in luns:
+            self._promise(lun)
+        self._write()
+
+    def _write(self) -> None:
+        before, self._told = self._told, None  # if this fails, it is done again
+        told = {promise.dev: promise for _, promise in sorted(self._promises.items())}
+        resets = set(map(str, self._resets))
         if not self._store.adopted:
             told = {promise.dev: promise for promise in read_promises(self._run_dir)} | told
             resets.update(read_resets(self._run_dir))
         now = tuple(told.values()), tuple(sorted(resets))
-        if now != self._told:
+        if now != before:
             write_promises(self._run_dir, *now)
-            self._told = now
+        self._told = now
 
     async def run(self) -> None:
         """For ever: paths and maps come and go under a lease."""
+        looked = None
         while True:
             await asyncio.sleep(EVERY_S)
             self._warn()
+            now = self._devices.changes, self._store.adopted
             try:
-                self.tell(self._leases.values(), self._closing)
+                if now != looked or self._told is None:
+                    self.tell(self._held)
+                    looked = now
             except (OSError, ValueError) as error:
                 log.critical("the revoker could not be told what it has to cut: %s", error)
 
     def _warn(self) -> None:
         """A promise stands in the store until its lease goes; who should keep it may be stopped meanwhile."""
-        cut = any(lease.guarantee is Guarantee.CUT for lease in self._leases.values())
-        trouble = revoker_trouble(self._run_dir) if cut else ""
+        trouble = revoker_trouble(self._run_dir) if self._cut else ""
         if trouble and not self._warned:
             log.critical("leases of this node promise a cut, and nobody would make it: %s", trouble)
         self._warned = bool(trouble)
 
-    def _promises(self) -> Iterable[Promise]:
-        promised = [r for r, lease in self._leases.items() if lease.guarantee is Guarantee.CUT]
-        for known in sorted(self._devices.known.values(), key=lambda k: k.device.dev):
-            device = known.device
-            mine = [r for r in device.resources if any(covers(held, r) for held in promised)]
-            if mine:
-                disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))
-                yield Promise(str(device.dev), device.name, tuple(map(str, mine)), tuple(disks))
+    def _promise(self, lun: str) -> None:
+        """Find out what is promised of all devices that lie on a LUN, or did."""
+        here = [device.dev for device in self._devices.on_lun(lun)] if self._cut else []
+        for dev in {*here, *self._on_lun.pop(lun, ())}:
+            known = self._devices.known.get(dev)
+            promise = self._promised_of(known.device) if known is not None else None
+            if promise is None:
+                self._promises.pop(dev, None)
+            else:
+                self._promises[dev] = promise
+        if promised := [dev for dev in here if dev in self._promises]:
+            self._on_lun[lun] = promised
+
+    def _promised_of(self, device: Device) -> Promise | None:
+        mine = [r for r in device.resources if most_specific(self._cut, r) is not None]
+        if not mine:
+            return None
+        disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))
+        return Promise(str(device.dev), device.name, tuple(map(str, mine)), tuple(disks))
 
     def _known(self, lun: str) -> list[Known]:
         return [self._devices.known[device.dev] for device in self._devices.on_lun(lun)]
@@ -139,7 +179,7 @@ class Promises:
 
     def _systems(self, disk: Device) -> str:
         """What of the system would be cut with a disk, or "". Swap under a lease of ours is not the system's."""
-        stand = [k.device for k in self._devices.known.values() if k.device.system]
+        stand = self._devices.of_system()
         below = {dev for device in stand for dev in device.below}
         for device in stand:
             if disk.dev not in (device.dev, *device.below) or device.dev in below:
@@ -149,4 +189,4 @@ class Promises:
         return ""
 
     def _leased(self, device: Device) -> bool:
-        return bool(device.resources) and all(any(covers(mine, r) for mine in self._leases) for r in device.resources)
+        return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)

@@ -17,7 +17,8 @@ from enforcer.cluster.claims import join
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.storage import clusterfs
-from enforcer.workflow.disks.devices import Devices, most_specific
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.holdings import Holdings
 
@@ -53,7 +54,8 @@ class Sharing:
         """Why an exclusive use cannot be, if what it touches is in use here under a shared lease."""
         if want.mode is not Mode.EX:
             return None
-        for resource, held in self._held.items():
+        for resource in self._held.on(*{r.lun for r in device.resources}):
+            held = self._held[resource]
             if held.lease.mode is not Mode.CW or not any(resource.meets(r) for r in device.resources):
                 continue
             below = self._devices.counted_for(resource)

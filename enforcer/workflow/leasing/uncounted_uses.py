@@ -12,6 +12,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
 LOOK_S = 5.0
@@ -53,10 +54,10 @@ class UncountedUses:
     async def _note(self, found: Mapping[DevNum, Usage]) -> bool:
         """True if there is a use that was not known before."""
         before = {known.device.dev for known in self._devices.known.values() if known.device.in_use}
-        for dev in before - found.keys():
+        async for dev in in_portions(before - found.keys()):
             self._devices.note_use(dev, "")
         sentences = {dev: await asyncio.to_thread(self._devices.use_of, dev, used) for dev, used in found.items()}
         uncounted = {dev: sentence for dev, sentence in sentences.items() if not self._counts.permitted(dev)}
-        for dev, sentence in uncounted.items():
-            self._devices.note_use(dev, sentence)
+        async for dev in in_portions(uncounted):
+            self._devices.note_use(dev, uncounted[dev])
         return any(sentence and dev not in before for dev, sentence in uncounted.items())

@@ -18,6 +18,7 @@ from enforcer.policy.rules import FailMode, Implicit, MultiAttached, Policy, Rul
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
 
 log = logging.getLogger(__name__)
@@ -25,18 +26,23 @@ LEAST_S = 0.05  # the stages always get this long
 
 
 class AnswerInTime:
-    """Lets the judge decide, and answers in its place if it comes to no verdict."""
+    """Has the mount prepared, lets the judge decide, and answers in its place if it comes to no verdict."""
 
-    def __init__(self, judge: Judge, policy: CurrentPolicy, devices: Devices, store_name: str) -> None:
-        self._judge, self._policy, self._devices, self._store_name = judge, policy, devices, store_name
+    def __init__(
+        self, judge: Judge, preparation: Preparation, policy: CurrentPolicy, devices: Devices, store_name: str
+    ) -> None:
+        self._judge, self.preparation = judge, preparation
+        self._policy, self._devices, self._store_name = policy, devices, store_name
 
     async def verdict(self, request: Request) -> Verdict:
         """The verdict, at the deadline at the latest. Raises nothing."""
         request.forget_found()
         request.deadline_ns = request.entry.asked_ns + int(self._policy.now.defaults.deadline_s * 1e9)
+        if request.kind is UseKind.UMOUNT:
+            return replace(await self.preparation.clearing.clear(request), store=self._store_name)
         try:
             async with asyncio.timeout(max(LEAST_S, (request.deadline_ns - boot_ns()) / 1e9)):
-                verdict = await self._judge.judge(request)
+                verdict = await self._prepared_and_judged(request)
         except TimeoutError:
             request.forget_found()
             verdict = self._at_deadline(request)
@@ -44,7 +50,16 @@ class AnswerInTime:
             log.exception("request %d: no verdict could be reached; refused", request.number)
             request.forget_found()
             verdict = self._unanswered(request, Source.POLICY, "an internal error, see the journal")
+        self.preparation.after(request, verdict)
         return replace(verdict, store=self._store_name)
+
+    async def _prepared_and_judged(self, request: Request) -> Verdict:
+        began_ns = boot_ns()
+        verdict = await self.preparation.before(request)
+        took_ns = {"prepare": boot_ns() - began_ns} if request.prepared else {}
+        if verdict is None:
+            verdict = await self._judge.judge(request)
+        return replace(verdict, stages_ns=took_ns | verdict.stages_ns) if took_ns else verdict
 
     def caller_gone(self, request: Request) -> Verdict:
         """For the record of a request that nobody waits for any more."""

@@ -14,15 +14,19 @@ from enforcer.kernel.tables import start_ticks
 from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.model.files import cached_stat
 from enforcer.model.intent import Caller
+from enforcer.model.programs import PREPARING
 from enforcer.model.resource import UseKind
 from enforcer.storage.nodes import below_root
+from enforcer.workflow.preparing.commands import SCOPE
 
 _PROC = Path("/proc")
+_CAP_SYS_ADMIN = 21  # include/uapi/linux/capability.h
 IOCTL_32 = 54  # of a 32-bit program: arch/x86/entry/syscalls/syscall_32.tbl
 # arch/x86/entry/syscalls/syscall_64.tbl
 SYSCALLS = {
     IOCTL_32: "ioctl",  # this number means nothing else at a gate
     165: "mount",
+    166: "umount2",
     167: "swapon",
     168: "swapoff",
     431: "fsconfig",
@@ -48,6 +52,8 @@ def use_kind(op: int, syscall_nr: int) -> UseKind:
     """What the caller is about, from the gate that asked and the system call it is in."""
     if op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC):
         return UseKind.MOUNT
+    if op == abi.Op.UMOUNT:
+        return UseKind.UMOUNT
     if op == abi.Op.FILE_IOCTL:
         return UseKind.DM_LOAD
     if op == abi.Op.LOOP:
@@ -57,9 +63,10 @@ def use_kind(op: int, syscall_nr: int) -> UseKind:
 
 def _cgroup(pid: int) -> str:
     try:
-        for line in (_PROC / str(pid) / "cgroup").read_bytes().splitlines():
-            if line.startswith(b"0::"):
-                return from_bytes(line[3:])
+        with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
+            for line in file.read().splitlines():
+                if line.startswith(b"0::"):
+                    return from_bytes(line[3:])
     except OSError:
         pass
     return ""
@@ -73,9 +80,12 @@ def unit_of(cgroup: str) -> str:
 
 
 def describe(tid: int, tgid: int, uid: int, comm: bytes, *, mount_ns: int, syscall_nr: int) -> Caller:
-    """Everything about a caller that is still there; what cannot be read stays empty."""
+    """Everything about a caller that is still there; what cannot be read stays empty.
+
+    The caller waits meanwhile, so nothing here makes a Path: that takes longer than what is read.
+    """
     try:
-        exe = for_terminal(str((_PROC / str(tid) / "exe").readlink()), 4096)
+        exe = for_terminal(os.readlink(f"/proc/{tid}/exe"), 4096)  # noqa: PTH115, see above
     except OSError:
         exe = ""
     cgroup = _cgroup(tid)
@@ -104,6 +114,32 @@ def runs(tid: int, program: str, *, proc: Path = _PROC, host: Path = Path("/")) 
         return same_program and os.path.samestat(cached_stat(task / "root"), cached_stat(host))
     except OSError:
         return False
+
+
+def may_mount(tid: int, proc: Path = _PROC) -> bool:
+    """True if a task may mount a disk: CAP_SYS_ADMIN in the initial user namespace (mount_capable, fs/super.c)."""
+    try:
+        status = (proc / str(tid) / "status").read_text()
+        same_users = os.path.samestat((proc / str(tid) / "ns/user").stat(), Path("/proc/self/ns/user").stat())
+    except OSError:
+        return False
+    found = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
+    return same_users and found is not None and bool(int(found[1], 16) & 1 << _CAP_SYS_ADMIN)
+
+
+def variable(tid: int, name: str, proc: Path = _PROC) -> str:
+    """What ``name`` is in the environment with which a task's program began, or ""."""
+    try:
+        environment = (proc / str(tid) / "environ").read_bytes()
+    except OSError:
+        return ""
+    begin = os.fsencode(name) + b"="
+    return next((from_bytes(entry[len(begin) :]) for entry in environment.split(b"\0") if entry.startswith(begin)), "")
+
+
+def works_for_a_step(unit: str, tid: int) -> bool:
+    """True for a program that the daemon has started for a rule, or a child of it: it must not wait for itself."""
+    return unit.startswith(SCOPE) or bool(variable(tid, PREPARING))
 
 
 def alive(tid: int, began: int | None) -> bool:

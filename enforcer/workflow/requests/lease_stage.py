@@ -49,7 +49,7 @@ class LeaseStage:
         if device is None or device.problem or not device.resources:
             why = device.problem if device and device.problem else "what it touches could not be resolved"
             return request.refuse(Source.POLICY, why)
-        if double := self._devices.double(device):
+        if double := self._devices.table.double(device):
             remedy = "end one of the two uses and check the filesystem; enforcer who"
             return request.refuse(Source.STORE, double, remedy)
         objection = None if self._leases.covered(device) else await self._objection(request, device)
@@ -94,6 +94,9 @@ class LeaseStage:
             "target": intent.target,
             "comm": intent.caller.comm,
             "kind": str(intent.kind),
+            "unit": intent.caller.unit,
+            "uid": str(intent.caller.uid),
+            "read_only": "yes" if intent.read_only else "",
         }
         try:
             return await self._leases.acquire(

@@ -118,6 +118,10 @@ class PendingRequests:
         """How many callers wait now."""
         return len(self._by_read)
 
+    def longest_waiting(self, most: int) -> list[Request]:
+        """The requests of so many callers that wait now."""
+        return sorted((r for r in self._by_read.values() if not is_self_test(r)), key=lambda r: r.asked_ns)[:most]
+
     async def close(self) -> None:
         """Stop all work. The callers that wait get no answer at once, as they would from a dead daemon."""
         for task in list(self._tasks):

@@ -10,14 +10,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 from enforcer.kernel import abi
-from enforcer.model.intent import Intent, Verdict
+from enforcer.model.intent import Intent, Judged, Verdict
 from enforcer.model.resource import Device
 from enforcer.policy.engine import MULTIPATH_TARGET, Decision, Facts, PolicyVerdict, decide, under_guard
 from enforcer.policy.loops import decide_loop
 from enforcer.policy.rules import Policy
+from enforcer.policy.words import spelling
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.requests.request import GO_ON, Found, Request
 
 
 class PolicyStage:
@@ -37,7 +38,9 @@ class PolicyStage:
         """Permit what is not guarded, refuse what a rule denies; all else needs a lease."""
         if request.entry.op is abi.Op.LOOP:
             return self._loop(request)
+        found = request.found
         decision = request.decision = self._strictest(request)
+        request.judged = self._judged(found, decision)
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
             why, remedy = (device and self._devices.others.objection(device)) or ("", "")
@@ -51,8 +54,14 @@ class PolicyStage:
     def _loop(self, request: Request) -> Verdict:
         """The open of the device below the loop device was judged like any other. Only a rule can still refuse it."""
         decision = request.decision = decide_loop(self._policy.now, request.intent)
+        request.judged = self._judged(request.found, decision)
         answer = request.refuse if decision.action is PolicyVerdict.REFUSE else request.permit
         return answer(decision.source, decision.reason)
+
+    def _judged(self, found: Found, decision: Decision) -> Judged:
+        devices = (found.device, *found.others) if found.device else ()
+        seen = tuple((device, self._devices.seen_by(device)) for device in devices)
+        return Judged(spelling(decision.action), str(decision.mode), seen, found.problem, self._devices.alone)
 
     def _strictest(self, request: Request) -> Decision:
         """The strictest decision over all devices of the set. What has to be leased becomes the request's device."""

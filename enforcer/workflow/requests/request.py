@@ -16,7 +16,7 @@ from enforcer.cluster.view import Opinion
 from enforcer.kernel import abi
 from enforcer.kernel.tables import start_ticks
 from enforcer.model.escape import from_bytes
-from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
+from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
@@ -115,8 +115,10 @@ class Request:
     # What the stages write, in their order.
     deadline_ns: int = field(default=0, init=False)  # boot clock
     found: Found = field(init=False)
+    prepared: bool = field(default=False, init=False)  # a rule has steps for it
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
+    judged: Judged | None = field(default=None, init=False)  # the same, for the record
     want: Want = field(init=False)  # in which mode it needs its lease
     opinion: Opinion = field(init=False)  # of the cluster manager
     holder_fenced: bool = field(default=False, init=False)  # who held the lease was fenced while the request waited
@@ -148,6 +150,7 @@ class Request:
     def forget_found(self) -> None:
         """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""
         self.found, self.because, self.holder_fenced = self._told(), "", False
+        self.judged = None
 
     def _told(self) -> Found:
         return Found(self.entry.dev, from_bytes(self.entry.fstype), from_bytes(self.entry.source))
@@ -203,6 +206,7 @@ class Request:
             default=decision.default,
             generation=decision.generation,
             remedy=remedy,
+            judged=self.judged,
         )
 
 

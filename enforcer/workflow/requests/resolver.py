@@ -60,7 +60,7 @@ class Resolver:
             needs = abi.AskFlag.REQUIRES_DEV in entry.flags
             # otherwise the superblock's own request and the guard stand behind this one
             return replace(found, problem="its block device could not be resolved" if needs else "")
-        device = self._devices.classify(dev, await asyncio.to_thread(self._devices.resolve, dev)).device
+        (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem:
             return found
@@ -68,8 +68,7 @@ class Resolver:
             beside = await self._disks.ask(SUPERBLOCKS, dev, partial(self._companions, entry, dev))
         except TimeoutError:
             return replace(found, problem=f"{device.name} did not answer within {SUPERBLOCKS.within_s:g} s")
-        others = tuple(self._devices.classify(other).device for other in beside.devices)
-        return replace(found, problem=beside.problem, others=others)
+        return replace(found, problem=beside.problem, others=await self._devices.find(beside.devices))
 
     async def _behind(self, tid: int, path: bytes) -> DevNum | None:
         """The device that a path means to its caller, if that can be told in time.
@@ -116,10 +115,11 @@ class Resolver:
         kinds = {target.type for target in table.targets}
         found = replace(found, fstype=next(iter(kinds)) if len(kinds) == 1 else "dm")
         below: list[Device] = []
-        for path, dev, device in lower:
+        for path, dev in lower:
             known = self._devices.known.get(dev) if dev is not None else None
-            if dev is not None and (known is None or device is not None):
-                known = self._devices.classify(dev, device)
+            if dev is not None and (known is None or known.device.problem):  # a new disk may not have been read yet
+                await self._devices.find([dev])
+                known = self._devices.known.get(dev)
             if known is None or (known.device.problem and not known.device.resources):
                 named = dev or from_bytes(path)
                 why = f"{named}, below the table of {table.name or table.uuid}, could not be resolved"
@@ -140,18 +140,14 @@ class Resolver:
             strays=strays,
         )
 
-    def _read_table(
-        self, entry: Entry
-    ) -> tuple[dmtable.DmTable, Device | None, list[tuple[bytes, DevNum | None, Device | None]]]:
-        """The table, its map, and what is below, resolved if it was not known whole. Raises DmTableError, OSError."""
+    def _read_table(self, entry: Entry) -> tuple[dmtable.DmTable, Device | None, list[tuple[bytes, DevNum | None]]]:
+        """The table, its map, and what is below. Raises DmTableError, OSError."""
         table = dmtable.read_table(entry.tid, entry.arg)
-        found = list[tuple[bytes, DevNum | None, Device | None]]()
-        for each in dmtable.lower_devices(table):
-            dev = each.dev or (sources.resolve(entry.tid, each.path) if each.path else None)
-            known = self._devices.known.get(dev) if dev is not None else None
-            whole = known is not None and not known.device.problem  # a new disk may not have been read yet
-            found.append((each.path, dev, self._devices.resolve(dev) if dev is not None and not whole else None))
-        return table, self._devices.map_of(table), found
+        lower = [
+            (each.path, each.dev or (sources.resolve(entry.tid, each.path) if each.path else None))
+            for each in dmtable.lower_devices(table)
+        ]
+        return table, self._devices.map_of(table), lower
 
     def _same_lun(self, table: dmtable.DmTable, paths: list[Device]) -> bool:
         """True if all paths lead to one LUN, and to that of the map if it is there: open files must not come to lie

@@ -13,6 +13,7 @@ from lab_cluster import Cluster
 from enforcer.model.disk_facts import DiskFacts, Published, read
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Granted, Standing
+from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.resource import Mode, ResourceId
 
 
@@ -235,5 +236,25 @@ def test_an_empty_wish_is_no_permit(cluster: Cluster) -> None:
         answer = await node.store.acquire(frozenset(), {}, budget_s=1)
         assert isinstance(answer, Denied)
         assert answer.standing is Standing.UNKNOWN
+
+    play(cluster, scenario)
+
+
+def test_a_name_is_leased_like_a_disk_and_leaves_nothing_behind(cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        vip, others = (str(resource_of(name)) for name in ("VIP büro/1 50%", "VIP büro/2 50%"))
+        first = await one.must_take(vip)
+        denied = await two.take(vip)
+        assert isinstance(denied, Denied) and denied.standing is Standing.ELSEWHERE
+        assert [name_of(held.lease.resource) for held in denied.blocking] == ["VIP büro/1 50%"]
+        await two.must_take(others)
+        await one.give(first.token, vip)
+        second = await two.must_take(vip)
+        assert second.token > first.token
+        await two.give(second.token, vip)
+        assert [str(held.lease.resource) for held in await one.store.leases()] == [others]
+        if c.kind != "external":  # what a program of others remembers is its own affair
+            assert await one.store.last_grants() == {}
 
     play(cluster, scenario)

@@ -13,7 +13,7 @@ from lab_cluster import Cluster, EtcdServer, Proxy
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd.api import Etcd, if_unwritten_since, put
 from enforcer.cluster.etcd.client import EtcdClient
-from enforcer.cluster.etcd.records import Layout
+from enforcer.cluster.etcd.records import Layout, write_fence
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Denied, Granted, Liveness, Standing
 
@@ -213,6 +213,8 @@ def test_an_unreadable_record_in_the_subtree_denies(etcd_cluster: Cluster, etcd:
             assert answer.standing is Standing.UNKNOWN
             assert "cannot be read" in answer.reason
         assert isinstance(await node.take("w"), Granted), "only who meets it is denied"
+        await raw.write([], [put(layout.fence("node-2", "b2"), write_fence("root"))], budget_s=2)
+        assert {*await node.store.fences()} == {("node-2", "b2")}, "a mark on a disk is excused all the same"
         await raw.client.close()
 
     play(etcd_cluster, scenario)

@@ -23,6 +23,7 @@ from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Granted
 from tools.lab import debian_etcd
 from tools.lab import etcd as lab_etcd
+from tools.lab.ports import free_ports
 
 
 @pytest.fixture(params=["this machine's", "Debian 13's"])
@@ -35,11 +36,11 @@ def program(request: pytest.FixtureRequest) -> str:
 def learner(tmp_path: Path, program: str) -> Iterator[tuple[EtcdServer, EtcdServer]]:
     """A member that votes, and one that learns from it."""
     voter = serve(tmp_path / "voter", etcd=program)
-    peer = f"http://127.0.0.1:{lab_etcd.free_ports(1)[0]}"
+    peer = f"http://127.0.0.1:{free_ports(1)[0]}"
     ask = json.dumps({"peerURLs": [peer], "isLearner": True}).encode()
     with urllib.request.urlopen(voter.url + "/v3/cluster/member/add", ask, timeout=30) as answer:
         assert json.load(answer)["member"]["isLearner"]
-    url = f"http://127.0.0.1:{lab_etcd.free_ports(1)[0]}"
+    url = f"http://127.0.0.1:{free_ports(1)[0]}"
     first = voter.command[voter.command.index("--initial-cluster") + 1]
     command = (program, "--name", "two", "--data-dir", str(tmp_path / "learner"), "--unsafe-no-fsync")
     command += ("--listen-client-urls", url, "--advertise-client-urls", url, "--initial-cluster-state", "existing")
@@ -118,7 +119,7 @@ def test_a_full_database_is_named_at_once_with_the_remedy(full: EtcdServer) -> N
 @pytest.fixture(scope="module")
 def split(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     """The URLs of a member that speaks gRPC at one address, and has its JSON gateway at another."""
-    http = f"http://127.0.0.1:{lab_etcd.free_ports(1)[0]}"
+    http = f"http://127.0.0.1:{free_ports(1)[0]}"
     where = tmp_path_factory.mktemp("split")
     server = serve(where, etcd=str(debian_etcd.program()), options=("--listen-client-http-urls", http), health=http)
     yield server.url, http

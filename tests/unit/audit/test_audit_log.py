@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.audit import writer
-from enforcer.audit.reader import files, find, follow, lines, read
+from enforcer.audit.reader import files, find, follow, last, lines, read
 from enforcer.audit.verify import Verification, verify
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
@@ -100,6 +100,17 @@ def test_the_chain_goes_on_over_a_restart(path: Path) -> None:
     found = checked(path)
     assert found.ok and found.lines == 5
     assert [r.seq for r in read(path)] == [1, 2, 3, 4, 5]
+
+
+def test_the_end_of_the_chain_is_found_without_reading_a_long_log(path: Path) -> None:
+    """Most of this one is a hole in the file, so that it takes no place. To read it all would take minutes."""
+    fill(path, 3)
+    text = path.read_bytes()
+    with path.open("wb") as file:
+        file.seek(64 << 30)
+        file.write(b"\n" + text)
+    fill(path, 1)
+    assert [r.seq for r in last(path, 3)] == [2, 3, 4]
 
 
 def test_the_chain_goes_on_over_a_rotation(path: Path) -> None:
@@ -308,6 +319,30 @@ def test_following_the_file_survives_rotation(path: Path) -> None:
     assert next(found) is None
     fill(path, 1)
     assert upcoming(found) == 1
+
+
+def test_nothing_that_was_written_just_before_a_rotation_is_missed(path: Path) -> None:
+    fill(path, 2)
+    found = follow(path, poll_s=0.0, past=1)
+    assert next(found) is not None and next(found) is None
+    with path.open("ab") as late:
+        path.rename(path.with_name("audit.jsonl.1"))
+        fill(path, 1)
+        text = path.with_name("audit.jsonl.1").read_bytes().splitlines(keepends=True)[0]
+        late.write(text.replace(b'"seq":1', b'"seq":77'))
+    seen = [record.seq for record in (next(found) for _ in range(4)) if record is not None]
+    assert seen == [77, 1]
+
+
+def test_a_record_that_is_being_written_is_shown_when_it_is_whole(path: Path) -> None:
+    fill(path, 3)
+    text = path.read_bytes()
+    path.write_bytes(text[:-30])
+    followers = [follow(path, poll_s=0.0), follow(path, poll_s=0.0, past=1)]
+    assert [next(found) is None for found in followers] == [True, False]
+    assert next(followers[1]) is None
+    path.write_bytes(text)
+    assert [seen.seq for found in followers if (seen := next(found)) is not None] == [3, 3]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pty
 import socket
@@ -41,6 +42,7 @@ from enforcer.audit.sentence import sentence
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.recorder import MOST_TELLING, Recorder
+from enforcer.model.resource import UseKind
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:
@@ -284,3 +286,14 @@ def test_the_build_id_is_in_the_record_when_it_is_written(tmp_path: Path) -> Non
     assert log.close()
     written = Record.parse((tmp_path / "log").read_bytes())
     assert written is not None and written.caller.build_id == "abcd"
+
+
+def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
+    """The kernel tells of each umount, too."""
+    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder.verdict(intent(7, kind=UseKind.UMOUNT), PERMITTED, 5)
+    recorder.verdict(intent(8, kind=UseKind.UMOUNT), PERMITTED)
+    recorder.verdict(intent(9, kind=UseKind.UMOUNT), PERMITTED)  # the next one of the same thread, without a rule
+    recorder.close()
+    written = [json.loads(line)["id"] for line in (tmp_path / "log").read_text().splitlines()]
+    assert [each.rpartition("-")[2] for each in written] == ["7", "9"]

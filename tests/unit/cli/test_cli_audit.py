@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from cli_samples import ROOT, printed
 from lab_waiting import LONG_S
 
+from enforcer.audit import log_file
 from enforcer.cli.main import main
 from enforcer.model.errors import Exit
 
@@ -137,6 +139,62 @@ def test_audit_follows_the_file_without_a_daemon(log: Path) -> None:
         child.communicate()
 
 
+def enforcer(log: Path, *arguments: str) -> list[str]:
+    return [sys.executable, "-m", "enforcer.cli.main", *arguments, "--file", str(log)]
+
+
+@pytest.mark.parametrize(
+    ("command", "events"),
+    [
+        (["audit", "--json"], [17, 18, 19, 20, 21]),
+        (["audit", "--json", "-n", "2"], [20, 21]),
+        (["audit", "--json", "--since", "2026-11-22T12:00:00Z"], [17, 18, 19, 20, 21]),
+        (["audit", "--json", "-f", "--effect", "permit"], [21]),
+        (["explain", "--json", "E-1a2b3c-18"], [18]),
+        (["explain", "--json", "last"], [20]),
+    ],
+)
+def test_a_log_may_come_through_a_pipe(log: Path, tmp_path: Path, command: list[str], events: list[int]) -> None:
+    """As from ``zcat`` or ``ssh``. Whoever follows a pipe sees all that comes, and its end."""
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    for file in (Path("/dev/stdin"), fifo):
+        with subprocess.Popen(["cat", log], stdout=subprocess.PIPE) as cat:
+            feeder = subprocess.Popen(["cp", log, fifo]) if file == fifo else None
+            done = subprocess.run(enforcer(file, *command), cwd=ROOT, stdin=cat.stdout, capture_output=True)
+            assert feeder is None or feeder.wait(LONG_S) == 0
+        assert (done.returncode, done.stderr) == (0, b"")
+        assert [json.loads(line)["id"] for line in done.stdout.splitlines()] == [f"E-1a2b3c-{n}" for n in events]
+
+
+WINDOWS = {
+    "line ends": lambda text: text.replace(b"\n", b"\r\n"),
+    "an editor": lambda text: b"\xef\xbb\xbf" + text.replace(b"\n", b"\r\n"),
+    "PowerShell": lambda text: text.decode().replace("\n", "\r\n").encode("utf-16"),
+}
+
+
+@pytest.mark.parametrize("copied", WINDOWS)
+def test_a_copy_made_on_windows_is_the_same_log(log: Path, copied: str, capsys: pytest.CaptureFixture[str]) -> None:
+    commands = (
+        ["audit"], ["audit", "-n", "2"], ["audit", "--since", "2020-01-01", "--rule", "san"], ["explain", "last"],
+        ["explain", "E-1a2b3c-17"],
+    )  # grouped by meaning  # fmt: skip
+    said = []
+    for change in (bytes, WINDOWS[copied]):
+        log.write_bytes(change(log.read_bytes()))
+        for command in commands:
+            assert main([*command, "--file", str(log)]) == 0
+        said.append(printed(capsys))
+        assert main(["audit", "--verify", "--file", str(log)]) == 0
+        assert "5 lines, unbroken" in printed(capsys)
+    assert said[0] == said[1]
+    log.write_bytes(log.read_bytes().replace(*(WINDOWS["PowerShell"](text)[2:] for text in (b"EPERM", b"EBUSY"))))
+    log.write_bytes(log.read_bytes().replace(b"EPERM", b"EBUSY"))
+    assert main(["audit", "--verify", "--file", str(log)]) == 1
+    assert f"{log}:4: the line does not follow" in printed(capsys)
+
+
 def test_explain_tells_one_event(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["explain", "E-1a2b3c-17", "--file", str(log)]) == 0
     text = printed(capsys)
@@ -151,6 +209,6 @@ def test_an_unreadable_log_and_a_missing_one_say_what_to_do(
 ) -> None:
     assert main(["audit", "--file", str(tmp_path / "none")]) == Exit.FAILURE
     assert "there is no audit log" in capsys.readouterr().err
-    monkeypatch.setattr(Path, "open", lambda *a: (_ for _ in ()).throw(PermissionError(13, "no")))
+    monkeypatch.setattr(log_file, "LogFile", lambda *a: (_ for _ in ()).throw(PermissionError(13, "no")))
     assert main(["explain", "E-1", "--file", str(tmp_path)]) == Exit.NO_PERMISSION
     assert "hint: become root" in capsys.readouterr().err

@@ -14,7 +14,13 @@ from hypothesis import HealthCheck, given, settings
 from enforcer.audit.view import Record
 from enforcer.cli import render, words
 from enforcer.cli.output import Output
+from enforcer.cli.viewer.columns import usual
+from enforcer.cli.viewer.table import AuditTable
 from enforcer.model.escape import to_json
+
+
+def table(rows: list[Record], width: int) -> object:
+    return AuditTable(usual(width, nodes=False), width).drawn(rows)
 
 
 def drawn(*things: object, width: int = 100) -> str:
@@ -26,7 +32,7 @@ def drawn(*things: object, width: int = 100) -> str:
 @pytest.mark.parametrize("width", [60, 80, 100, 200])
 def test_the_audit_table_fits_the_terminal(width: int) -> None:
     rows = [Record.of(record(verdict)) for verdict in ALL]
-    text = drawn(render.audit_table(rows, width), width=width)
+    text = drawn(table(rows, width), width=width)
     assert all(len(line) <= max(width, 80) for line in text.splitlines())
 
 
@@ -52,11 +58,11 @@ def test_colour_is_for_terminals_and_not_where_it_is_unwanted(monkeypatch: pytes
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
     coloured = Terminal()
-    Output(coloured, width=100).draw(render.audit_table([row], 100))
-    assert "\x1b[1;31mrefuse" in coloured.getvalue()
+    Output(coloured, width=100).draw(table([row], 100))
+    assert "\x1b[1;31mREFUSE" in coloured.getvalue()
     monkeypatch.setenv("NO_COLOR", "1")
     plain = Terminal()
-    Output(plain, width=100).draw(render.audit_table([row], 100))
+    Output(plain, width=100).draw(table([row], 100))
     assert "31m" not in plain.getvalue()
 
 
@@ -81,7 +87,7 @@ def test_no_renderer_lets_a_hostile_name_through(name: str) -> None:
         "keeper": {"deadline_in_s": name}, "cluster": who["cluster"],
     }  # grouped by meaning  # fmt: skip
     things = [
-        render.audit_table(rows, 100),
+        table(rows, 100),
         *(thing for row in rows for thing in render.explanation(words.explain(row), row.effect)),
         *render.who_tables(who),
         *render.status_grid(status),

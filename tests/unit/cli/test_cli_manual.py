@@ -137,6 +137,7 @@ def test_every_key_of_a_policy_is_in_the_manual_with_its_values_and_defaults() -
     assert tuple(rules) == KEYS["rule"]
     assert tuple(", ".join(conditions).split(", ")) == KEYS["rule.match"]
     assert [key for key in KEYS["rule.match.subject"] if key not in conditions["subject"]] == []
+    assert [key for key in KEYS["rule.prepare"] if key not in rules["prepare"]] == []
     for key, values in (("on", RULE_USES), ("mode", RuleMode), ("verdict", RuleVerdict), ("message", FIELDS)):
         assert [value for value in values if spelling(value) not in rules[key]] == []
     defaults = {
@@ -144,7 +145,7 @@ def test_every_key_of_a_policy_is_in_the_manual_with_its_values_and_defaults() -
         for key, value in dataclasses.asdict(Defaults()).items()
     }
     paragraphs = tagged(told["DEFAULTS"])
-    assert list(paragraphs) == [f'{key} = "{value}"' for key, value in defaults.items()]
+    assert list(paragraphs) == [f'{key} = "{value}"' for key, value in (defaults | {"mode": "enforce"}).items()]
     for text, choice in zip(paragraphs.values(), (Implicit, MultiAttached, Implicit, FailMode), strict=False):
         assert [value for value in choice if spelling(value) not in text] == []
 
@@ -158,7 +159,7 @@ def test_every_key_of_a_record_is_in_the_manual() -> None:
     page = plain("enforcer.audit.5")
     made = record(REFUSED)
     keys = [*made, *(key for inner in made.values() if isinstance(inner, dict) for key in inner)]
-    missing = [key for key in keys if key not in page and key not in ("classify", "policy", "store")]
+    missing = [key for key in keys if key not in page and key not in ("classify", "policy", "store", "prepare")]
     assert missing == []
 
 

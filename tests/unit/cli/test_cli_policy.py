@@ -48,6 +48,24 @@ def test_a_place_without_a_policy_file_is_not_one_without_mistakes(
         assert f"{place}: {said}" in capsys.readouterr().err
 
 
+def test_policy_check_notes_programs_that_this_node_would_not_run(
+    policy: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    tell = tmp_path / "tell"
+    tell.write_text("#!/bin/sh\n")
+    tell.chmod(0o755)
+    rule = f'[[rule]]\nid = "x"\non = ["mount"]\nprepare = [{{ run = "/none/ready" }}]\non_gone = ["{tell}"]\n'
+    (policy / "60-tell.toml").write_text(rule)
+    assert main(["policy", "check", "--json", str(policy)]) == Exit.OK
+    notes = json.loads(printed(capsys))["notes"]
+    assert [(note["line"], note["message"]) for note in notes if note["line"]] == [
+        (1, "rule x: /none/ready cannot be found: No such file or directory, so it is not run here")
+    ]
+    tell.chmod(0o777)
+    main(["policy", "check", str(policy)])
+    assert f"note: {policy}/60-tell.toml:1: rule x: {tell} can be changed by others than root" in printed(capsys)
+
+
 def test_policy_test_tells_what_came_out_otherwise(
     policy: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

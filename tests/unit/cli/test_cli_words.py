@@ -20,7 +20,7 @@ from audit_samples import (
     hostile_record,
     view,
 )
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.audit.view import Record
@@ -118,7 +118,6 @@ def test_an_explanation_has_eight_to_fifteen_lines() -> None:
         assert 8 <= len(text_of(told(verdict)).splitlines()) <= 15
 
 
-@settings(max_examples=60)
 @given(hostile, st.sampled_from(ALL))
 def test_a_hostile_name_is_never_explained_unescaped(name: str, verdict: Verdict) -> None:
     seen = Record.of(hostile_record(name, verdict))
@@ -149,7 +148,6 @@ def test_times_are_understood_as_people_type_them(typed: str, meant: datetime) -
     assert since(typed, NOW) == meant
 
 
-@settings(max_examples=50)
 @given(st.text("0123456789:-+ hdsTZ\n٣", max_size=20))
 def test_any_other_time_is_a_usage_error(typed: str) -> None:
     with contextlib.suppress(UsageError):

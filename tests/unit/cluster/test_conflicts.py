@@ -112,6 +112,15 @@ def test_a_release_names_its_token() -> None:
     assert under_token(ours, [part], 6) == [], "an older grant is over, and says nothing of the one that followed"
 
 
+def test_who_was_not_looked_for_as_long_as_a_session_lasts_may_have_been_back() -> None:
+    gone, ttl_ns = Holder("n2", "b2", "s"), 30_000_000_000
+    seen = Absences(lasts_ns=ttl_ns).noted({}, [gone], 5000, 2000)  # asked at 2000, answered at 5000
+    assert seen.noted({}, [gone], 2000 + ttl_ns - 1).since_ns == {("n2", "b2"): 5000}
+    unclear = seen.noted({}, [gone], 2000 + ttl_ns)
+    assert unclear.since_ns == {("n2", "b2"): 2000 + ttl_ns}, "its session may have begun before the answer was there"
+    assert seen.unchanged(6000).noted({}, [gone], 2000 + ttl_ns).since_ns == {("n2", "b2"): 5000}
+
+
 def test_a_promise_of_silence_counts_when_its_time_is_over_and_is_recorded() -> None:
     here, me, gone = ResourceId("a"), Holder("n1", "b1", "s"), Holder("n2", "b2", "s")
     deadlines = Deadlines(30.0)

@@ -6,13 +6,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 
 import pytest
 from lab_waiting import HANG_S, LONG_S
 
+from enforcer.cluster.etcd import client as client_module
 from enforcer.cluster.etcd.api import Etcd, delete
-from enforcer.cluster.etcd.client import EtcdClient, EtcdRefused
+from enforcer.cluster.etcd.client import EtcdClient, EtcdRefused, in_order_of
+from enforcer.cluster.etcd.http1 import Endpoint
 from enforcer.model.errors import StoreUnavailable
 
 
@@ -51,9 +54,9 @@ class Member:
         writer.close()
 
 
-def speak(talk: Callable[[EtcdClient], Awaitable[object]], *answers: bytes) -> list[Member]:
-    """Let a client talk to members that say these things."""
-    members = [Member(answer) for answer in answers]
+def speak(talk: Callable[[EtcdClient], Awaitable[object]], *answers: bytes | Member) -> list[Member]:
+    """Let a client talk to members, or to some that say these things."""
+    members = [answer if isinstance(answer, Member) else Member(answer) for answer in answers]
 
     async def run() -> None:
         servers = [await asyncio.start_server(member.serve, "127.0.0.1", 0) for member in members]
@@ -140,3 +143,51 @@ def test_a_transaction_that_is_too_large_names_the_number_and_the_setting() -> N
         assert caught.value.hint == "start every member of etcd with --max-txn-ops=512"
 
     speak(talk, http(b'{"error":"etcdserver: too many operations in txn request","code":3}', "400 Bad Request"))
+
+
+def test_nodes_spread_over_the_members_and_over_the_next_ones_too() -> None:
+    members = [Endpoint(f"etcd-{number}", 2379, False) for number in range(3)]
+    orders = Counter(in_order_of(f"node-{number:04}", members) for number in range(1200))
+    assert len(orders) == 6 and all(150 < count < 250 for count in orders.values()), orders
+    assert all(sorted(order) == members for order in orders)
+    assert in_order_of("", members) == tuple(members)
+
+
+def test_a_node_goes_back_to_its_member_after_a_while_and_not_with_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_module, "HOME_S", 0.0)
+
+    async def talk(client: EtcdClient) -> None:
+        await client.call("/kv/txn", {}, budget_s=HANG_S)
+        members[0].answer = WELL  # it is back
+        await client.call("/kv/txn", {}, budget_s=HANG_S, retry=False)
+        assert [member.asked for member in members] == [1, 2]
+        await client.call("/kv/txn", {}, budget_s=HANG_S)
+        await client.call("/kv/txn", {}, budget_s=HANG_S, retry=False)
+        assert [member.asked for member in members] == [3, 2]
+
+    members = [Member(STARTING), Member(WELL)]
+    speak(talk, *members)
+
+
+def test_a_member_that_still_hangs_holds_up_only_who_tries_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A write that was sent to it would count as lost."""
+    monkeypatch.setattr(client_module, "HOME_S", 0.0)
+    asked, goes_on = asyncio.Event(), asyncio.Event()
+
+    class Hanging(Member):
+        async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            asked.set()
+            await goes_on.wait()
+            await super().serve(reader, writer)
+
+    async def talk(client: EtcdClient) -> None:
+        client._at = 1  # it was left before
+        reading = asyncio.create_task(client.call("/kv/txn", {}, budget_s=LONG_S))
+        await asked.wait()
+        await write_twice(client)
+        assert [member.asked for member in members] == [0, 2]
+        goes_on.set()
+        await reading
+
+    members = [Hanging(WELL), Member(WELL)]
+    speak(talk, *members)

@@ -50,6 +50,21 @@ async def must_not_know(node: Node, *names: str, budget_s: float = 2.0) -> Denie
     return answer
 
 
+def test_who_is_told_to_end_while_the_answer_comes_ends(alone: Alone) -> None:
+    """Or the daemon would wait for ever for its own loops."""
+
+    async def scenario(c: Alone) -> None:
+        node = await c.boot("node-1")
+        asking = asyncio.create_task(node.store.nodes())
+        await asyncio.sleep(0)
+        node.store._thread.submit(int).result()  # the answer is there, and the loop has not heard of it yet
+        asking.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await asking
+
+    play(alone, scenario)
+
+
 def test_a_lun_that_another_node_sees_is_refused_with_the_way_out(alone: Alone) -> None:
     async def scenario(c: Alone) -> None:
         node = await c.boot("node-1")

@@ -11,14 +11,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
-from lab_node import FakeTables, Table
-
 from enforcer import settings
 from enforcer.daemon.assembly import Parts, Start, put_together
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.tasks import Tasks
 from enforcer.model.errors import EnforcerError
 from enforcer.policy.rules import Policy
+from tools.scaling.no_kernel import DictTables
 
 SETTINGS = """
 [node]
@@ -33,30 +32,15 @@ policy_dirs = ["{where}/policy.d"]
 """
 
 
-class Tables(FakeTables):
-    """All that a daemon writes while it starts."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        for name in ("config", "selves", "stats", "deadline"):
-            setattr(self, name, Table())
-        self.types: dict[str, object] = {}
-
-    def fstype(self, name: str, handling: object) -> None:
-        self.types[name] = handling
-
-    def fstype_names(self) -> set[str]:
-        return set(self.types)
-
-
 @dataclass
 class FakeGate:
     """``fails``: at what the kernel refuses, "load", "serve" or "enforce"."""
 
     fails: str = ""
     adopted: bool = False
-    tables: Tables = field(default_factory=Tables)
+    tables: DictTables = field(default_factory=DictTables)
     lost: Callable[[str], None] | None = None
+    tells: Callable[[Any], None] | None = None  # takes events of the kernel
     enforces: bool = False
     ended: bool = False
 
@@ -74,8 +58,8 @@ class FakeGate:
 
     def answer(self, unique: int, value: bytes) -> None: ...
 
-    async def serve(self, _answers: object, _handle: object, *, lost: Callable[[str], None]) -> None:
-        self.lost = lost
+    async def serve(self, _answers: object, handle: Callable[[Any], None], *, lost: Callable[[str], None]) -> None:
+        self.lost, self.tells = lost, handle
         self._try("serve")
 
     async def enforce(self, _policy: Policy) -> None:

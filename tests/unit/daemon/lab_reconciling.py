@@ -53,7 +53,7 @@ class Round:
         )
         self.reconciler = Reconciler(node.devices, node.leases, neighbours, self.uncounted, covered, self.state)
 
-    def notice(self, kind: str, sentence: str) -> None:
+    def notice(self, kind: str, sentence: str, _facts: object = None) -> None:
         self.notices.append((kind, sentence))
 
     async def go(self, times: int = 1) -> None:

@@ -126,7 +126,7 @@ def test_nothing_new_begins_on_the_holder(turn: Turn) -> None:
 def test_who_does_not_hold_it_does_not_shout_but_refuses(turn: Turn) -> None:
     turn.wall.theirs = (NEIGHBOURS,)
     run(turn.go(2))
-    assert turn.kinds == [] and "in use on two nodes" in turn.node.devices.double(turn.node.there[SECOND])
+    assert turn.kinds == [] and "in use on two nodes" in turn.node.devices.table.double(turn.node.there[SECOND])
 
 
 @pytest.mark.parametrize("counted", [False, True])
@@ -141,7 +141,7 @@ def test_it_is_over_when_the_use_ends(turn: Turn, counted: bool) -> None:
         await turn.go(2)
         assert turn.wall.mine == () and turn.kinds == ["conflict", "conflict-over"]
         assert turn.conflicts.warnings == []
-        assert turn.node.devices.double(turn.node.there[SECOND]) == ""
+        assert turn.node.devices.table.double(turn.node.there[SECOND]) == ""
 
     run(scenario())
 

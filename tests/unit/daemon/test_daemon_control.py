@@ -21,10 +21,11 @@ from enforcer.audit.record import Origin, notice
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon import control
 from enforcer.daemon.control import MOST_ANSWERS, MOST_PEERS, Control
+from enforcer.daemon.news import News
 
 HERE = Origin("node-1", "boot-1")
 ROOT, MEMBER = 0, 1000
-FOLLOW, LARGE = b'{"verb": "follow"}', b'{"verb": "large"}'
+FOLLOW, EVENTS, LARGE = b'{"verb": "follow"}', b'{"verb": "events"}', b'{"verb": "large"}'
 DATA = "x" * (1 << 20)  # more than a socket takes by itself
 
 
@@ -37,12 +38,14 @@ class Served:
     accepted: int = 0
     answers: int = 0
     log: AuditLog = field(init=False)
+    news: News = field(init=False)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         pass_s(0)
         self.log = AuditLog(self.where / "audit.jsonl", HERE)
-        daemon = Control(self.where / "sock", reading={"large": self.large}, acting={}, audit=self.log, group=None)
+        self.news, reading = News("node-1"), {"large": self.large}
+        daemon = Control(self.where / "sock", reading=reading, acting={}, audit=self.log, group=None, news=self.news)
         await daemon.start()
         try:
             yield
@@ -117,6 +120,25 @@ def test_a_follower_who_reads_nothing_is_let_go(served: Served) -> None:
             for _ in range(20):
                 served.log.submit(notice(HERE, "x", "", {"much": ["y" * 999] * 99}))
             await time_passes_until(lambda: not served.followers())
+            peer.close()
+
+    run(scenario())
+
+
+def test_a_subscriber_who_reads_nothing_is_let_go_and_keeps_nobody_else(served: Served) -> None:
+    async def scenario() -> None:
+        async with served.running():
+            peer = await served.connect(EVENTS)
+            await until(served.news.subscribers)
+            reader, writer = await asyncio.open_unix_connection(sock=await served.connect(EVENTS))
+            await until(lambda: served.news.subscribers() == 2)
+            for number in range(500):
+                served.news.happens("x", {"much": "y" * 999, "number": number})
+            told = [json.loads(await reader.readline())["event"] for _ in range(501)]
+            assert told == ["live", *["x"] * 500]
+            await time_passes_until(lambda: served.news.subscribers() == 1)
+            writer.close()
+            await until(lambda: not served.news.subscribers())
             peer.close()
 
     run(scenario())

@@ -12,7 +12,7 @@ import pytest
 from lab_daemon import Lab
 from lab_disks import Does, LabDisks
 from lab_machine import Machine
-from lab_node import FakeTables, run
+from lab_node import run
 from lab_waiting import until
 
 from enforcer.daemon import disk_naming
@@ -27,6 +27,7 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.system import SystemDevices
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
+from tools.scaling.no_kernel import DictTables
 
 VDB, VDC = DevNum(254, 16), DevNum(254, 32)
 UUID = "11111111-2222-3333-4444-555555555555"
@@ -74,7 +75,7 @@ class Node:
     """The daemon's devices, on disks that can be read."""
 
     def __init__(self, machine: Machine) -> None:
-        self.disks, self.tables = LabDisks(machine.root), FakeTables()
+        self.disks, self.tables = LabDisks(machine.root), DictTables()
         for dev in (VDB, VDC):
             self.disks.write(dev, 0, b"")
         self.names = find_names(parse(f"[disks]\ndb = 'UUID={UUID}'", "f").disks.names, self.disks, "n1")
@@ -104,7 +105,7 @@ def test_a_new_disk_is_refused_until_it_was_read_and_the_next_one_who_asks_has_i
     assert "has not been read yet" in node.devices.classify(new).device.problem
     assert node.state(new) is GuardState.FREE, "the guard lets nobody pass meanwhile"
     assert [str(r) for r in node.devices.resolve(new).resources] == ["given-db"]
-    node.devices.apply_names()
+    run(node.devices.apply_names())
     assert node.devices.known[new].device.resources[0].lun == "given-db"
 
 

@@ -4,17 +4,22 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import subprocess
 import sys
 import threading
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from lab_daemon import Lab
+from lab_machine import Machine
 from lab_node import run
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 
+from enforcer.kernel.abi import EventKind
+from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -42,6 +47,37 @@ def test_the_gate_is_in_force_and_the_daemon_ready_although_a_look_at_all_proces
             parts = await starting
             assert parts.devices.used_uncounted([]), "whatever is held may be in use, so it is kept"
             over.set()
+
+    run(scenario())
+
+
+def test_a_disk_that_comes_while_the_first_round_is_held_up_is_looked_at(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab, looking, over = Lab(tmp_path), threading.Event(), threading.Event()
+    shutil.rmtree(tmp_path / "root")
+    machine, new = Machine(tmp_path / "root"), DevNum(8, 0)
+
+    def uses(_disks: DiskAccess) -> dict[object, object]:
+        looking.set()
+        over.wait(HANG_S)
+        return {}
+
+    monkeypatch.setattr(DiskAccess, "uses", uses)
+
+    async def scenario() -> None:
+        async with AsyncExitStack() as stack:
+            starting = asyncio.ensure_future(lab.start(stack))
+            await until(lambda: looking.is_set() or starting.done())
+            machine.scsi("sda", str(new), serial="one")
+            assert lab.gate.tells is not None
+            lab.gate.tells(SimpleNamespace(kind=EventKind.DEVICE_ADDED, dev=new))
+            try:
+                await until(lambda: lab.gate.tables.guard.get(new.to_kernel()) or starting.done())
+                assert not starting.done()
+            finally:
+                over.set()
+            await starting
 
     run(scenario())
 

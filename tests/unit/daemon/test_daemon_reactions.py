@@ -3,18 +3,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lab_node import OTHER, PART, SECOND, A, B, Node, disk, run
+from lab_node import OTHER, PART, SECOND, A, B, Node, run
 from lab_waiting import until
 
-from enforcer.daemon import reactions as module
 from enforcer.daemon.reactions import Reactions
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
@@ -32,6 +29,7 @@ class Watched:
         self.node = node
         self.records: list[tuple[Intent, Verdict]] = []
         self.notices: list[tuple[str, str]] = []
+        self.looks: list[DevNum] = []
         recorder: Any = SimpleNamespace(
             verdict=lambda intent, verdict: self.records.append((intent, verdict)),
             notice=lambda kind, text: self.notices.append((kind, text)),
@@ -42,6 +40,7 @@ class Watched:
             node.current,
             recorder,
             "fake",
+            self.looks.append,
         )
         node.leases._wake.clear()
 
@@ -284,20 +283,11 @@ def test_alarms_are_counted_and_said(watched: Watched, alarm: int) -> None:
 
 
 @pytest.mark.parametrize("kind", [EventKind.DEVICE_ADDED, EventKind.DEVICE_CHANGED])
-@pytest.mark.parametrize("gone", [False, True])
-def test_devices_that_come_are_classified(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch, kind: EventKind, gone: bool
-) -> None:
-    node = watched.node
-    monkeypatch.setattr(module, "Path", lambda text: node.sysfs / str(text).lstrip("/"))
-
+def test_devices_that_come_are_looked_at_soon(watched: Watched, kind: EventKind) -> None:
     async def scenario() -> None:
-        node.there[LOCAL] = disk(LOCAL, "sdc")
-        if not gone:
-            Path(node.sysfs / f"sys/dev/block/{LOCAL}").mkdir()
         watched.on(kind, LOCAL)
-        assert LOCAL not in node.devices.known  # not yet: sysfs is behind the event
-        await (asyncio.sleep(0.08) if gone else until(lambda: LOCAL in node.devices.known))
+        assert watched.looks == []  # not yet: sysfs is behind the event
+        await until(lambda: watched.looks)
 
     run(scenario())
-    assert (LOCAL in node.devices.known) != gone
+    assert watched.looks == [LOCAL]

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from lab_node import ME, OTHER, PART, SAN, SECOND, A, B, Node, disk, run
+from lab_node import ME, OTHER, PART, SAN, SECOND, A, B, Node, Store, disk, run
 from lab_reconciling import Round
 
 from enforcer.cluster.etcd.session import SessionFacts
@@ -76,6 +76,30 @@ def test_what_was_in_use_before_is_kept_until_a_scan_finds_nobody(turn: Round) -
         assert turn.node.store.ours() == {}
         await turn.go(3)
         assert turn.node.store.ours() == {} and len(turn.notices) == 1
+
+    run(scenario())
+
+
+def test_the_lease_of_a_disk_that_was_pulled_out_is_given_back_after_its_last_use(turn: Round) -> None:
+    """It was mounted before anybody counted, and a program had it open too."""
+
+    async def scenario() -> None:
+        node = turn.node
+        node.used[SECOND] = Usage(mounted_at=["/srv"])
+        await turn.go()
+        node.count(SECOND, uses=1)
+        del node.there[SECOND]
+        node.devices.forget(SECOND)
+        await turn.go()
+        await node.leases.release_unused()
+        assert B in node.store.ours()
+        node.count(SECOND)
+        node.used.clear()
+        node.pass_s(20)
+        turn.uncounted.look_again()
+        await turn.go()
+        await node.leases.release_unused()
+        assert not node.store.ours() and SECOND not in node.devices.known
 
     run(scenario())
 
@@ -241,6 +265,25 @@ def test_what_others_see_is_guarded_and_remembered(turn: Round) -> None:
         assert turn.node.state(PART) is GuardState.FREE and turn.node.state(SECOND) is GuardState.UNGUARDED
 
     run(scenario())
+
+
+def test_of_two_nodes_that_publish_at_once_each_sees_the_other(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a store that answers a whole round from one look at it, which came before either of them published."""
+    store = turn.node.store
+
+    async def look() -> Store:
+        then = Store()
+        then.records, then.turns, then.seen = dict(store.records), dict(store.turns), store.seen
+        return then
+
+    async def other_publishes(call: str) -> None:
+        if call == "publish":
+            store.seen = (NEIGHBOUR,)
+
+    monkeypatch.setattr(store, "look", look, raising=False)
+    store.during = other_publishes
+    run(turn.go())
+    assert turn.node.devices.seen() == {lun: frozenset({OTHER.node}) for lun in NEIGHBOUR.luns}
 
 
 def test_what_a_node_saw_outlives_it(turn: Round) -> None:

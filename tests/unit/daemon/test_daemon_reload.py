@@ -3,13 +3,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from lab_daemon import Lab
 from lab_node import run
+from lab_waiting import until
 
 from enforcer import settings
 from enforcer.daemon.reload import Configuration
@@ -43,7 +46,7 @@ def endpoint(files: Any) -> str:
 def test_both_are_read_again(files: Configuration, tmp_path: Path) -> None:
     assert (endpoint(files), str(files.first_policy.defaults.implicit)) == (ONE, "allow")
     write(tmp_path, TWO, "deny")
-    fresh = files.read_again(2)
+    fresh = run(files.read_again(2))
     assert (endpoint(files), str(fresh.defaults.implicit), fresh.generation) == (TWO, "deny", 2)
 
 
@@ -51,8 +54,17 @@ def test_both_are_read_again(files: Configuration, tmp_path: Path) -> None:
 def test_a_mistake_in_one_leaves_both(files: Configuration, tmp_path: Path, wanted: str, implicit: str) -> None:
     write(tmp_path, wanted, implicit)
     with pytest.raises(BadConfiguration, match=rf"{tmp_path}/\S+:\d+: "):
-        files.read_again(2)
+        run(files.read_again(2))
     assert endpoint(files) == ONE
+
+
+def test_connections_to_the_store_of_before_are_dropped_where_they_are_used(files: Any, tmp_path: Path) -> None:
+    """A transport of asyncio is not safe in another thread."""
+    dropped = []
+    files.access._client._idle["one"] = [SimpleNamespace(abort=lambda: dropped.append(asyncio.get_running_loop()))]
+    write(tmp_path, TWO, "allow")
+    run(files.read_again(2))
+    assert len(dropped) == 1
 
 
 def test_a_new_policy_is_in_force_everywhere(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -62,11 +74,12 @@ def test_a_new_policy_is_in_force_everywhere(tmp_path: Path, caplog: pytest.LogC
         async with AsyncExitStack() as stack:
             parts = await lab.start(stack)
             lab.policy("deny")
-            parts.reload.on_signal()
+            await parts.reload.now()
             assert (parts.policy.now.generation, str(parts.policy.now.defaults.implicit)) == (2, "deny")
             assert (await lab.ask("status"))["generation"] == 2
             lab.policy("denied")
-            parts.reload.on_signal()
+            parts.reload.soon()
+            await until(lambda: "was not reloaded" in caplog.text)
             assert parts.policy.now.generation == 2
 
     run(scenario())

@@ -187,6 +187,28 @@ def test_nothing_new_begins_on_a_drbd_volume_while_an_older_node_may_use_it(turn
     run(scenario())
 
 
+def test_a_drbd_volume_is_guarded_at_every_moment_while_the_other_node_is_upgraded(turn: Round) -> None:
+    """First the older node might use it by no name that tells; then it tells the name."""
+    node, states = turn.node, set[GuardState]()
+    write = node.tables.guard.put
+
+    def put(key: int, entry: Any) -> None:
+        write(key, entry)
+        states.add(node.state(DRBD))
+
+    async def scenario() -> None:
+        turn.guard()  # no rule: what other nodes see is guarded
+        await turn.go()
+        assert node.state(DRBD) is GuardState.FREE
+        node.tables.guard.put = put
+        (lun,) = {r.lun for r in node.devices.known[DRBD].device.resources if r.lun.startswith("drbd-")}
+        node.store.seen = (new(lun),)
+        await turn.go()
+        assert node.devices.seen()[lun] == {OTHER.node} and states == {GuardState.FREE}
+
+    run(scenario())
+
+
 def test_two_disks_of_one_name_are_told_by_their_models_and_a_size_may_be_old(turn: Round) -> None:
     async def scenario() -> None:
         lun, size = "scsi-ACME_DISK_DISK-1", 2048 * 512

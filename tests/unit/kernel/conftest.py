@@ -16,7 +16,10 @@ HEADERS = bpf.ROOT / "bpf"
 
 @pytest.fixture(scope="session")
 def object_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The whole object."""
+    """The whole object: what ``make`` has built if no source is newer."""
+    sources = [*HEADERS.iterdir(), Path(bpf.__file__)]
+    if bpf.OBJECT.exists() and bpf.OBJECT.stat().st_mtime > max(path.stat().st_mtime for path in sources):
+        return bpf.OBJECT
     path = tmp_path_factory.mktemp("object") / "enforcer.bpf.o"
     bpf.compile_object(path)
     return path

@@ -58,6 +58,7 @@ def test_constants() -> None:
         "SELVES": abi.SELVES,
         "PARAMS": abi.PARAMS,
         "EARLY": abi.EARLY,
+        "SHORT_TYPES": abi.SHORT_TYPES,
     }
 
 
@@ -80,6 +81,7 @@ def test_a_changed_header_is_found(tmp_path: Path, old: str, new: str, names: st
     assert names in "\n".join(abi.mismatches(witness(tmp_path, changed)))
 
 
+@pytest.mark.thorough
 def test_the_whole_object_of_a_changed_header_is_not_loaded(tmp_path: Path) -> None:
     for place in ("bpf", "enforcer/kernel"):
         (tmp_path / place).mkdir(parents=True)

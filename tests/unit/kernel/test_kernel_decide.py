@@ -16,12 +16,14 @@ from hypothesis import strategies as st
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
-from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide
+from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide, short_name, short_slot
 
 SOURCE = """
 #include <linux/types.h>
 #include "decide.h"
 int decide_(const struct enf_question *q) { return enf_decide(q); }
+__u64 name_(__u64 bytes) { return enf_short_name(bytes); }
+__u32 slot_(__u64 name) { return enf_short_slot(name); }
 int size_(void) { return sizeof(struct enf_question); }
 int names_(int i) { int all[] = { ENF_PASS, ENF_REFUSE, ENF_WOULD_REFUSE, ENF_PASS_BEFORE_ASK }; return all[i]; }
 """
@@ -32,7 +34,10 @@ Gcc = Callable[..., Path]
 
 @pytest.fixture(scope="module")
 def library(gcc: Gcc) -> C.CDLL:
-    return C.CDLL(str(gcc(SOURCE, "-shared", "-fPIC")))
+    built = C.CDLL(str(gcc(SOURCE, "-shared", "-fPIC")))
+    built.name_.argtypes, built.name_.restype = [C.c_uint64], C.c_uint64
+    built.slot_.argtypes, built.slot_.restype = [C.c_uint64], C.c_uint32
+    return built
 
 
 def in_c(library: Any, q: GuardQuestion) -> GuardDecision:
@@ -91,3 +96,28 @@ def test_no_write_without_a_live_lease() -> None:
         live = live and (q.cluster or GuardFlag.CLUSTER not in q.guard_flags)
         before_ask = q.in_mount and q.early and not q.asked and q.state is not GuardState.ELSEWHERE
         assert live or before_ask or (q.state is GuardState.UNKNOWN and q.unknown_allow)
+
+
+@given(name=st.binary(max_size=10).filter(lambda name: 0 not in name), behind=st.binary(min_size=8, max_size=8))
+def test_a_short_name_is_looked_up_where_it_was_put(library: Any, name: bytes, behind: bytes) -> None:
+    """Whatever lies behind the name in the kernel's memory, and a longer name is never taken for a short one."""
+    seen = library.name_(int.from_bytes((name + b"\0" + behind)[:8], "little"))
+    assert seen == short_name(name)
+    assert library.slot_(seen) == short_slot(seen) < abi.SHORT_TYPES
+
+
+def test_the_types_that_containers_mount_have_places_of_their_own() -> None:
+    names = (
+        b"tmpfs",
+        b"proc",
+        b"sysfs",
+        b"devpts",
+        b"mqueue",
+        b"overlay",
+        b"cgroup",
+        b"cgroup2",
+        b"ramfs",
+        b"bpf",
+        b"nsfs",
+    )
+    assert len({short_slot(short_name(name)) for name in names}) == len(names)

@@ -11,6 +11,8 @@ from elftools.elf.elffile import ELFFile
 from enforcer.kernel import prerequisites, program
 from tools import bpf
 
+pytestmark = pytest.mark.thorough
+
 PROGRAMS = {
     "cgroup/dev": "guard_device",
     "fentry/bdev_add": "forget_at_birth",
@@ -50,7 +52,14 @@ TABLES = {
     "tasks",
     "uses",
 }
-MAPS = TABLES | {"blank_ask", "blank_params", "blank_task", "events"}
+MAPS = TABLES | {
+    "blank_ask",
+    "blank_params",
+    "blank_task",
+    "events",
+    "marked",
+    "short_types",
+}
 
 
 @pytest.fixture(scope="module")

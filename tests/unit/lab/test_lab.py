@@ -169,8 +169,7 @@ def test_hardware_address_is_what_qemu_answers() -> None:
 
 def test_both_ends_of_the_cable_meet(tmp_path: Path) -> None:
     one, two = peer_network(1, tmp_path), peer_network(2, tmp_path)
-    assert one.ends is not None
-    assert two.ends == one.ends[::-1]
+    assert two.cables == (one.cables[0][::-1],)
 
 
 def _echo(server: socket.socket) -> None:

@@ -26,6 +26,8 @@ from tools.lab.story import NotAsTold
 from tools.lab.vm import CommandFailed, LostVM
 from tools.test import Counts
 
+pytestmark = pytest.mark.thorough
+
 ROOT = Path(__file__).resolve().parents[3]
 OK = Prerequisite("BTF", True, "there")
 
@@ -207,8 +209,10 @@ def test_ctrl_c_ends_what_runs_and_begins_nothing_more(tmp_path: Path) -> None:
     """Each child is told once, has time to clean up, and nothing of it is left."""
     (tmp_path / "child.py").write_text(
         "import os, sys, time\n"
-        "open(sys.argv[1], 'w').write(str(os.getpid()))\n"
-        "try:\n    time.sleep(60)\nexcept KeyboardInterrupt:\n    open(sys.argv[1] + '.told', 'w')\n"
+        "try:\n"
+        "    with open(sys.argv[1], 'w') as file:\n        file.write(str(os.getpid()))\n"
+        "    time.sleep(60)\n"  # Python passes over a signal that comes while a file closes itself
+        "except KeyboardInterrupt:\n    open(sys.argv[1] + '.told', 'w')\n"
     )
     code = (
         "import pathlib\n"
@@ -404,7 +408,10 @@ def test_quantiles_are_values_that_were_seen() -> None:
     values = [float(n) for n in range(300, 0, -1)]
     assert figures.p99(values) == 297.0
     assert figures.p99([7.0]) == 7.0 and figures.p99([1.0, 9.0]) == 9.0
-    assert figures.calm([9.0] * 400 + [2.0] * 200 + [9.0] * 400) == 2.0
+    assert figures.interval([float(value) for value in range(100)]) == (39.0, 60.0) and figures.interval([1.0]) == (
+        1.0,
+        1.0,
+    )
 
 
 def test_a_figure_stands_beside_its_counterpart() -> None:

@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from enforcer.policy.nearest import nearest
 
@@ -40,3 +42,15 @@ def test_a_slip_is_answered_with_what_fits(written: str, meant: str) -> None:
 @pytest.mark.parametrize("written", ["wwn-0x5000c50015ea71ad", "vg:other", "vg:vg_db2", "/dev/sdx", "*"])
 def test_another_device_is_not_offered(written: str) -> None:
     assert nearest(written, NAMES) == ""
+
+
+SIMILAR = (
+    *("wwn-0x5000c500abc", "wwn-0x5000c5", "vg:dbdata", "VG:DBDATA", "vg:db*", "lv:dbdata/a", "serial:Zx99881"),
+    *("/dev/mapper/mpatha", "eui-12345678abcdef0123", "foo_dbdata_x", "Zx99881", "sdb", "*data", "a\nbcd"),
+)
+
+
+@given(st.sampled_from(SIMILAR), st.frozensets(st.sampled_from(SIMILAR), max_size=6))
+def test_of_many_names_one_is_meant_that_is_meant_if_it_is_the_only_one(mask: str, names: frozenset[str]) -> None:
+    alone = {nearest(mask, [name]) for name in names}
+    assert nearest(mask, names) in (alone - {""} or {""})

@@ -16,11 +16,11 @@ from enforcer.policy.engine import PolicyVerdict
 from enforcer.policy.lint import lint
 from enforcer.policy.parse import KEYS, LATER_KEYS, load
 from enforcer.policy.rules import (
-    RULE_USES,
     Defaults,
     FailMode,
     Implicit,
     MultiAttached,
+    OnUmount,
     RuleMode,
     RuleVerdict,
 )
@@ -91,6 +91,7 @@ class TestSchema:
         "defaults": defs["defaults"],
         "rule": defs["rule"],
         "rule.match": defs["match"],
+        "rule.prepare": defs["step"],
         "rule.match.subject": defs["subject"],
     }
 
@@ -113,8 +114,9 @@ class TestSchema:
             (defaults["on_daemon_dead"], FailMode),
             (rule["mode"], RuleMode),
             (rule["verdict"], RuleVerdict),
-            (rule["on"]["oneOf"][0], RULE_USES),
-            (rule["on"]["oneOf"][1]["items"], RULE_USES),
+            (rule["on"]["oneOf"][0], UseKind),
+            (rule["on"]["oneOf"][1]["items"], UseKind),
+            (rule["on_umount"], OnUmount),
         ):
             assert set(words["enum"]) == {written for word in enum for written in (str(word), spelling(word))}
 

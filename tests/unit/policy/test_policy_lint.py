@@ -3,13 +3,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
+from hypothesis import given, settings
 from policy_samples import device
+from policy_strategies import policies
 
 from enforcer.model.resource import Device, ResourceId
-from enforcer.policy.lint import lint
+from enforcer.policy.lint import lint, unreached
 from enforcer.policy.parse import load, parse
+from enforcer.policy.rules import Policy
 
 
 class TestLint:
@@ -44,6 +48,11 @@ class TestLint:
 
     def test_nothing_to_lease(self) -> None:
         assert "nothing to lease" in self.messages('[[rule]]\nid = "a"\non = ["mount"]\nmatch = { fstype = "nfs" }')[0]
+
+    def test_steps_for_a_mount_point_alone(self) -> None:
+        text = '[[rule]]\nid = "a"\non = ["mount"]\nprepare = { unit = "x" }\nmatch = { target = "/srv" %s}'
+        assert "before other mounts, too" in " ".join(self.messages(text % ""))
+        assert not [each for each in self.messages(text % ', device = "vg:data"') if "before other mounts" in each]
 
     def test_comm(self) -> None:
         text = '[[rule]]\nid = "a"\n' + self.ALL + 'match = { subject = { comm = "!fsck" } }'
@@ -134,3 +143,12 @@ class TestLint:
             (tmp_path / f"{name}.toml").write_text(text)
         found = [str(problem) for problem in lint(load([tmp_path])) if problem.line]
         assert len(found) == 1 and found[0].endswith("a lower number than 10-san.toml, or remove it.")
+
+
+@settings(max_examples=2 * settings.default.max_examples)
+@given(policies)
+def test_the_rules_that_are_never_reached_are_those_that_comparing_every_two_rules_finds(some: Policy) -> None:
+    rules = [replace(rule, line=place) for place, rule in enumerate(some.rules, start=1)]
+    every_two = [warning for place, rule in enumerate(rules) for warning in unreached(rule, rules[:place])]
+    told = lint(replace(some, rules=tuple(rules)))
+    assert [warning for warning in told if "is never reached" in warning.message] == every_two

@@ -112,14 +112,15 @@ BAD: list[tuple[str, int, str, str]] = [
     ("[[rule]]\nid = 'a'\non = []", 3, "empty", "at least one"),
     ("[[rule]]\nid = 'a'\non = [\n  'mount',\n  'swapp',\n]", 5, '"swapp"', '"swap"'),
     ("[[rule]]\nid = 'a'\non = ['mount', 4]", 3, "list of strings", "Write"),
-    ("[[rule]]\nid = 'a'\non = ['umount']", 3, "not supported", "never refused"),
+    ("[[rule]]\nid = 'a'\non = ['umount']", 3, "never refused", "on_umount"),
+    ("[[rule]]\nid = 'a'\non = ['umount', 'swap']\non_umount = 'stop'", 3, "with other uses", "its own"),
     (RULE + "mode = 'monitor'", 4, '"monitor"', '"audit"'),
     (RULE + "mode = true", 4, "not a boolean", "Write"),
     (RULE + "errno = 16", 4, "not a number", "name of an errno"),
     (RULE + "errno = 'EBUZY'", 4, "not the name of an errno", '"EBUSY"'),
     (RULE + "errno = 'EINTR'", 4, "cannot be a refusal", "EPERM"),
     (RULE + "errno = 'ENOSYS'", 4, "mount(8)", "EPERM"),
-    (RULE + "wait = 5", 4, "duration with its unit", '"20s"'),
+    (RULE + "wait = 5", 4, "duration with its unit", '"5s"'),
     (RULE + "wait = '5 sec'", 4, "not a duration", "500ms"),
     (RULE + "wait = '25s'", 4, "longer than the deadline of 20s", "raise deadline"),
     (RULE + "message = 'held by {who}'", 4, '"{who}"', "{holder}"),
@@ -129,9 +130,33 @@ BAD: list[tuple[str, int, str, str]] = [
     (RULE + 'message = "a\\nb"', 4, "newline", "one line"),
     (RULE + "multi_attached = 'yes'", 4, "true or false", "Write"),
     (RULE + "verdict = 'allow'", 4, '"allow"', 'mode = "off"'),
-    (RULE + "prepare = []", 4, "not supported by this version", "Remove it"),
+    (RULE + "prepare = []", 4, "empty", "leave the key out"),
+    (RULE + "prepare = 'x.service'", 4, "must be a list of steps", "[{ unit"),
+    (RULE + "prepare = [{}]", 4, "does nothing", "unit"),
+    (RULE + "prepare = [{ unit = 'a', drbd = 'r0' }]", 4, "does one thing", "Name one"),
+    (RULE + "prepare = { unit = '--force' }", 4, "cannot be", "name of a unit"),
+    (RULE + "prepare = { lvm = 'data' }", 4, "cannot be", "group/volume"),
+    (RULE + "prepare = { iscsi = 'lun1' }", 4, "cannot be", "iqn."),
+    (RULE + "prepare = { iscsi = 'iqn.x:1', portal = '-x' }", 4, "cannot be", "address"),
+    (RULE + "prepare = { drbd = 'r0; reboot' }", 4, "cannot be", "drbdadm"),
+    (RULE + "prepare = { mount = 'srv' }", 4, "cannot be", "fstab"),
+    (RULE + "prepare = { unit = 'a', undo = '/bin/true' }", 4, "belongs to", "Remove"),
+    (RULE + "prepare = { unit = 'a', timeout = '1 hour' }", 4, "not a duration", "2min"),
+    (RULE + "prepare = { run = 'ready' }", 4, "no path", "whole"),
+    (RULE + "prepare = { run = ['/sbin/mkfs.ext4', '{source}'] }", 4, "what is on a disk", "by hand"),
+    (RULE + "prepare = { run = ['/bin/sh', '-ec', 'x'] }", 4, "no line for a shell", "script"),
+    (RULE + "prepare = { run = ['/bin/x', '{tarjet}'] }", 4, "unknown", '"target"'),
+    (RULE + "prepare = { run = ['/bin/x', '{target'] }", 4, "not closed", "{{"),
+    (RULE + "undo_after_use = true", 4, "takes nothing back", "Remove"),
+    (RULE.replace("mount", "swap") + "prepare = { unit = 'a' }", 4, '"on" has no mount', "Add"),
     (RULE + "on_lost = ['cut']", 4, "not supported by this version", "Remove it"),
-    (RULE + "on_umount = {}", 4, "not supported by this version", "Remove it"),
+    (RULE + "on_mounted = ['tell']", 4, "is no path of a program", "Write it whole"),
+    (RULE + "on_gone = ['/bin/sh', '-c', 'tell']", 4, '"on_gone" is no line for a shell', "script"),
+    (RULE + "on_gone = ['/bin/tell', '{unit}']", 4, 'unknown "{unit}"', "Known here: device, event"),
+    (RULE + "prepare = { run = ['/bin/tell', '{event}'] }", 4, 'unknown "{event}"', "Known here"),
+    ('[[rule]]\nid = "a"\non = ["swap"]\non_gone = ["/bin/tell"]', 4, "never runs", "Add"),
+    (RULE + "on_umount = 'stop'", 3, "for umounts", 'on = ["umount"]'),
+    (RULE.replace("mount", "umount") + "on_umount = 'kill'", 4, "cannot be", "migrate"),
     (RULE + "match = 'x'", 4, "must be a table", "Write"),
     (RULE + "match = { device = [] }", 4, "empty", "leave the key out"),
     (RULE + "match = { device = '' }", 4, "matches nothing", "Leave"),
@@ -212,7 +237,7 @@ _VALUES = st.recursive(
     ),
     max_leaves=5,
 )
-_RULE_KEYS = ["id", "mode", "on", "match", "verdict", "errno", "wait", "message", "multi_attached", "x"]
+_RULE_KEYS = ["id", "mode", "on", "match", "verdict", "errno", "wait", "message", "multi_attached", "prepare", "x"]
 
 
 def _toml(value: object) -> str:
@@ -271,3 +296,10 @@ class TestFilesAsPeopleSaveThem:
         with pytest.raises(PolicyErrors) as caught:
             parse(self.text.encode(encoding), "f")
         assert str(caught.value) == "f:1: is UTF-16, not UTF-8. Save it as UTF-8 in your editor."
+
+
+def test_a_rule_names_commands_for_what_happens() -> None:
+    command = ["/bin/tell", "{target}", "--event={event}", "$(x)"]
+    (rule,) = parse(RULE + f"on_mounted = {command}\non_gone = '/bin/tell'").rules
+    assert rule.on_mounted == tuple(command) and rule.on_gone == ("/bin/tell",)
+    assert parse(RULE).digest == parse(RULE + "on_gone = ['/bin/tell']").digest, "no verdict hangs on it"

@@ -95,7 +95,7 @@ def test_listing_changes_nothing() -> None:
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = 33", 4, "needs a host_id", "1 to 32"),
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = '1'", 4, "no whole number", "quotes"),
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = 1\nio_timeout = '1500ms'", 5, "whole seconds", "10s"),
-        ("[store]\nttl = 30", 2, "duration with its unit", "20s"),
+        ("[store]\nttl = 30", 2, "duration with its unit", "30s"),
         ("[store]\nttl = '2h'", 2, "not a duration", "min"),
         ("[node]\nname = 'a/b'", 2, "not a name", "letters"),
         ("[node]\nname = 5", 2, "must be a string", "Write"),

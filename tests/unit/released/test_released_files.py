@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
+import re
 import shutil
 import socket
 import threading
@@ -110,7 +111,15 @@ def is_json(line: bytes) -> bool:
     return line.endswith(b"}\n")
 
 
-@pytest.mark.parametrize("command", RELEASED["commands"])
+TABLE = f"audit --file {program.LOG} --since 2020-01-01"  # for people: its layout is no promise
+
+
+def test_the_table_shows_the_events_that_it_showed() -> None:
+    now, before = (re.findall(r"E-\w+-\d+", str(each)) for each in (program.run(TABLE), RELEASED["commands"][TABLE]))
+    assert now == before != []
+
+
+@pytest.mark.parametrize("command", [each for each in RELEASED["commands"] if each != TABLE])
 def test_a_command_answers_as_it_did(command: str) -> None:
     before = corrected(RELEASED["commands"][command])
     assert still(program.run(command), before) == before

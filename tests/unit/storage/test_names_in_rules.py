@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lab_machine import Machine, designator, naa, node_of_two, page83
@@ -71,6 +72,7 @@ def machine(root: Path, groups: list[tuple[str, str]], maps: list[str]) -> tuple
     return made.ids().all()
 
 
+@pytest.mark.thorough
 @settings(max_examples=max(25, settings.default.max_examples // 2))
 @given(
     st.lists(st.tuples(st.sampled_from(NAMES), st.sampled_from(NAMES)), max_size=4, unique_by=lambda names: names[0]),

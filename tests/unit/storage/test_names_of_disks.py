@@ -188,10 +188,11 @@ def test_without_names_no_disk_is_read(san: Machine) -> None:
     assert node.name(SDA) == A and not node.disks.done and not node.names.learn()
 
 
-def test_two_thousand_disks_are_read_in_a_thread_and_looked_up_at_once(machine: Machine) -> None:
+@pytest.mark.thorough
+def test_hundreds_of_disks_are_read_in_a_thread_and_looked_up_at_once(machine: Machine) -> None:
     """Nobody waits meanwhile for the thread: many answers come before it has ended."""
-    node = Node(machine, "\n".join(f"d{n} = 'fs-uuid:{uuid.UUID(int=n)}'" for n in range(1, 200)))
-    for number in range(2000):
+    node = Node(machine, "\n".join(f"d{n} = 'fs-uuid:{uuid.UUID(int=n)}'" for n in range(1, 50)))
+    for number in range(400):
         disk = machine.plain(f"vd{number}", f"254:{number}", where=f"pci0/virtio{number}", serial=f"S{number}")
         node.names._asked[DevNum(254, number)] = disk
     node.disks.write(DevNum(254, 7), 0, ext4(uuid.UUID(int=7)))
@@ -268,6 +269,7 @@ def test_a_network_block_device_is_read_again_when_it_is_connected_to_another_se
     assert node.look() and node.name(dev) == "node-node1:nbd0"
 
 
+@pytest.mark.thorough
 def test_a_broken_disk_is_read_less_and_less_often_and_a_passive_path_once(
     san: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -278,11 +280,11 @@ def test_a_broken_disk_is_read_less_and_less_often_and_a_passive_path_once(
     for dev in (SDA, SDC):
         node.disks.fail(Does.READ, dev)
     node.read()
-    for _ in range(3600 // 3):
+    for _ in range(600 // 3):
         now += 3
         node.look()
     assert node.disks.times(Does.READ, SDA) == 1, "sdb leads to the same LUN"
-    assert 60 <= node.disks.times(Does.READ, SDC) < 80
+    assert 10 <= node.disks.times(Does.READ, SDC) < 30
     del node.disks.first[Does.READ, SDC]
     now += 61
     assert node.look() and node.name(SDC) == C

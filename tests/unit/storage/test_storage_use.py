@@ -15,6 +15,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import caches, claims, mounts, nodes, sources, system, usage
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
+from enforcer.storage.mount_points import mount_points
 from enforcer.storage.system import system_devices
 
 ABSENT = DevNum(240, 4711 % 256)  # a local/experimental major with no driver
@@ -95,6 +96,28 @@ def test_all_members_of_a_btrfs_root_are_system(san: Machine, monkeypatch: pytes
     san.mountinfo(line(20, "0:30", "/", "btrfs", "/dev/sda1", "rw,subvol=/@"))
     found = system_devices(san.ids(), device_of=fake({b"/": "0:31"}))  # a subvolume's own number
     assert set(found.reasons) == {DevNum(8, n) for n in (0, 1, 32, 33)} and not found.unresolved
+
+
+def test_mount_points_are_found_by_device_also_where_mountinfo_has_another_number(
+    san: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes_for(san, monkeypatch, sda1="8:1")
+    devices = san.root / "sys/fs/btrfs/uuid-1/devices"
+    devices.mkdir(parents=True)
+    for name in ("sda1", "sdc1"):
+        san._link(devices / name, san.dirs[name])
+    others = "".join(line(n, f"0:{n}", f"/run/{n}", "overlay", "o", "lowerdir=/8:33") for n in range(100, 120))
+    btrfs = line(20, "0:30", "/srv/b", "btrfs", "/dev/sda1", "rw,subvol=/@")
+    san.write("proc/1/mountinfo", others + btrfs + line(21, "8:32", "/srv/a", "ext4", "/dev/x"))
+    san.write("proc/7/mountinfo", line(22, "8:32", "/in/a\\040container", "ext4", "/dev/x"))
+    asked = {DevNum(8, 33), DevNum(8, 32), DevNum(8, 48)}
+    found = mount_points(san.root, asked)
+    assert {dev: [each.target for each in there] for dev, there in found.items()} == {
+        DevNum(8, 33): [b"/srv/b"],
+        DevNum(8, 32): [b"/srv/a"],
+    }
+    assert [each.target for each in mount_points(san.root, asked, 7)[DevNum(8, 32)]] == [b"/in/a container"]
+    assert mount_points(san.root, asked, 8) == {}, "that process is gone"
 
 
 def test_the_layers_of_an_overlay_root_are_followed(san: Machine) -> None:
@@ -214,7 +237,7 @@ def test_the_partition_digest_follows_the_table_and_nothing_else() -> None:
 
 
 def test_cache_calls_on_a_device_that_is_not_there_raise_only_oserror() -> None:
-    for call in (caches.drop_caches, caches.reread_partitions, caches.partition_digest):
+    for call in (caches.drop_caches, caches.reread_partitions, caches.partition_table):
         with pytest.raises(OSError):
             call(DiskAccess(), ABSENT)
 

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 from lab_court import BROKEN, LOCAL, Court
 from lab_node import Node, disk, make_node
+from lab_preparing import SOURCE, VOLUME, WAL, WAL_SOURCE, Site
 
 from enforcer.model.resource import Device, ResourceId
 from enforcer.storage import dmtable, sources
 from enforcer.storage.dmtable import DmTable, DmTableError
-from enforcer.workflow.requests import resolver
+from enforcer.workflow.requests import callers, preparation, resolver
 
 
 @pytest.fixture
@@ -35,3 +36,11 @@ def court(node: Node, monkeypatch: pytest.MonkeyPatch) -> Court:
     monkeypatch.setattr(sources, "resolve", lambda _tid, path, **_: court.paths.get(path))
     monkeypatch.setattr(dmtable, "read_table", read)
     return court
+
+
+@pytest.fixture
+def site(court: Court, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr(callers, "may_mount", lambda _tid: True)  # who asks is made up
+    monkeypatch.setattr(preparation, "_APPEARS_S", 0.0)
+    court.paths |= {SOURCE: VOLUME, WAL_SOURCE: WAL}
+    return Site(tmp_path, court)

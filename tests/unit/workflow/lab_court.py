@@ -29,6 +29,7 @@ from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.policy_stage import PolicyStage
+from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Entry, Request
 from enforcer.workflow.requests.resolver import Resolver
 
@@ -46,6 +47,8 @@ class Court:
     table: DmTable | DmTableError = field(default_factory=lambda: DmTable("vol", "", None, ()))
     view: ClusterView = field(default_factory=NoCluster)
     fences: Fences | None = None
+    runs: Any = None
+    clearing: Any = None
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
@@ -57,7 +60,7 @@ class Court:
         return request.intent, verdict
 
     def in_time(self) -> AnswerInTime:
-        return AnswerInTime(self.stages(), self.node.current, self.node.devices, "fake")
+        return AnswerInTime(self.stages(), self.preparation(), self.node.current, self.node.devices, "fake")
 
     def without_verdict(self, entry: Entry, error: Exception) -> Verdict:
         """What the caller is told if the stages end like this."""
@@ -66,7 +69,16 @@ class Court:
             raise error
 
         stages: Any = SimpleNamespace(judge=judge)
-        return run(AnswerInTime(stages, self.node.current, self.node.devices, "fake").verdict(Request.of(entry)))
+        return run(
+            AnswerInTime(stages, self.preparation(), self.node.current, self.node.devices, "fake").verdict(
+                Request.of(entry)
+            )
+        )
+
+    def preparation(self) -> Preparation:
+        node = self.node
+        find = Resolver(node.devices, node.leases, node.tables, node.disks).find
+        return Preparation(node.current, self.runs, find, self.clearing)
 
     def stages(self) -> Judge:
         node = self.node

@@ -13,7 +13,7 @@ from lab_node import ME, OTHER, B, Store
 from enforcer.cluster.claims import Witness, check_fence, refusal
 from enforcer.cluster.fence_agent import NotOff, WasOff
 from enforcer.cluster.view import NoCluster, Quorum
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import Denied, HeldLease, Holder
 from enforcer.settings import FenceAgent, Fencing
 from enforcer.workflow.leasing import fencing as module
@@ -31,7 +31,14 @@ class FencedStore(Store):
     def __init__(self) -> None:
         super().__init__()
         self.unable: EnforcerError | None = None
+        self.unanswered = 0  # so many of the next reads
         self.gone: frozenset[tuple[str, str]] = frozenset()  # for so long that time or the storage may help
+
+    async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
+        if self.unanswered:
+            self.unanswered -= 1
+            raise StoreUnavailable("the lease store did not answer")
+        return await super().leases(lun)
 
     def witness(self) -> Witness:
         return Witness(self.present, frozenset(self.fenced), self.gone)

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,7 +17,6 @@ from lab_waiting import LONG_S
 from enforcer.cluster.claims import Witness, judge, refusal
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
-from enforcer.kernel.tables import Tables
 from enforcer.model import clock
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
@@ -35,6 +34,7 @@ from enforcer.workflow.leasing import leases as leases_module
 from enforcer.workflow.leasing import session_life
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
+from tools.scaling.no_kernel import DictTables
 
 T = TypeVar("T")
 ME = Holder("node-1", "boot-1", "session-1")
@@ -60,29 +60,6 @@ def disk(dev: DevNum, name: str, *resources: ResourceId, **more: Any) -> Device:
 
 
 BOTH = disk(DevNum(253, 0), "dm-0", A1, B, below=(PART, DISK, SECOND))  # a volume over two LUNs
-
-
-class Table(dict[int, Any]):
-    """One table of the kernel; the key is the number, as bytes or not."""
-
-    def get(self, key: int | bytes, default: Any = None) -> Any:
-        return super().get(int.from_bytes(key, "little") if isinstance(key, bytes) else key, default)
-
-    def put(self, key: int, value: Any) -> None:
-        self[key] = value
-
-    def delete(self, key: int) -> bool:
-        return self.pop(key, None) is not None
-
-    def each_key(self) -> Iterator[bytes]:
-        for key in list(self):
-            yield key.to_bytes(8, "little")
-
-
-class FakeTables(Tables):
-    def __init__(self) -> None:
-        for name in ("guard", "ledger", "closes", "tasks", "params", "asks"):
-            setattr(self, name, Table())
 
 
 class Store:
@@ -201,6 +178,7 @@ class Store:
             for lease in self.records.values()
             if (lease.holder.node, lease.holder.boot_id) == (ME.node, ME.boot_id)
         ]
+        await self._answer("adopt")
         return tuple(replace(lease, holder=ME) for lease in mine)
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
@@ -236,7 +214,7 @@ class Node:
 
     sysfs: Path
     store: Store = field(default_factory=Store)
-    tables: FakeTables = field(default_factory=FakeTables)
+    tables: DictTables = field(default_factory=DictTables)
     there: dict[DevNum, Device] = field(default_factory=dict)
     current: CurrentPolicy = field(
         default_factory=lambda: CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults(), generation=7))
@@ -271,6 +249,7 @@ class Node:
         identities: Any = SimpleNamespace(
             devices=lambda: tuple(self.there),
             resolve=self.resolve,
+            generation=lambda dev: self.there[dev].name if dev in self.there else None,
             system=self.system,
             dm_device=lambda **_: self.map_of_table,
             carries=lambda dev: dev in self.carriers,

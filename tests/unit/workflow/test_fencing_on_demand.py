@@ -11,10 +11,12 @@ from lab_fencing import AGENTS, NEWER, THIRD, Lab, blocked, make_lab
 from lab_node import ME, OTHER, SAN, A, B, run, turn
 
 from enforcer.cluster.view import Quorum
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Denied, Guarantee
 from enforcer.policy.rules import RuleMode
 from enforcer.settings import Fencing
+from enforcer.workflow.leasing import fencing
 from enforcer.workflow.leasing.fencing import Fences
 
 
@@ -137,6 +139,20 @@ def test_what_has_changed_before_the_power_goes_keeps_it_on(lab: Lab, what: str,
 
     run(scenario())
     assert lab.runs == [] and lab.facts() == []
+
+
+def test_a_store_that_is_silent_for_a_moment_does_not_end_a_fencing(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fencing, "SLACK_S", 60.0)
+    lab.meanwhile = lambda: setattr(lab.store, "unanswered", 2)
+    run(lab.fences().run(OTHER.node, asked_by="a test", demanded=True))
+    assert [kind for kind, _ in lab.told] == ["fence-run", "fence-confirm"]
+
+
+def test_a_store_that_stays_silent_keeps_the_power_on(lab: Lab) -> None:
+    lab.meanwhile = lambda: setattr(lab.store, "unanswered", 10**9)
+    with pytest.raises(StoreUnavailable):
+        run(lab.fences().run(OTHER.node, asked_by="a test", demanded=True))
+    assert lab.runs == []
 
 
 def test_a_promise_to_fall_silent_is_not_waited_for_where_the_store_takes_over_by_no_time(lab: Lab) -> None:

@@ -36,7 +36,7 @@ def test_a_permit_has_the_lease(court: Court) -> None:
     assert verdict.token == court.node.store.ours()[B] and court.node.state(SECOND) is GuardState.LIVE
     assert (verdict.rule, verdict.generation, verdict.store) == ("san", 7, "fake")
     assert set(verdict.stages_ns) == {"classify", "policy", "store"} and intent.device is not None
-    assert court.node.store.facts == [{"comm": "prog", "kind": "write-open"}]
+    assert court.node.store.facts == [{"comm": "prog", "kind": "write-open", "uid": "0"}]
 
 
 def test_a_mark_on_the_disk_is_named_as_the_source(court: Court) -> None:

@@ -13,6 +13,7 @@ from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
+from enforcer.model.resource import DevNum
 from enforcer.storage.reservations import key_of
 
 
@@ -28,6 +29,31 @@ def test_the_next_daemon_goes_on(node: Node) -> None:
         assert node.held() == {B: (mine.token, "live")} and node.entry(SECOND).token == mine.token
         assert node.state(SECOND) is GuardState.LIVE and node.state(PART2) is GuardState.FREE
         assert await node.leases.adopt() == [] and node.held()[B][0] == mine.token
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("taken_again", [False, True])
+def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: Node, taken_again: bool) -> None:
+    """Leases are taken up beside other work. Who asks meanwhile is served, and then another node may be."""
+    node.store.hold(B, ME)
+
+    async def asked_for(call: str) -> None:
+        if call == "adopt done":
+            node.store.during = None
+            await node.hold(node.there[SECOND])
+            await node.leases.release_unused()
+            assert B not in node.store.ours()
+            if taken_again:
+                await node.take(node.there[SECOND])
+            else:
+                node.store.hold(B)
+
+    async def scenario() -> None:
+        node.store.during = asked_for
+        assert await node.leases.adopt() == []
+        assert node.held().keys() == node.store.ours().keys()
+        assert node.state(SECOND) is (GuardState.LIVE if taken_again else GuardState.FREE)
 
     run(scenario())
 
@@ -48,7 +74,7 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
         node.add(later)
 
         def ended() -> bool:
-            node.leases.wake()
+            node.leases.use_ended(DevNum(0, 0))
             return not storage.keys
 
         await until(ended)

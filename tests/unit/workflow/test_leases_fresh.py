@@ -5,10 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 from lab_disks import Does
-from lab_node import DISK, MAP, ME, OTHER, PART, PART2, PATH2, SECOND, A, B, Node, disk, multipath, run
+from lab_node import A2, DISK, MAP, ME, OTHER, PART, PART2, PATH2, SECOND, A, B, Node, disk, multipath, run
 from lab_waiting import LONG_S, in_vain, until
 
 from enforcer.kernel.abi import GuardState
@@ -91,6 +93,21 @@ def test_caches_stay_only_where_a_lease_of_ours_has_kept_the_others_out(node: No
     run(scenario())
 
 
+def test_a_volume_in_use_over_two_luns_stays_cached_when_a_part_beside_it_is_leased(node: Node) -> None:
+    """Both its leases are here, so nobody else has written to it."""
+    volume = node.add(disk(DevNum(253, 0), "dm-0", A2, B, below=(PART2, DISK, SECOND)))
+
+    async def scenario() -> None:
+        await node.take(volume)
+        node.count(volume.dev, uses=1)
+        node.dropped.clear()
+        await node.take(node.there[PART], request=2)
+        dropped = {dev for dev, _ in node.dropped}
+        assert PART in dropped and not {volume.dev, PART2} & dropped
+
+    run(scenario())
+
+
 def test_a_partition_table_that_another_node_changed_is_read_again(node: Node) -> None:
     async def scenario() -> None:
         await node.leases.partitions.learn()
@@ -101,6 +118,42 @@ def test_a_partition_table_that_another_node_changed_is_read_again(node: Node) -
         assert rereads(node) == [DISK]
 
     run(scenario())
+
+
+def test_the_marks_are_those_at_the_place_that_the_new_table_gives(node: Node) -> None:
+    """A partition keeps its number when its place changes. What stood at the old place says nothing."""
+
+    async def scenario() -> None:
+        await node.leases.partitions.learn()
+        rewrite(node, DISK)
+        await node.take(node.there[PART])
+        done = node.disks.done
+        assert (Does.MARKS, PART) in done[done.index((Does.REREAD, DISK)) :]
+
+    run(scenario())
+
+
+class Visits(ThreadPoolExecutor):
+    """Counts what the loop hands over to a thread."""
+
+    count = 0
+
+    def submit(self, *work: Any, **more: Any) -> Any:
+        self.count += 1
+        return super().submit(*work, **more)
+
+
+def test_caches_table_and_marks_cost_one_visit_to_the_disk(node: Node) -> None:
+    """Each hand-over to a thread lasts about as long as a call to the lease store."""
+    visits = Visits()
+
+    async def scenario() -> None:
+        asyncio.get_running_loop().set_default_executor(visits)
+        await node.take(node.there[SECOND])
+
+    run(scenario())
+    assert visits.count == 1
+    assert [what for what, dev in node.disks.done if dev == SECOND] == [Does.DROP, Does.TABLE, Does.MARKS]
 
 
 @pytest.mark.parametrize(("on_disk", "granted"), [((2048, 64), True), ((4096, 64), False)])
@@ -121,6 +174,25 @@ def test_a_changed_table_that_the_kernel_does_not_read_again_is_compared_part_by
         else:
             assert isinstance(outcome, Denied) and "partition table on sda" in outcome.reason
             assert node.state(PART) is GuardState.FREE
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("kind", "lists"), [(0x83, 1), (0x05, 2), (0x82, 2)])
+def test_a_table_that_has_not_changed_is_not_listed_again(node: Node, kind: int, lists: int) -> None:
+    """Unless some of it lies elsewhere on the disk, as that of an extended partition does."""
+    place(node, PART, 2048, 64)
+    node.disks.partition(DISK, 2048, 64, kind=kind)
+
+    async def scenario() -> None:
+        for request in (1, 2):
+            node.store.turns = {A.lun: (OTHER.node, request)}
+            await node.take(node.there[PART], request)
+            node.leases.permit_over(request)
+            await node.leases.release_unused()
+        assert node.disks.times(Does.LIST, DISK) == lists
+        node.disks.partition(DISK, 4096, 64, kind=kind)
+        assert "partition table on sda" in (await node.refused(node.there[PART], 3)).reason
 
     run(scenario())
 

@@ -15,7 +15,9 @@ from lab_node import A1, DISK, PART, PART2, SECOND, A, B, Node, run, turn
 from lab_waiting import LONG_S, until
 
 from enforcer.kernel.abi import GuardState
+from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Granted
+from enforcer.model.resource import DevNum
 from enforcer.workflow.disks.use_counts import MOMENT_NS, PROGRAM_NS
 from enforcer.workflow.leasing.leases import PERMIT_NS, REOPENED_POLL_S
 
@@ -250,7 +252,7 @@ def test_the_loop_gives_back_and_survives(node: Node) -> None:
         node.leases.permit_over(2)
 
         def given_back() -> bool:
-            node.leases.wake()
+            node.leases.use_ended(DevNum(0, 0))
             return not node.store.ours()
 
         await until(given_back)
@@ -297,5 +299,27 @@ def test_what_cannot_be_written_back_keeps_its_lease(node: Node, trouble: Except
         node.disks.fail(Does.DROP, SECOND, trouble)
         await node.leases.release_unused()
         assert node.store.ours() and node.state(SECOND) is GuardState.LIVE
+
+    run(scenario())
+
+
+def test_nothing_is_given_back_before_the_guard_has_heard_of_it(node: Node) -> None:
+    """Not even if its table could not be written the first time."""
+    write, states = node.tables.guard.put, []
+
+    def refuses(_key: int, _entry: object) -> None:
+        node.tables.guard.put = write
+        raise EnforcerError("cannot write table guard")
+
+    async def releasing(call: str) -> None:
+        if call == "release":
+            states.append(node.state(SECOND))
+
+    async def scenario() -> None:
+        await node.hold(node.there[SECOND])
+        node.tables.guard.put, node.store.during = refuses, releasing
+        for _ in range(2):
+            await node.leases.release_unused()
+        assert states == [GuardState.CLOSING] and B not in node.store.ours()
 
     run(scenario())

@@ -198,7 +198,7 @@ def test_a_fencing_fact_is_newer_than_a_release(node: Node) -> None:
     async def story() -> None:
         await let_go(node)
         await node.leases.refresh()
-        node.leases._vetoes._let_go[B]["node-2"] = Silence(time.time() - 7200, "it gave its lease back")
+        node.leases._vetoes._let_go[B.lun][B]["node-2"] = Silence(time.time() - 7200, "it gave its lease back")
         still(node, SECOND, THEIRS, written_s=time.time() - 5)
         node.store.fenced = {("node-2", "boot-9"): datetime.now(UTC).isoformat()}
         await node.take(node.there[SECOND])

@@ -8,10 +8,10 @@ import threading
 
 import pytest
 from lab_disks import Does
-from lab_node import SECOND, Node, run
+from lab_node import DISK, PART, SECOND, Node, run
 from lab_waiting import HANG_S, LONG_S, in_vain
 
-from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, Patience, Question
 
 PATIENCE = Patience(LONG_S)
 
@@ -51,6 +51,50 @@ def test_one_kind_of_question_does_not_wait_for_another() -> None:
         assert await disks.ask(PATIENCE, "sdb", lambda: "at once") == "at once"
         answers.set()
         assert await hangs
+
+    run(scenario())
+
+
+def test_several_questions_have_one_thread_and_each_its_own_answer() -> None:
+    threads: list[int] = []
+
+    def fails() -> None:
+        threads.append(threading.get_ident())
+        raise FileNotFoundError
+
+    async def scenario() -> None:
+        first = Question(PATIENCE, DISK, lambda: threads.append(threading.get_ident()))
+        answers = await DiskAccess().ask_in_turn([first, Question(PATIENCE, PART, fails), first])
+        assert [type(answer) for answer in answers] == [type(None), FileNotFoundError, type(None)]
+        assert len(threads) == 3 and len(set(threads)) == 1
+
+    run(scenario())
+
+
+def test_who_hangs_among_several_is_named_and_keeps_one_thread() -> None:
+    """Also if they are asked again: the disks before it answer, and those after it are not waited for."""
+    begun: list[str] = []
+    release = threading.Event()
+
+    def hangs() -> None:
+        begun.append("hangs")
+        release.wait(HANG_S)
+
+    async def scenario() -> None:
+        disks = DiskAccess()
+        questions = [
+            Question(PATIENCE, DISK, lambda: "before"),
+            Question(PATIENCE, PART, hangs),
+            Question(PATIENCE, SECOND, lambda: begun.append("after")),
+        ]
+        try:
+            for _ in range(3):
+                before, late, after = await in_vain(disks.ask_in_turn(questions), lambda: begun)
+                assert isinstance(late, TimeoutError) and isinstance(after, TimeoutError)
+                assert before == "before" or isinstance(before, TimeoutError)  # its thread is the one that hangs
+            assert begun == ["hangs"]
+        finally:
+            release.set()
 
     run(scenario())
 

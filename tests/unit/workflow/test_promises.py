@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from lab_node import A1, A2, BOTH, DISK, ME, PART, PART2, SECOND, A, B, Node, disk, make_node, multipath, run
-from lab_waiting import LONG_S
+from lab_waiting import LONG_S, pass_s, until
 
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.cluster.identity import write_session
@@ -19,7 +20,10 @@ from enforcer.lost.files import Beat, read_promises, read_resets
 from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.lifecycle import Phase, State
 from enforcer.model.resource import DevNum, Mode, ResourceId
+from enforcer.workflow.disks.grips import Hold
+from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
 
@@ -52,17 +56,22 @@ def leased(resource: ResourceId, guarantee: Guarantee = Guarantee.CUT) -> Lease:
     return Lease(resource, Mode.EX, ME, 7, "", guarantee)
 
 
+def held(*leases: Lease, closing: Collection[ResourceId] = ()) -> dict[ResourceId, Held]:
+    phases = {True: Phase.CLOSING, False: Phase.LIVE}
+    return {each.resource: Held(each, State(phases[each.resource in closing], each.token)) for each in leases}
+
+
 def told(run_dir: Path) -> dict[str, tuple[str, ...]]:
     return {promise.name: promise.lowest for promise in read_promises(run_dir)}
 
 
 def test_the_disks_below_are_told_whatever_lies_on_them(node: Node, promises: Promises, tmp_path: Path) -> None:
     node.add(BOTH)
-    promises.tell([leased(A1)])
+    promises.tell(held(leased(A1)))
     assert told(tmp_path) == {"sda1": ("sda",), "dm-0": ("sda",)}, "not its neighbour, and not the volume's other disk"
-    promises.tell([leased(A1), leased(B)])
+    promises.tell(held(leased(A1), leased(B)))
     assert told(tmp_path) == {"sda1": ("sda",), "sdb": ("sdb",), "dm-0": ("sda", "sdb")}
-    promises.tell([leased(A1, Guarantee.NONE), leased(B, Guarantee.WATCHDOG)])
+    promises.tell(held(leased(A1, Guarantee.NONE), leased(B, Guarantee.WATCHDOG)))
     assert told(tmp_path) == {}
 
 
@@ -70,24 +79,52 @@ def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
     node: Node, promises: Promises, tmp_path: Path
 ) -> None:
     both = [leased(A1, Guarantee.WATCHDOG), leased(B, Guarantee.WATCHDOG), leased(A2)]
-    promises.tell(both)
+    promises.tell(held(*both))
     assert read_resets(tmp_path) == (str(A1), str(B))
     store = StoreState()
     again = Promises(node.devices, tmp_path, store=store, root=node.sysfs)
-    again.tell([])
+    again.tell(held())
     assert read_resets(tmp_path) == (str(A1), str(B)), "what an earlier daemon has told stands until the store has said"
     store.adopted = True
-    again.tell(both, closing=[A1])
+    again.tell(held(*both, closing=[A1]))
     assert read_resets(tmp_path) == (str(B),), "nothing uncounted is left of what is being given back"
     files.write(tmp_path / files.PROMISED, [])
     with pytest.raises(ValueError, match="is damaged"):
         read_resets(tmp_path)
 
 
+@pytest.mark.parametrize("again", ["by the next lease", "by itself"])
+def test_a_reset_that_could_not_be_told_is_told_as_soon_as_it_can_be(node: Node, tmp_path: Path, again: str) -> None:
+    """Else the keeper would take the node for one that writes nothing, and let others have the disk."""
+    run_dir, mine = tmp_path / "run", held(leased(A1, Guarantee.WATCHDOG))
+    promises = Promises(node.devices, run_dir, store=StoreState(adopted=True), root=node.sysfs)
+
+    async def scenario() -> None:
+        run_dir.mkdir()
+        pass_s(0)
+        running = asyncio.create_task(promises.run())
+        await asyncio.sleep(0)
+        pass_s(1)
+        await until((run_dir / files.PROMISED).exists)
+        run_dir.rename(tmp_path / "away")
+        with pytest.raises(OSError):
+            promises.tell(mine, [A1])
+        (tmp_path / "away").rename(run_dir)
+        if again == "by itself":
+            pass_s(1)
+            await until(lambda: read_resets(run_dir))
+        else:
+            promises.tell(mine, [A1])
+        assert read_resets(run_dir) == (str(A1),)
+        running.cancel()
+
+    run(scenario())
+
+
 def test_who_should_make_the_cut_and_stays_away_is_told_of(
     promises: Promises, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    promises.tell([leased(A1)])
+    promises.tell(held(leased(A1)))
     for _ in range(2):
         promises._warn()
     assert not caplog.records
@@ -102,7 +139,11 @@ def test_a_lease_tells_what_is_closing(node: Node) -> None:
     told: list[tuple[set[ResourceId], set[ResourceId]]] = []
 
     async def scenario() -> None:
-        node.leases._tell = lambda leases, closing: told.append(({le.resource for le in leases}, set(closing)))
+        def tell(held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
+            assert set(changed) <= {B}
+            told.append((set(held), {r for r, each in held.items() if each.hold is Hold.CLOSING}))
+
+        node.leases._tell = tell
         await node.hold(node.there[SECOND])
         await node.leases.release_unused()
 
@@ -112,22 +153,22 @@ def test_a_lease_tells_what_is_closing(node: Node) -> None:
 
 def test_a_daemon_that_starts_forgets_no_promise(node: Node, promises: Promises, tmp_path: Path) -> None:
     """Its first word, before it has read the store, must not be that nothing is promised."""
-    promises.tell([leased(A1)])
+    promises.tell(held(leased(A1)))
     store = StoreState()
     again = Promises(node.devices, tmp_path, store=store, root=node.sysfs)
-    again.tell([])
+    again.tell(held())
     assert told(tmp_path) == {"sda1": ("sda",)}
-    again.tell([leased(B)])
+    again.tell(held(leased(B)))
     assert told(tmp_path) == {"sda1": ("sda",), "sdb": ("sdb",)}
     store.adopted = True
-    again.tell([leased(B)])
+    again.tell(held(leased(B)))
     assert told(tmp_path) == {"sdb": ("sdb",)}
 
 
 def test_a_path_that_comes_later_is_told_too(node: Node, promises: Promises, tmp_path: Path) -> None:
-    promises.tell([leased(B)])
+    promises.tell(held(leased(B)))
     node.add(disk(DevNum(8, 32), "sdc", B))
-    promises.tell([leased(B)])
+    promises.tell(held(leased(B)))
     assert told(tmp_path) == {"sdb": ("sdb", "sdc"), "sdc": ("sdb", "sdc")}
 
 
@@ -144,9 +185,9 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
 
     states: list[GuardState] = []
 
-    def tell(leases: Iterable[Lease], closing: Iterable[ResourceId]) -> None:
+    def tell(held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
         states.append(node.state(SECOND))
-        promises.tell(leases, closing)
+        promises.tell(held, changed)
 
     node.store.acquire = acquire
     node.leases._tell = tell
@@ -154,8 +195,7 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
     assert states[:1] == [GuardState.FREE] and node.state(SECOND) is GuardState.LIVE
     assert told(tmp_path) == {"sdb": ("sdb",)}
 
-    def cannot(leases: Iterable[Lease], _closing: Iterable[ResourceId]) -> None:
-        list(leases)
+    def cannot(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
     node.leases._tell = cannot
@@ -206,7 +246,7 @@ def test_no_cut_is_promised_of_what_cannot_be_cut(
 
 
 def test_swap_under_a_lease_is_cut_and_the_systems_own_is_not(node: Node, promises: Promises) -> None:
-    promises.tell([leased(A1)])
+    promises.tell(held(leased(A1)))
     node.add(disk(PART, "sda1", A1, below=(DISK,), system="holds active swap"))
     node.add(disk(DISK, "sda", A, system="holds active swap"))
     assert promises.guarantee(frozenset({ResourceId("wwn-a", ("p2",))})) is Guarantee.CUT

@@ -25,6 +25,7 @@ from enforcer.workflow.requests import pending as module
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.pending import PendingRequests
+from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.self_test import ERRNO, FSTYPE
 
@@ -53,7 +54,8 @@ class Kernel:
         stage: Any = SimpleNamespace(
             judge=None, find=self.find, pass_carrier=None, decide=None, can_be_leased=None, choose=None
         )
-        judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, stage), policy, devices, "etcd")
+        nothing = Preparation(policy, stage, self.find, stage)
+        judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, stage), nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)
@@ -92,7 +94,8 @@ def play(scenario: Scenario, **more: float) -> Kernel:
     async def whole() -> Kernel:
         kernel = Kernel(**more)
         try:
-            await asyncio.wait_for(scenario(kernel), HANG_S)
+            async with asyncio.timeout(HANG_S):
+                await scenario(kernel)
         finally:
             await kernel.requests.close()
         return kernel
@@ -223,6 +226,7 @@ def test_a_restarted_call_picks_up_what_was_decided_meanwhile() -> None:
         await turn()
         assert not kernel.answers and not kernel.done  # nobody waits: nothing is answered, nothing recorded yet
         kernel.ask(2, number=4)
+        await turn()
 
     kernel = play(scenario)
     assert [(read, reply.verdict) for read, reply in kernel.answers] == [(2, -errno.EBUSY)]

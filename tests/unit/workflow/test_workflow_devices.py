@@ -20,8 +20,10 @@ from enforcer.storage.dmtable import DmTable
 from enforcer.storage.identity import Identities
 from enforcer.storage.system import SWAP, SystemDevices
 from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.devices import Devices, Grip, Hold, Known, covers, most_specific
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import Grip, Hold, covers, most_specific
 from enforcer.workflow.disks.guarded_swap import FILE
+from enforcer.workflow.disks.known import Known
 
 LUNS = ("wwn-a", "wwn-b")
 resources = st.builds(
@@ -72,6 +74,19 @@ def known(*names: ResourceId, minor: int = 0, problem: str = "", guarding: Guard
     return Known(device, guarding or Guarding(guarded=True, errno=16, rule="san"), Facts())
 
 
+def remember(table: Devices, known: Known) -> None:
+    table.remember(known)
+    table.table.write(known)
+
+
+def publish(
+    table: Devices, held: dict[ResourceId, Grip], others: frozenset[ResourceId] = frozenset[ResourceId]()
+) -> None:
+    """All that is held now, and by whom."""
+    gone = dict.fromkeys(table.table.grips)
+    table.set_grips({**gone, **held}, {lun: [r for r in others if r.lun == lun] for lun in LUNS})
+
+
 @given(resources, resources, resources)
 def test_covers_is_an_order(a: ResourceId, b: ResourceId, c: ResourceId) -> None:
     assert covers(a, a)
@@ -95,8 +110,8 @@ def test_live_only_with_a_live_grip_on_everything(
     wanted: set[ResourceId], held: dict[ResourceId, Grip], others: frozenset[ResourceId], deadline: bool, broken: bool
 ) -> None:
     table = devices(deadline=deadline)
-    table.set_grips(held, others)
-    entry = table.entry(known(*wanted, problem="no name" if broken else ""))
+    publish(table, held, others)
+    entry = table.table.entry(known(*wanted, problem="no name" if broken else ""))
     taken = any(mine.meets(other) for mine in wanted for other in others)
     covering = [most_specific(held, r) for r in wanted]
     whole = bool(wanted) and not broken and all(c is not None and held[c].hold is Hold.LIVE for c in covering)
@@ -116,25 +131,25 @@ def test_what_no_rule_speaks_of(
     wanted: set[ResourceId], held: dict[ResourceId, Grip], others: frozenset[ResourceId]
 ) -> None:
     table = devices()
-    table.set_grips(held, others)
-    entry = table.entry(known(*wanted, guarding=Guarding(guarded=False)))
+    publish(table, held, others)
+    entry = table.table.entry(known(*wanted, guarding=Guarding(guarded=False)))
     assert (entry.state, entry.flags, entry.error) == (GuardState.UNGUARDED, 0, 0)
 
 
 @pytest.mark.parametrize(("errno", "error"), [(16, -16), (1, -1), (0, -16)])
 def test_a_refusal_has_an_errno_always(errno: int, error: int) -> None:
     guarding = Guarding(guarded=True, errno=errno, audit=True)
-    entry = devices(deadline=False).entry(known(ResourceId("wwn-a"), guarding=guarding))
+    entry = devices(deadline=False).table.entry(known(ResourceId("wwn-a"), guarding=guarding))
     assert (entry.state, entry.error, entry.flags) == (GuardState.FREE, error, GuardFlag.AUDIT)
 
 
 def test_closing_is_stricter_than_live() -> None:
     a, b = ResourceId("wwn-a"), ResourceId("wwn-b")
     table = devices()
-    table.set_grips({a: Grip(Hold.LIVE, 1), b: Grip(Hold.CLOSING, 2)}, frozenset())
-    assert table.entry(known(a)).state == GuardState.LIVE
-    assert table.entry(known(b)).state == GuardState.CLOSING
-    assert table.entry(known(a, b)).state == GuardState.CLOSING
+    publish(table, {a: Grip(Hold.LIVE, 1), b: Grip(Hold.CLOSING, 2)})
+    assert table.table.entry(known(a)).state == GuardState.LIVE
+    assert table.table.entry(known(b)).state == GuardState.CLOSING
+    assert table.table.entry(known(a, b)).state == GuardState.CLOSING
 
 
 @given(st.lists(st.tuples(grips, st.frozensets(resources, max_size=2)), max_size=5))
@@ -148,23 +163,21 @@ def test_the_table_never_lags_behind(steps: list[tuple[dict[ResourceId, Grip], f
         known(ResourceId("wwn-b", ("p1", "lv")), minor=3),
     ]
     for each in all_known:
-        table.known[each.device.dev] = each
-        table._write(each)
+        remember(table, each)
     guard: Guards = table._tables.guard
     for held, others in steps:
-        table.set_grips(held, others)
+        publish(table, held, others)
         for each in all_known:
-            assert bytes(guard.entries[each.device.dev.to_kernel()]) == bytes(table.entry(each))
+            assert bytes(guard.entries[each.device.dev.to_kernel()]) == bytes(table.table.entry(each))
         writes = guard.writes
-        table.set_grips(dict(held), others)
+        publish(table, dict(held), others)
         assert guard.writes == writes
 
 
 def test_forgotten_devices_leave_the_table() -> None:
     table = devices()
     one = known(ResourceId("wwn-a"))
-    table.known[one.device.dev] = one
-    table._write(one)
+    remember(table, one)
     table.forget(one.device.dev)
     guard: Guards = table._tables.guard
     assert guard.entries == {} and table.known == {}
@@ -175,8 +188,8 @@ def test_a_device_that_is_gone_but_open_goes_on_to_count(counts: abi.Ledger) -> 
     table = devices()
     a = ResourceId("wwn-a")
     one = known(a)
-    table.known[one.device.dev] = one
-    table.set_grips({a: Grip(Hold.LIVE, 1)}, frozenset())
+    remember(table, one)
+    publish(table, {a: Grip(Hold.LIVE, 1)})
     table._tables.ledger[one.device.dev.to_kernel()] = counts
     table.forget(one.device.dev)
     guard: Guards = table._tables.guard
@@ -187,8 +200,8 @@ def test_a_device_that_is_gone_but_open_goes_on_to_count(counts: abi.Ledger) -> 
 def test_uses_are_counted_for_exactly_one_grip(held: dict[ResourceId, Grip]) -> None:
     table = devices()
     one = known(ResourceId("wwn-a", ("p1",)))
-    table.known[one.device.dev] = one
-    table.set_grips(held, frozenset())
+    remember(table, one)
+    publish(table, held)
     counted = [r for r in held if table.counted_for(r)]
     assert counted == ([found] if (found := most_specific(held, ResourceId("wwn-a", ("p1",)))) else [])
 
@@ -222,7 +235,7 @@ def test_swap_is_the_systems_unless_the_table_says_that_it_was_guarded(entry: Gu
     mine = devices(found)
     if entry is not None:
         mine._tables.guard.put(DevNum(8, 1).to_kernel(), abi.Guard(state=entry))
-    assert mine.find_system() is system
+    assert bool(mine.find_system()) is system
 
 
 def test_guarded_swap_is_remembered_until_it_is_off(tmp_path: Path) -> None:

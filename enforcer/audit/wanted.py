@@ -1,0 +1,138 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Which records are looked for, and which words a line must hold to be one of them.
+
+Looking for a word in bytes is a hundred times cheaper than parsing them. It leaves out no record: a value without
+special characters stands in JSON as it is, unless somebody has written it with an escape (``\\u0061``) or in
+another encoding. Lines with such things are parsed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from enforcer.audit.loose import text
+from enforcer.audit.view import Record
+
+if TYPE_CHECKING:
+    from enforcer.audit.line import Line
+
+Filter = Callable[["Record | Line"], bool]
+_PLAIN: Final = re.compile(r"[A-Za-z0-9 _.:@=+-]+")
+_MAP: Final = re.compile(r"(?:dm:|/dev/mapper/)((?:[^-]|--)+)-((?:[^-]|--)+)")
+_ESCAPE: Final = re.compile(rb"\\[bfnrtu]")
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """Records that all filters keep."""
+
+    filters: tuple[Filter, ...] = ()
+    words: tuple[bytes, ...] = ()  # each stands in every line that may be wanted
+    since: datetime | None = None  # nothing before it is wanted
+
+    def keeps(self, record: Record | Line) -> bool:
+        """Whether it is one of them."""
+        return all(keep(record) for keep in self.filters)
+
+    def may_hold(self, text: bytes) -> bool:
+        """Whether one of them may be in these lines. Only parsing them tells."""
+        return (
+            all(word in text for word in self.words)
+            or not text.isascii()
+            or b"\0" in text
+            or b"\x7f" in text
+            or _ESCAPE.search(text) is not None
+        )
+
+    def also(self, keep: Filter, *words: str) -> Wanted:
+        """Those of them that one more filter keeps."""
+        more = tuple(word.encode("ascii") for word in words if word)
+        return Wanted((*self.filters, keep), (*self.words, *more), self.since)
+
+    def by_time(self, since: datetime) -> Wanted:
+        """Those of them that are not older. A record without a time may be of any."""
+        return Wanted((*self.filters, lambda record: (record.when or since) >= since), self.words, since)
+
+    def by_end(self, until: datetime) -> Wanted:
+        """Those of them that are not newer."""
+        return self.also(lambda record: (record.when or until) <= until)
+
+    def by_any(self, choices: Sequence[Wanted]) -> Wanted:
+        """Those of them that one of these wants; all of them if there is no choice."""
+        if len(choices) == 1:
+            return Wanted((*self.filters, *choices[0].filters), (*self.words, *choices[0].words), self.since)
+        return self.also(lambda record: any(each.keeps(record) for each in choices)) if choices else self
+
+    def by_names(self, names: Callable[[Record | Line], Iterable[str]], mask: str) -> Wanted:
+        """Those of them that have a name which fits a shell glob."""
+        fits = lru_cache(maxsize=4096)(lambda name: bool(name) and fnmatchcase(name, mask))
+        return self.also(lambda record: any(map(fits, names(record))), _part(mask))
+
+    def by_event(self, event: str) -> Wanted:
+        return self.also(lambda record: record.id == event, _quoted(event))
+
+    def by_effect(self, effect: str) -> Wanted:
+        return self.also(lambda record: record.effect == effect, _quoted(effect))
+
+    def by_refusal(self) -> Wanted:
+        """What was refused, or would have been."""
+        return self.also(lambda record: record.effect in ("refuse", "would-refuse"), 'refuse"')
+
+    def by_rule(self, rule: str) -> Wanted:
+        """What a rule or a default has decided."""
+        return self.also(lambda record: rule in (record.rule, record.default), _quoted(rule))
+
+    def by_pid(self, pid: int) -> Wanted:
+        return self.also(lambda record: pid in (record.caller.pid, record.caller.tid), str(pid) if pid else "")
+
+    def by_device(self, mask: str) -> Wanted:
+        """What was done to a device, by any of its names."""
+        return self.by_names(device_names, mask)
+
+
+def _quoted(value: str) -> str:
+    """A whole value as it stands in JSON; nothing if there are several ways to write it."""
+    return f'"{value}"' if _PLAIN.fullmatch(value) else ""
+
+
+def _part(mask: str) -> str:
+    """The longest part of a mask that a name holds as it is.
+
+    What follows a ``[`` may mean anything, and ``/dev/`` is no part of the names in a record. A backslash may stand for
+    what is written in another way.
+    """
+    if "\\" in mask:
+        return ""
+    found = _PLAIN.findall(re.sub("[-:]", "/", mask.partition("[")[0]))  # device-mapper doubles the dashes of LVM
+    return max((part for part in found if part not in "dev vg lv"), key=len, default="")
+
+
+def device_names(record: Record | Line) -> list[str]:
+    """All names of what a record is about. A volume group or a volume also goes by its bare name."""
+    device = record.device
+    if device is None:
+        leased = text(record.raw, "resource") if isinstance(record, Record) else record.resource
+        return [record.source_path or record.target, leased, leased.partition("/")[0]]
+    names = [record.source_path, device.dev, device.name, f"/dev/{device.name}", *device.aliases, *device.resources]
+    names += [resource.partition("/")[0] for resource in device.resources]
+    return names + [name for alias in (record.source_path, *device.aliases) for name in _of_lvm(alias)]
+
+
+@lru_cache(maxsize=4096)
+def _of_lvm(name: str) -> tuple[str, ...]:
+    """A record has room for four aliases, so that of the map may be the only one to tell group and volume."""
+    if found := _MAP.fullmatch(name):
+        group, volume = (part.replace("--", "-") for part in found.groups())
+        return (
+            name.rpartition("/")[2].removeprefix("dm:"),
+            group,
+            f"vg:{group}",
+            *(f"{x}{group}/{volume}" for x in ("", "lv:", "/dev/")),
+        )
+    return (name[3:],) if name.startswith(("vg:", "lv:", "dm:")) else ()

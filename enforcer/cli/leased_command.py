@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A command that runs as long as this node holds a lease, and not a moment longer.
+
+The command enters its control group before it does anything. If the group is gone by then, so is the lease. enforcerd
+ends the group and gives the lease back as soon as this process has ended, in whatever way; enforcer-revoker ends the
+group if the node loses its session.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from enforcer.audit.loose import number, text
+from enforcer.cli.client import Client
+from enforcer.lost import groups
+from enforcer.model.errors import EnforcerError, LeaseLost, NotRunning, UsageError
+from enforcer.model.escape import for_terminal
+
+ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+ANSWER_S = 60.0  # beyond the time that the holder is waited for; a command has a while to end
+AGAIN_S = 1.0
+RELEASE_S = 20.0
+GRACE_S = 10.0  # between SIGTERM and SIGKILL
+KILLED_S = 0.1
+
+
+def ask_for(socket: Path, request: Mapping[str, object], wait_s: float) -> Mapping[str, object]:
+    """The answer to ``lease-acquire``. Who may wait is not put off by a daemon that is started anew meanwhile.
+
+    Raises EnforcerError.
+    """
+    end_s = time.monotonic() + wait_s
+    while True:
+        left_s = max(0.0, end_s - time.monotonic())
+        try:
+            return Client(socket, timeout=left_s + ANSWER_S).ask("lease-acquire", {**request, "wait": left_s})
+        except NotRunning:
+            if time.monotonic() + AGAIN_S > end_s:
+                raise
+        time.sleep(AGAIN_S)
+
+
+class LeasedCommand:
+    """One run."""
+
+    def __init__(self, socket: Path, name: str, command: Sequence[str]) -> None:
+        self._socket, self._name, self._command = socket, name, command
+        self._token, self._group = 0, Path()
+        # what is ignored stays so, as under nohup(1); while it is blocked, the kernel would keep it for us
+        self._ending = {number for number in ENDING if signal.getsignal(number) is not signal.SIG_IGN}
+
+    def run(self, wait_s: float) -> int:
+        """The exit status of the command, 128 + N if it was ended by signal N. Raises EnforcerError."""
+        program = self._command[0]  # all nodes are told of it, and an argument may be a password
+        granted = ask_for(self._socket, {"name": self._name, "command": program or "?"}, wait_s)
+        self._token, self._group = number(granted, "token"), Path(text(granted, "group"))
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # whoever started us may ignore it, and then none comes
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, self._ending | {signal.SIGCHLD})
+        try:
+            status = self._until_it_ends(self._start(before))
+        finally:
+            lost = self._is_lost()
+            self._end_rest()
+            self._give_back()
+        if lost:
+            raise LeaseLost(
+                f"the lease {for_terminal(self._name)} was lost, so the command was killed",
+                hint="journalctl -u enforcer-keeper -u enforcerd says why",
+            )
+        return status
+
+    def _start(self, signals: set[int | signal.Signals]) -> subprocess.Popen[bytes]:
+        def enter() -> None:
+            groups.enter(self._group)
+            signal.pthread_sigmask(signal.SIG_SETMASK, signals)
+
+        environment = {**os.environ, "ENFORCER_LEASE": self._name, "ENFORCER_TOKEN": str(self._token)}
+        try:
+            return subprocess.Popen(self._command, env=environment, preexec_fn=enter)
+        except OSError as error:
+            what = f"{for_terminal(self._command[0])} cannot be started: {error.strerror}"
+            raise UsageError(what, hint="enforcer lease run NAME -- COMMAND ARGUMENTS") from None
+        except subprocess.SubprocessError:
+            hint = "try again; does this program run in a container?"
+            raise LeaseLost("the command could not enter its control group", hint=hint) from None
+
+    def _until_it_ends(self, child: subprocess.Popen[bytes]) -> int:
+        """Or until this process is told to end: then the command has to end, too."""
+        while (status := child.poll()) is None:
+            number = signal.sigwait(self._ending | {signal.SIGCHLD})
+            if number != signal.SIGCHLD:
+                return 128 + number
+        if status == -signal.SIGKILL:
+            time.sleep(KILLED_S)  # whoever kills for a lost lease removes the group next
+        return status if status >= 0 else 128 - status
+
+    def _is_lost(self) -> bool:
+        """Nobody else removes the group before the lease is given back."""
+        return not self._group.exists()
+
+    def _end_rest(self) -> None:
+        """Whatever the command has left, or all of it: SIGTERM, and SIGKILL after a while or when told to end again."""
+        groups.ask_to_end(self._group)
+        until_s = time.monotonic() + GRACE_S
+        while not groups.empty(self._group):
+            if time.monotonic() > until_s or signal.sigpending() & self._ending:
+                groups.kill(self._group)
+            time.sleep(groups.POLL_S)
+
+    def _give_back(self) -> None:
+        """If that cannot be done now, enforcerd does it later: this process has ended then."""
+        try:
+            Client(self._socket, timeout=RELEASE_S).ask("lease-release", {"name": self._name, "token": self._token})
+        except EnforcerError as error:
+            if not self._is_lost():
+                sys.stderr.write(f"enforcer: enforcerd gives the lease back later: {for_terminal(str(error), 2048)}\n")

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``ocf:enforcer:lease``: a resource of Pacemaker that is a lease. What must not run without the lease is ordered after
+it.
+
+The rules for agents are those of the Open Cluster Framework, resource agent API 1.1: what to do is the only argument,
+parameters are in the environment, and the exit status has a meaning. Pacemaker shows what follows ``ocf-exit-reason:``.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from enum import IntEnum
+
+from enforcer.client import SOCKET, Client, ClientError
+from enforcer.model.errors import UsageError
+from enforcer.model.lease_names import resource_of
+
+NAME, TIMEOUT_MS = "OCF_RESKEY_name", "OCF_RESKEY_CRM_meta_timeout"  # in the environment
+LEFT_S = 3.0  # of the time limit, for the answer
+AGAIN_S = 1.0
+META = """<?xml version="1.0"?>
+<resource-agent name="lease" version="1.0">
+<version>1.1</version>
+<longdesc lang="en">
+Holds a lease of mount-enforcer while it is started. Only one node has the lease, also if the cluster is in parts.
+Order what must not run twice after it, and keep both on one node.
+</longdesc>
+<shortdesc lang="en">Holds a lease of mount-enforcer</shortdesc>
+<parameters>
+<parameter name="name" unique-group="name" required="1">
+<longdesc lang="en">The name of the lease, as "enforcer lease list" shows it.</longdesc>
+<shortdesc lang="en">Name of the lease</shortdesc>
+<content type="string"/>
+</parameter>
+</parameters>
+<actions>
+<action name="start" timeout="60s"/>
+<action name="stop" timeout="60s"/>
+<action name="monitor" timeout="20s" interval="10s" depth="0"/>
+<action name="validate-all" timeout="20s"/>
+<action name="meta-data" timeout="5s"/>
+</actions>
+</resource-agent>
+"""
+
+
+class Status(IntEnum):
+    """What an agent may answer."""
+
+    SUCCESS = 0
+    ERR_GENERIC = 1
+    ERR_UNIMPLEMENTED = 3
+    ERR_PERM = 4
+    ERR_CONFIGURED = 6
+    NOT_RUNNING = 7
+
+
+_OF_CODES = {2: Status.ERR_CONFIGURED, 4: Status.ERR_PERM, 6: Status.ERR_CONFIGURED}  # of the daemon's refusals
+
+
+class Agent:
+    """One call. ``name``: of the lease; ``end_s``: on the monotonic clock."""
+
+    def __init__(self, name: str, end_s: float, socket: str = SOCKET) -> None:
+        self._name, self._end_s, self._client = name, end_s, Client(socket)
+
+    def start(self) -> Status:
+        """Wait for the holder as long as there is time: Pacemaker may have stopped it a moment ago."""
+        if not self._is_held():
+            self._client.lease(self._name, wait=max(0.0, self._end_s - time.monotonic()), stay=True)
+        return Status.SUCCESS
+
+    def stop(self) -> Status:
+        """A lease that cannot be given back is a failure: nobody else could start."""
+        if self._is_held():
+            self._client.ask("lease-release", name=self._name)
+        return Status.SUCCESS
+
+    def monitor(self) -> Status:
+        """As this node knows it. A store that is away for a while ends no lease."""
+        return Status.SUCCESS if self._is_held() else Status.NOT_RUNNING
+
+    def _is_held(self) -> bool:
+        """A daemon that is started anew answers soon. Raises ClientError."""
+        while True:
+            try:
+                return self._name in self._client.ask("lease-list", timeout=5.0)["held"]
+            except ClientError:
+                if time.monotonic() + AGAIN_S > self._end_s:
+                    raise
+            time.sleep(AGAIN_S)
+
+
+def main() -> int:
+    """Do what the only argument says."""
+    action, name = (sys.argv[1:] or ["usage"])[0], os.environ.get(NAME, "")
+    if action == "meta-data":
+        sys.stdout.write(META)
+        return Status.SUCCESS
+    limit_s = float(os.environ.get(TIMEOUT_MS, "20000")) / 1000
+    agent = Agent(name, time.monotonic() + max(0.0, limit_s - LEFT_S))
+    actions = {"start": agent.start, "stop": agent.stop, "monitor": agent.monitor, "status": agent.monitor}
+    if action != "validate-all" and action not in actions:
+        return _failed(
+            f"{action} is none of start, stop, monitor, validate-all and meta-data", Status.ERR_UNIMPLEMENTED
+        )
+    try:
+        resource_of(name)
+        return actions[action]() if action in actions else Status.SUCCESS
+    except UsageError as error:
+        return _failed(str(error), Status.ERR_CONFIGURED)
+    except ClientError as error:
+        return _failed(str(error), _OF_CODES.get(error.code, Status.ERR_GENERIC))
+
+
+def _failed(why: str, status: Status) -> Status:
+    sys.stderr.write(f"ocf-exit-reason:{why}\n")
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer policy generate|replay|promote|simulate``: the way from no policy to one that enforces."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from dataclasses import asdict
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.audit.loose import number, text
+from enforcer.cli import node_down, this_node
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.cli.survey import Survey
+from enforcer.cli.viewer import answers, choice, views
+from enforcer.cli.viewer.page import Block, Words, counted
+from enforcer.history.replay import JudgedLine, Replaying
+from enforcer.history.scan import Scope, scan
+from enforcer.model.errors import EnforcerError, Exit, NotRunning, PermissionRefused
+from enforcer.model.escape import for_terminal
+from enforcer.model.options import meant
+from enforcer.policy import generate, parse
+from enforcer.policy.promote import promote
+from enforcer.policy.rules import Policy, Rule, RuleMode
+
+
+def _load(places: list[Path] | None) -> Policy:
+    return parse.load(places or settings.load(fencing=False).paths.policy_dirs, named=bool(places))
+
+
+def _generate(options: Namespace, output: Output) -> int:
+    survey = Survey(this_node.look(options.socket))
+    policy = generate.text(survey.groups, survey.left_out)
+    if options.json:
+        output.json({"schema": 1, "policy": policy, "rules": len(survey.groups), "left_out": survey.left_out})
+        return Exit.OK
+    output.line(policy.removesuffix("\n"))
+    if not survey.groups:
+        choice.remark("no disk was found that could be shared, so this policy has no rule")
+    return Exit.OK
+
+
+def _replay(options: Namespace, output: Output) -> int:
+    replaying = Replaying(_load([*options.places, *(options.dir or ())]))
+    wanted, scope = choice.wanted_by(options), Scope()
+    with choice.logs_of(options, wanted.since) as logs:
+        for lines in scan(logs.parts(wanted), wanted, scope, JudgedLine, unread=("latency_us",)):
+            replaying.take(lines)
+        logs.notes += [] if scope.records else [choice.why_none(options, logs)]
+    found = replaying.result()
+    if options.json:
+        output.json(
+            {"schema": 1, "scope": asdict(scope), "missing": logs.missing, "notes": logs.notes, **asdict(found)}
+        )
+    else:
+        views.show([*answers.of_scope(scope, logs.notes), *answers.of_replay(found)], output)
+    return Exit.FAILURE if logs.missing else Exit.OK
+
+
+def _promote(options: Namespace, output: Output) -> int:
+    rule = _promotable(_load(options.dir), options.rule)
+    changed, generation = rule.mode is RuleMode.AUDIT, 0
+    try:
+        if changed:
+            promote(rule)
+    except OSError as error:
+        kind = PermissionRefused if isinstance(error, PermissionError) else EnforcerError
+        raise kind(f"{rule.file} cannot be changed: {error.strerror}", hint="run it as root") from None
+    if not options.json:
+        output.line(
+            f"{for_terminal(rule.file)}:{rule.line}: {rule.id} has mode enforce {'now' if changed else 'already'}"
+        )
+    said = "It is not in force before the policy is reloaded: enforcer policy reload"
+    try:
+        if not options.dir:
+            told = Client(options.socket, timeout=60).ask("policy-reload")
+            generation = number(told, "generation")
+            said = f"Policy generation {generation} is in force here. Do the same on the other nodes."
+            if text(told, "digest") != _load(None).digest:
+                said = "But enforcerd runs another policy, or only records: enforcer status"
+    except NotRunning as error:
+        said = f"It is not in force yet: {error}"
+    if options.json:
+        output.json({"schema": 1, "rule": rule.id, "file": rule.file, "changed": changed, "generation": generation})
+    else:
+        output.line(said)
+    return Exit.OK
+
+
+def _promotable(policy: Policy, name: str) -> Rule:
+    """Raises EnforcerError."""
+    rule = policy.rule(name)
+    if rule is None:
+        hint = "a default is changed in [defaults]" if name in answers.DEFAULTS else "enforcer policy show lists them"
+        raise EnforcerError(f"there is no rule {name}{meant(name, (each.id for each in policy.rules))}", hint=hint)
+    if policy.all_audit:
+        hint = 'remove that line, and give mode = "audit" to the rules that are to go on recording'
+        raise EnforcerError(f'{policy.all_audit}: with mode = "audit" in [defaults], no rule enforces', hint=hint)
+    if rule.mode is RuleMode.OFF:
+        raise EnforcerError(f"{rule.file}:{rule.line}: {name} is off", hint='try it with mode = "audit" first')
+    if rule.mode is RuleMode.AUDIT and Path(rule.file).is_relative_to(parse.DIRECTORIES[0]):
+        raise EnforcerError(f"an upgrade would replace {rule.file}", hint=f"copy it to {parse.DIRECTORIES[1]} first")
+    return rule
+
+
+def _simulate(options: Namespace, output: Output) -> int:
+    client = Client(options.socket)
+    fates = node_down.fates(options.down, client.ask("who"), client.ask("status"), settings.load().fencing)
+    if options.json:
+        output.json({"schema": 1, "down": options.down, "leases": [*map(asdict, fates)]})
+        return Exit.OK
+    stranded = sum(fate.outcome == "stranded" for fate in fates)
+    said = f"If {' and '.join(options.down)} died now: {counted(len(fates), 'lease')}, {stranded} stranded."
+    blocks: list[Block] = [Words(said, "warning" if stranded else "good")]
+    blocks.append(Words("This goes by this node's settings, and by a lease store that goes on answering.", "quiet"))
+    for fate in fates:
+        blocks.append(Words(f"{fate.resource} of {fate.node}{f' ({fate.use})' if fate.use else ''}", "heading"))
+        takers = ", ".join(fate.takers)
+        blocks.append(Words(f"Can go to: {takers}") if takers else Words("No other live node sees it.", "warning"))
+        blocks += [Words(fate.how), *([Words(fate.command, "code")] if fate.command else [])]
+    views.show(blocks, output)
+    return Exit.OK
+
+
+ACTIONS = {"generate": _generate, "replay": _replay, "promote": _promote, "simulate": _simulate}

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer lease``: leases for names, for what is no disk. Only one node of the cluster has each of them."""
+
+from __future__ import annotations
+
+import math
+from argparse import Namespace
+from collections.abc import Mapping
+
+from enforcer.audit.loose import mapping, mappings, number, text
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError, Exit, UsageError
+from enforcer.model.escape import for_terminal
+
+RELEASE_S = 60.0  # a command has a while to end
+
+
+def run(options: Namespace, output: Output) -> int:
+    if not 0 <= getattr(options, "wait", 0.0) < math.inf:
+        raise UsageError("--wait takes seconds, 0 or more", hint="enforcer lease run --wait 60 NAME -- COMMAND")
+    if options.action == "run":
+        from enforcer.cli.leased_command import LeasedCommand
+
+        return LeasedCommand(options.socket, options.name, options.command).run(options.wait)
+    if options.action == "list":
+        return _list(options, output)
+    if options.action == "acquire":
+        from enforcer.cli.leased_command import ask_for
+
+        data = ask_for(options.socket, {"name": options.name, "stay": True}, options.wait)
+        said = f"is held by this node until you give it back (token {number(data, 'token')})"
+    else:
+        client = Client(options.socket, timeout=RELEASE_S)
+        data = client.ask("lease-release", {"name": options.name, "token": options.token})
+        said = "was lost before" if data.get("lost") is True else "is given back"
+    if options.json:
+        output.json({"schema": 1, **data})
+    else:
+        output.line(f"{for_terminal(options.name)} {said}")
+    return Exit.OK
+
+
+def _list(options: Namespace, output: Output) -> int:
+    data = Client(options.socket).ask("lease-list")
+    if options.json:
+        output.json({"schema": 1, **data})
+        return Exit.OK
+    if trouble := text(data, "trouble", 1024):
+        here = ", ".join(map(for_terminal, mapping(data, "held"))) or "nothing"
+        raise EnforcerError(f"what other nodes hold is not known: {trouble}", hint=f"this node holds {here}")
+    leases = [_columns(lease) for lease in mappings(data, "leases")]
+    if not leases:
+        output.line("no node holds a lease for a name")
+        return Exit.OK
+    rows = [("NAME", "NODE", "SINCE", "TOKEN", "STATE", "FOR"), *sorted(leases)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        output.line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    return Exit.OK
+
+
+def _columns(lease: Mapping[str, object]) -> tuple[str, ...]:
+    facts = mapping(lease, "facts")
+    doing = text(facts, "command") or text(facts, "comm")
+    pid = f" (pid {number(lease, 'pid')})" if number(lease, "pid") else ""
+    node, token = text(mapping(lease, "holder"), "node"), str(number(lease, "token"))
+    return text(lease, "name"), node, text(lease, "since"), token, text(lease, "liveness"), doing + pid

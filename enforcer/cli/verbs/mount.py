@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer mount``: have a mount prepared, however long that takes, and then run mount(8) (docs/preparing.md).
+
+A plain mount does the same, but the kernel lets it wait for seconds only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from enforcer.audit.loose import number, text, texts
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.model.interrupt import INTERRUPTED
+from enforcer.model.programs import PREPARED_FOR
+
+_POLL_S = 0.25
+
+
+class Wanted(NamedTuple):
+    """What is to be mounted, as mount(8) takes it."""
+
+    source: str
+    target: str
+    fstype: str
+
+
+def run(options: Namespace, output: Output) -> int:
+    if os.geteuid():
+        raise PermissionRefused("only root may mount", hint="sudo")
+    if len(options.names) > 2:
+        raise UsageError("name a device and a mount point, or one of them", hint="enforcer mount /srv/db")
+    wanted = _wanted(options.names, options.type)
+    client = Client(options.socket)
+    me = {"client": f"{os.getpid()}-{time.time_ns()}"}
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    keep = mounted = False
+    progress = Output(sys.stderr) if options.json else output
+    try:
+        _prepare(client, {**me, **wanted._asdict(), "only": options.prepare_only}, progress)
+        if options.prepare_only:
+            keep = True
+            return Exit.OK
+        environment = {**os.environ, PREPARED_FOR: me["client"]}
+        code = subprocess.run(_command(options), env=environment).returncode
+        mounted = not code
+        return code
+    except KeyboardInterrupt:
+        progress.line("stopped; what was begun is taken back")
+        return INTERRUPTED
+    finally:
+        if not keep:
+            with contextlib.suppress(EnforcerError):  # a daemon that is gone has taken it back, or its next one does
+                client.ask("prepare-stop", {**me, "mounted": mounted})
+        if options.json:
+            output.json({"schema": 1, **wanted._asdict(), "prepared": keep or mounted, "mounted": mounted})
+
+
+def _command(options: Namespace) -> list[str]:
+    more = [word for name, value in (("-t", options.type), ("-o", options.options)) if value for word in (name, value)]
+    return ["mount", *more, "--", *options.names]
+
+
+def _wanted(names: Sequence[str], fstype: str) -> Wanted:
+    """One name is completed from fstab, as findmnt(8) reads it. Raises EnforcerError."""
+    if len(names) == 2:
+        return Wanted(names[0], os.path.realpath(names[1]), fstype)
+    (name,) = names
+    listing = ["findmnt", "--fstab", "--json", "--output", "SOURCE,TARGET,FSTYPE", "--", name]
+    found = subprocess.run(listing, capture_output=True, stdin=subprocess.DEVNULL)
+    try:
+        (entry, *_) = json.loads(found.stdout)["filesystems"]
+    except (ValueError, KeyError):
+        raise EnforcerError(f"{for_terminal(name)} is not in fstab", hint="enforcer mount DEVICE DIRECTORY") from None
+    return Wanted(str(entry["source"]), str(entry["target"]), fstype or str(entry["fstype"]))
+
+
+def _prepare(client: Client, wanted: dict[str, object], output: Output) -> None:
+    """Until it is ready; each step is told when it begins. Raises EnforcerError, KeyboardInterrupt."""
+    told = 0
+    while True:
+        answer = client.ask("prepare", wanted)
+        steps, step = texts(answer, "steps"), number(answer, "step")
+        for at in range(told, min(step, len(steps))):
+            output.line(f"step {at + 1} of {len(steps)}: {steps[at]}")
+            sys.stdout.flush()
+        told = max(told, step)
+        state = text(answer, "state")
+        if state == "failed" and answer.get("refused") is False:
+            output.line(f"it is mounted all the same: {text(answer, 'why', 1024)}")
+        elif state == "failed":
+            rule = text(answer, "rule")
+            raise EnforcerError(f"it is not mounted: {text(answer, 'why', 1024)}", hint=f"enforcer policy show {rule}")
+        if state != "running":
+            return
+        time.sleep(_POLL_S)

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The answers of ``enforcer.history`` in words: first the answer itself, then what it rests on, then what to type."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from shlex import quote
+from typing import TYPE_CHECKING
+
+from enforcer.audit.sentence import in_zone
+from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words, counted, moment
+from enforcer.cli.words import milliseconds
+
+if TYPE_CHECKING:
+    from enforcer.history.readiness import Readiness
+    from enforcer.history.replay import Replay
+    from enforcer.history.scan import Scope
+    from enforcer.history.summary import Summary
+    from enforcer.history.timeline import Event, Lease, Lun, Timeline
+
+_TOP = 10  # rows of a table; --json has all
+_LUNS = 50  # of a timeline; those with an overlap come first
+_WHOLE = "%Y-%m-%d %H:%M:%S"
+DEFAULTS = ("implicit", "multi_attached", "unknown", "on_deadline")
+
+
+def of_scope(scope: Scope, notes: Sequence[str]) -> Iterator[Block]:
+    """What was read, and what could not be."""
+    if scope.records:
+        nodes = ", ".join(scope.nodes) if len(scope.nodes) <= 4 else counted(len(scope.nodes), "node")
+        times = f"{moment(scope.first, _WHOLE)} to {moment(scope.last, _WHOLE + ' %Z')}"
+        yield Words(f"{counted(scope.records, 'record')} of {nodes}, {times}", "quiet")
+    if scope.damaged or scope.lost:
+        yield Words(
+            f"Missing: {counted(scope.lost, 'lost record')}, {counted(scope.damaged, 'damaged line')}.", "warning"
+        )
+    yield from (Words(note, "warning") for note in notes)
+
+
+def of_summary(found: Summary) -> Iterator[Block]:
+    """What was stopped."""
+    permit, refuse, would = found.effects.values()
+    yield Words("What was stopped", "title")
+    yield Words(
+        f"{refuse:,} refused, {would:,} would have been, {permit:,} permitted.",
+        "warning" if refuse or would else "good",
+    )
+    if found.alarms:
+        yield Words("!! " + ", ".join(f"{kind}: {times:,}" for kind, times in sorted(found.alarms.items())), "bad")
+        worst = sorted(found.latest_alarms, key=lambda each: each.kind == "conflict")[-_TOP:]
+        yield Grid(("time", "node", "alarm"), [(moment(x.time), x.node, x.reason) for x in worst], prose=True)
+    for group, counts in found.stopped.items():
+        if top := counts[:_TOP]:
+            rows = [(x.name, x.refused, x.would_refuse, moment(x.last)) for x in top]
+            name = "LUN" if group == "lun" else group
+            yield Grid((name, "refused", "would", "last"), rows, [x.refused + x.would_refuse for x in top])
+            yield from _more(len(counts) - len(top))
+    if found.stages:
+        took: list[Sequence[str | int]] = [
+            (x.stage, x.count, *(milliseconds(min(us, 1 << 63)) for us in (x.p50_us, x.p99_us))) for x in found.stages
+        ]
+        yield Grid(("stage", "verdicts", "p50 ms", "p99 ms"), took)
+    if commands := list(_next(found)):
+        yield Words("What to type next", "heading")
+        yield from (Words(command, "code") for command in commands)
+
+
+def _next(found: Summary) -> Iterator[str]:
+    if found.alarms or found.stopped["holder"]:
+        yield "enforcer audit timeline"
+    for worst in found.stopped["lun"][:1]:
+        yield f"enforcer explain {quote(worst.event)}   # on {worst.node}"
+    yield from [f"enforcer audit ready {quote(x.name)}" for x in found.stopped["rule"] if x.would_refuse][:3]
+
+
+def _more(count: int, where: str = "--json has all") -> Iterator[Block]:
+    if count > 0:
+        yield Words(f"and {count:,} more; {where}", "quiet")
+
+
+def of_timeline(found: Timeline, *, leases: bool) -> Iterator[Block]:
+    """Who held what. ``leases``: list them, too."""
+    yield Words("Who held what", "title")
+    if double := sum(bool(each.overlaps) for each in found.luns):
+        yield Words(f"!! TWO NODES AT ONCE on {counted(double, 'LUN')}. If both wrote, check the filesystem.", "bad")
+    elif found.luns:
+        yield Words("No two nodes overlapped, as far as these logs tell.", "good")
+    else:
+        yield Words("These logs tell of no such lease in this time.")
+    for clock in found.clocks:
+        ahead = f"The clock of {clock.node} is at least {clock.ahead_s:.0f} s ahead of that of {clock.of}"
+        yield Words(f"{ahead}, or both held a lease at once. Each time is by its node's own clock.", "warning")
+    if found.without_log:
+        yield Words(f"Not read: the log of {', '.join(found.without_log)}. Add --file or --cluster.", "warning")
+    if found.luns:
+        yield Legend()
+    for each in found.luns[:_LUNS]:
+        yield Words(f"{each.lun}: {counted(each.lease_count, 'lease')}, {counted(each.refusals, 'refusal')}", "heading")
+        yield Lanes(each.lanes, moment(found.since), moment(found.until))
+        yield from _of_lun(each, leases=leases)
+    yield from _more(len(found.luns) - _LUNS, "name a LUN or a mask to see them")
+    if found.gaps:
+        yield Words("Gaps", "heading")
+        yield _events(found.gaps[-_TOP:])
+        yield from _more(len(found.gaps) - _TOP, "--until shows earlier ones")
+
+
+def _of_lun(lun: Lun, *, leases: bool) -> Iterator[Block]:
+    if leases and lun.leases:
+        rows = [(x.node, x.resource.partition("/")[2] or "all", x.token, moment(x.since), _end(x)) for x in lun.leases]
+        yield Grid(("holder", "part", "token", "from", "to"), rows, prose=True)
+        yield from _more(lun.lease_count - len(rows), "--until shows earlier ones")
+    if lun.events:
+        worst = sorted(lun.events, key=lambda each: each.kind == "overlap")[-_TOP:]
+        yield _events(sorted(worst, key=lambda each: each.time))
+        yield from _more(len(lun.events) - _TOP, "--until shows earlier ones")
+
+
+def _end(lease: Lease) -> str:
+    if lease.ended in ("not recorded", "unmounted", "stranded"):
+        how = "no end recorded" if lease.ended == "not recorded" else lease.ended
+        return f"{moment(lease.certain)} or later ({how})"
+    return f"{moment(lease.until)} ({lease.ended})"
+
+
+def _events(events: Sequence[Event]) -> Grid:
+    rows = [(moment(x.time), x.node, f"OVERLAP: {x.text}" if x.kind == "overlap" else x.text) for x in events]
+    return Grid(("time", "node", "what happened"), rows, prose=True)
+
+
+def of_readiness(found: Readiness) -> Iterator[Block]:
+    """Whether a rule can enforce."""
+    requests = counted(found.decided, "request")
+    yield Words(f"Can {found.rule} enforce?", "title")
+    if found.cases:
+        yield Words(f"Not yet: it would have refused {sum(x.count for x in found.cases):,} of {requests}.", "warning")
+    elif not found.ready:
+        yield Words("Nobody can tell: records are missing. Get all logs, or begin after a gap with --since.", "warning")
+        return
+    elif found.refused:
+        yield Words(f"It enforces already: it has refused {found.refused:,} of {requests}.", "good")
+        return
+    else:
+        yield Words(f"Yes, by these records: it would have refused none of {requests}.", "good")
+    for case in found.cases:
+        who = f"{case.program} ({case.unit})" if case.unit else case.program
+        yield Words(f"{case.count:,} x {case.kind} of {case.subject} by {who} on {case.node}", "heading")
+        yield Words(f"Last at {moment(case.last)}, {case.event}: {in_zone(case.reason)}")
+        yield Words(f"To let it pass: {case.change}")
+        yield from (Words(line, "code") for line in case.exception.split("\n") if line)
+    yield Words("If all of these are meant to fail, on each node" if found.cases else "On each node", "heading")
+    if found.rule in DEFAULTS:
+        yield Words(f"Remove {found.rule} from [defaults] in your policy, and reload it.")
+    else:
+        yield Words(f"enforcer policy promote {quote(found.rule)}", "code")
+
+
+def of_replay(found: Replay) -> Iterator[Block]:
+    """What another policy would change."""
+    changed, requests = sum(each.count for each in found.changes), counted(found.judged, "request")
+    if changed:
+        yield Words(f"{changed:,} of {requests} would come out otherwise.", "warning")
+    elif not found.judged:
+        yield Words("No request was judged, so nobody can tell what would change.", "warning")
+    else:
+        yield Words(f"Nothing would change for {requests}.", "good")
+    ways = dict[tuple[str, ...], list[tuple[str | int, ...]]]()
+    for x in found.changes:
+        row = (x.count, x.kind, x.subject, x.program, x.event)
+        ways.setdefault((x.before, x.rule_before, x.after, x.rule_after), []).append(row)
+    for way, rows in ways.items():
+        yield Words("{} ({}) becomes {} ({})".format(*(word or "no rule" for word in way)), "heading")
+        yield Grid(("times", "kind", "of", "program", "last"), rows)
+    if found.older:
+        yield Words(
+            f"Judged by four names of the disk at most, as older versions wrote them: {found.older:,}.", "quiet"
+        )
+    if found.unjudged:
+        yield Words(f"Not judged, because the record does not tell enough: {found.unjudged:,}.", "warning")

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What a table or a CSV file can show of a record. All texts are escaped, as those of a ``Record`` are."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections.abc import Callable, Iterable
+
+from enforcer.audit.sentence import local
+from enforcer.audit.view import Record
+from enforcer.cli import words
+from enforcer.history.summary import ALARMS
+from enforcer.model.errors import UsageError
+from enforcer.model.options import meant
+
+#: Capitals and signs say without colours what the colours say.
+_EFFECTS = {"permit": "permit", "refuse": "REFUSE", "would-refuse": "would"}
+ALARM = "!!!!!!"
+_BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
+
+
+def _why(record: Record) -> str:
+    """What matters most comes first, because the end may be cut off."""
+    if record.holder and record.holder.liveness not in ("live", ""):
+        return f"{record.holder.liveness}: {words.why(record).rpartition(', ')[0]}"
+    return _BOOT_ID.sub("", words.why(record))
+
+
+COLUMNS: dict[str, Callable[[Record], str]] = {
+    "time": lambda r: f"{at:%H:%M:%S}" if (at := local(r.when)) else "?",
+    "node": lambda r: r.node,
+    "event": lambda r: r.id,
+    "effect": lambda r: _EFFECTS.get(r.effect, r.effect[:6]) or (ALARM if r.kind in ALARMS else "note"),
+    "what": words.what,
+    "why": _why,
+    "caller": words.caller,
+    "rule": lambda r: r.rule or r.default,
+    "ms": lambda r: words.milliseconds(us) if 0 < (us := r.latency_us.get("total", 0)) < 1 << 63 else "",
+    "kind": lambda r: r.kind,
+    "device": lambda r: r.device_name,
+    "lun": lambda r: " ".join(r.device.resources) if r.device else "",
+    "target": lambda r: r.target,
+    "fstype": lambda r: r.fstype,
+    "holder": lambda r: r.holder.node if r.holder else "",
+    "unit": lambda r: r.caller.unit,
+    "uid": lambda r: str(r.caller.uid) if r.caller.pid else "",
+    "token": lambda r: str(r.token or ""),
+    "errno": lambda r: r.errno_name,
+    "source": lambda r: r.source,
+}
+WIDE = ("time", "node", "event", "effect", "what", "target", "why", "caller", "rule", "lun", "ms")
+
+
+def usual(width: int, *, nodes: bool) -> tuple[str, ...]:
+    """As many columns as a terminal has room for. ``nodes``: the records are of several."""
+    more = 10 if nodes else 0
+    needs = {"node": 0 if nodes else 1 << 30, "event": 80 + more, "caller": 100 + more, "rule": 110 + more, "ms": 140}
+    return tuple(name for name in WIDE if width >= (needs | {"target": 160, "lun": 200}).get(name, 0))
+
+
+def chosen(text: str | None, otherwise: Iterable[str]) -> tuple[str, ...]:
+    """What ``--columns`` names; after ``+``, beside the others. Raises UsageError."""
+    if text is None:
+        return tuple(otherwise)
+    names = text.removeprefix("+").lower().replace(",", " ").split()
+    for name in names or [""]:
+        if name not in COLUMNS:
+            raise UsageError(f"there is no column {name!a}{meant(name, COLUMNS)}", hint=", ".join(COLUMNS))
+    return tuple(dict.fromkeys((*(otherwise if text.startswith("+") else ()), *names)))
+
+
+def csv_line(record: Record, names: Iterable[str]) -> str:
+    """RFC 4180, each cell in quotes. One that a spreadsheet would take for a formula begins with an apostrophe."""
+    exact = {"time": record.time, "effect": record.effect}
+    cells = (exact[name] if name in exact else COLUMNS[name](record) for name in names)
+    line = io.StringIO()
+    writer = csv.writer(line, quoting=csv.QUOTE_ALL, lineterminator="")
+    writer.writerow(f"'{cell}" if cell.lstrip().startswith(tuple("=+-@")) else cell for cell in cells)
+    return line.getvalue()

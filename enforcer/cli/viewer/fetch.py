@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Fetches the logs of the other nodes with ssh. The daemon here says which nodes there are.
+
+They do not go through the lease store: a store that is full or busy with logs would refuse every mount.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from enforcer.audit.loose import mappings, text
+from enforcer.cli.client import Client
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import from_bytes
+
+SSH = "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -C"
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_CLOCK = re.compile(rb"clock (\d+\.\d+)\n")
+_AT_ONCE = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Fetched:
+    """The copy of one node's log, or why there is none."""
+
+    node: str
+    path: Path
+    ahead_s: float = 0.0  # its clock, of this node's
+    trouble: str = ""
+
+
+def fetch(client: Client, since: datetime | None, place: Path) -> list[Fetched]:
+    """Into the directory ``place``. Raises EnforcerError if the nodes are not known."""
+    told = client.ask("who")
+    if trouble := text(told, "trouble"):
+        raise EnforcerError(f"the nodes are not known: {trouble}", hint="copy their logs, and name each with --file")
+    nodes = sorted({text(node, "node") for node in mappings(told, "nodes")} - {text(told, "node")})
+    begin = since.isoformat() if since else "1970-01-02"
+    command = f"date '+clock %s.%N'; PATH=$PATH:/usr/sbin exec enforcer audit --json --since {begin}"
+    with ThreadPoolExecutor(_AT_ONCE) as pool:
+        return list(pool.map(lambda at: _one(nodes[at], command, place / str(at)), range(len(nodes))))
+
+
+def _one(node: str, command: str, path: Path) -> Fetched:
+    if not _NAME.fullmatch(node):
+        return Fetched(node, path, trouble="that is no name of a host")
+    try:
+        words = [*shlex.split(os.environ.get("ENFORCER_SSH") or SSH), node, command]
+        with path.open("wb") as copy, tempfile.TemporaryFile() as wrong:
+            with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=wrong) as ssh:
+                assert ssh.stdout is not None
+                clock = next(filter(None, map(_CLOCK.fullmatch, ssh.stdout)), None)  # a profile may print before it
+                ahead_s = float(clock[1]) - time.time() if clock else 0.0
+                copy.writelines(ssh.stdout)
+            wrong.seek(0)
+            said = from_bytes(b" ".join(wrong.read(4096).split())) or f"exit code {ssh.returncode}"
+    except (OSError, ValueError) as error:
+        return Fetched(node, path, trouble=str(error))
+    return Fetched(node, path, ahead_s, said if ssh.returncode or not clock else "")

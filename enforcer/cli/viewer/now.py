@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What ``enforcer top`` shows: the daemon's state at this moment, and the latest refusals."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import takewhile
+from pathlib import Path
+
+from enforcer.audit import reader
+from enforcer.audit.loose import mapping, mappings, number, text, texts
+from enforcer.audit.view import Record
+from enforcer.cli.client import Client
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+
+REFUSALS = 5
+
+
+@dataclass(slots=True)
+class Row:
+    """A leased resource, or a LUN without a lease. ``holders``: node -> its mode if it lives, else its liveness."""
+
+    resource: str
+    seen_by: list[str]
+    holders: dict[str, str] = field(default_factory=dict)
+    since: str = ""
+    use: str = ""
+    dead: bool = False  # a holder does not renew its session
+
+
+@dataclass(slots=True)
+class Now:
+    """All texts are escaped."""
+
+    node: str = ""
+    state: str = "asking enforcerd"
+    nodes: dict[str, bool] = field(default_factory=dict)  # whether each lives
+    rows: list[Row] = field(default_factory=list)
+    waiting: list[str] = field(default_factory=list)
+    refusals: list[Record] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+class Looks:
+    """Each look reads only what was added to the log since the last one."""
+
+    def __init__(self, client: Client, log: Path) -> None:
+        self._client = client
+        self._new = reader.follow(log, past=REFUSALS, wanted=reader.ALL.by_refusal(), poll_s=0)
+        self._refusals, self._unread = deque[Record](maxlen=REFUSALS), list[str]()
+
+    def look(self) -> Now:
+        """Raises EnforcerError if the daemon does not answer."""
+        status, who = self._client.ask("status"), self._client.ask("who")
+        try:
+            self._refusals.extend(filter(None, takewhile(bool, self._new)))
+        except (EnforcerError, OSError) as error:
+            self._unread = [for_terminal(str(error))]
+        nodes = dict[str, bool]()
+        for each in mappings(who, "nodes"):
+            nodes[text(each, "node")] = nodes.get(text(each, "node")) or each.get("live") is True
+        warnings = [*texts(status, "warnings"), *filter(None, [text(who, "trouble")]), *self._unread]
+        return Now(
+            text(status, "node"), _state(status), nodes, _rows(who), [*_waiting(status)], [*self._refusals], warnings
+        )
+
+
+def _state(status: Mapping[str, object]) -> str:
+    store = mapping(status, "store")
+    mode = f"mode {text(status, 'mode')}" if status.get("enforcing") is True else "NOT ENFORCING"
+    return f"{mode}, {text(store, 'kind')} {'answers' if store.get('reachable') is True else 'DOES NOT ANSWER'}"
+
+
+def _waiting(status: Mapping[str, object]) -> Iterator[str]:
+    named = mappings(status, "waiting")
+    for x in named:
+        who = f"{text(x, 'comm')}[{number(x, 'pid')}]"
+        yield f"{number(x, 'waited_ms') / 1000:4.1f} s  {who}  {text(x, 'kind')} {text(x, 'device')}"
+    yield from ["a caller"] * (number(mapping(status, "counters"), "waiting") - len(named))
+
+
+def _rows(who: Mapping[str, object]) -> list[Row]:
+    seen: dict[str, set[str]] = {}
+    for node in mappings(who, "nodes"):
+        for lun in texts(node, "luns"):
+            seen.setdefault(lun, set()).add(text(node, "node"))
+    rows: dict[str, Row] = {}
+    for lease in mappings(who, "leases"):
+        resource, facts, liveness = text(lease, "resource"), mapping(lease, "facts"), text(lease, "liveness")
+        row = rows.setdefault(resource, Row(resource, sorted(seen.get(resource.partition("/")[0], ()))))
+        row.holders[text(mapping(lease, "holder"), "node")] = (
+            text(lease, "mode") if liveness == "live" else liveness.upper()
+        )
+        row.since, row.use = text(lease, "since"), text(facts, "target") or text(facts, "comm")
+        row.dead = row.dead or liveness != "live"
+    leased = {resource.partition("/")[0] for resource in rows}
+    return [*rows.values(), *(Row(lun, sorted(nodes)) for lun, nodes in seen.items() if lun not in leased)]

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer audit`` without a view: the records of one log or of several, by their time."""
+
+from __future__ import annotations
+
+import heapq
+import time
+from argparse import Namespace
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice, takewhile
+from operator import attrgetter
+
+from enforcer.audit import reader
+from enforcer.audit.log_file import is_pipe
+from enforcer.audit.view import Record
+from enforcer.audit.wanted import Wanted
+from enforcer.cli.output import Output
+from enforcer.cli.viewer.choice import Logs, remark
+from enforcer.model.errors import UsageError
+
+_BATCH = 200
+_POLL_S = 0.25
+_TIME = attrgetter("time")
+Show = Callable[[Sequence[Record]], None]
+
+
+def shower(options: Namespace, logs: Logs, output: Output) -> Show:
+    """Prints records in the form that was asked for. Raises UsageError."""
+    if options.json:
+        return lambda records: _each(records, lambda record: output.json(record.raw))
+    from enforcer.cli.viewer import columns
+
+    if options.csv:
+        names = columns.chosen(options.columns, columns.COLUMNS)
+        output.line(",".join(names))
+        return lambda records: _each(records, lambda x: output.line(columns.csv_line(x, names), at_once=True))
+    width = output.console.width
+    from enforcer.cli.viewer.table import AuditTable
+
+    usual = columns.WIDE if options.wide else columns.usual(width, nodes=len(logs.paths) + len(logs.copies) > 1)
+    table = AuditTable(columns.chosen(options.columns, usual), None if options.wide else width)
+    return lambda records: output.draw(table.drawn(records), crop=False)
+
+
+def _each(records: Iterable[Record], show: Callable[[Record], None]) -> None:
+    for record in records:
+        show(record)
+
+
+def merged(logs: Logs, wanted: Wanted, last: int | None, *, rotated: bool) -> Iterator[Record]:
+    """Each log keeps its own order, also where its clock was set back. Raises EnforcerError."""
+    files = [(path, rotated) for path in (logs.whole() if rotated else logs.paths)] + [(x, False) for x in logs.copies]
+    if last is None:
+        return heapq.merge(*(reader.read(path, rotated=more, wanted=wanted) for path, more in files), key=_TIME)
+    ends = (reader.last(path, last, rotated=more, wanted=wanted) for path, more in files)
+    return iter(deque(heapq.merge(*ends, key=_TIME), last))
+
+
+def show_all(records: Iterator[Record], show: Show) -> int:
+    """Returns how many there were."""
+    count = 0
+    while batch := list(islice(records, _BATCH)):
+        show(batch)
+        count += len(batch)
+    return count
+
+
+def follow(logs: Logs, wanted: Wanted, last: int | None, show: Show) -> None:
+    """For ever; a pipe until it ends. Raises EnforcerError."""
+    past = 10 if last is None and wanted.since is None else last
+    for path in logs.paths:
+        if not path.exists():
+            remark(f"there is no audit log at {path} yet; waiting for it. Is enforcerd running? Ctrl-C ends this.")
+        elif is_pipe(path) and logs.paths[1:]:
+            raise UsageError(f"{path} is a pipe, and can only be followed alone", hint="leave out --follow")
+        elif is_pipe(path):
+            _each(reader.read(path, wanted=wanted), lambda record: show([record]))
+            return
+    sources = [reader.follow(path, past=past, wanted=wanted, poll_s=0) for path in logs.paths]
+    while True:
+        new = [filter(None, takewhile(bool, source)) for source in sources]
+        if not show_all(heapq.merge(*new, key=_TIME), show):
+            time.sleep(_POLL_S)
+
+
+class Clocks:
+    """Finds the differences between clocks that would put records of several nodes into a wrong order."""
+
+    def __init__(self) -> None:
+        self._ahead: dict[tuple[str, str], float] = {}
+        self._ends: dict[str, tuple[int, float]] = {}  # by resource: the token that was last given back, and when
+
+    def watch(self, records: Iterable[Record]) -> Iterator[Record]:
+        """The same records. Nobody is refused by a lease before its grant or after its end."""
+        from enforcer.history.holds import BLUR_S
+        from enforcer.history.scan import seconds
+
+        for record in records:
+            holder = record.holder
+            if record.raw.get("until"):
+                self._ends[str(record.raw.get("resource"))] = record.token, seconds(record.time)
+            elif holder and record.source == "store" and holder.node != record.node and (at_s := seconds(record.time)):
+                token, end_s = self._ends.get(holder.resource, (-1, 0.0))
+                early_s, late_s = seconds(holder.since) - at_s, at_s - end_s if token == holder.token else 0
+                for pair, by_s in (((holder.node, record.node), early_s), ((record.node, holder.node), late_s)):
+                    if by_s > self._ahead.get(pair, BLUR_S):
+                        self._ahead[pair] = by_s
+            yield record
+
+    def notes(self) -> list[str]:
+        """One for each pair of nodes."""
+        return [f"The clock of {a} is at least {s:.0f} s ahead of that of {b}." for (a, b), s in self._ahead.items()]

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Draws the blocks of a view on a terminal. Each text is escaped here."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Iterator
+
+from rich.table import Table
+from rich.text import Text
+
+from enforcer.cli.output import Output
+from enforcer.cli.render import cell
+from enforcer.cli.viewer.fit import fitted, shared, width_of
+from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words
+from enforcer.history.timeline import MARKS, STEPS
+from enforcer.model.escape import PATH_LIMIT, for_terminal
+
+_TONES = {
+    "title": "bold underline",
+    "heading": "bold",
+    "good": "green",
+    "bad": "bold red reverse",
+    "warning": "yellow",
+    "quiet": "dim",
+    "code": "cyan",
+}
+_MARKS = {
+    "-": "green",
+    "=": "bold green",
+    "?": "yellow",
+    "x": "red",
+    "T": "bold cyan",
+    "F": "bold magenta",
+    "!": "bold red reverse",
+}
+_ORDER = "".join(MARKS)
+_NUMBER = re.compile(r"[0-9][0-9,.]*")
+_BAR = 16  # cells
+
+
+def draw(blocks: Iterable[Block], output: Output) -> None:
+    """Titles, headings and tables have an empty line before them."""
+    width, spaced = output.console.width, True
+    for block in blocks:
+        heads = isinstance(block, Words) and block.tone in ("title", "heading")
+        if not spaced and (heads or isinstance(block, Grid)):
+            output.line()
+        spaced = heads
+        match block:
+            case Words(text, "code"):  # whoever copies it gets one line
+                output.console.print(cell(f"  {text}", _TONES["code"]), soft_wrap=True)
+            case Words(text, tone):
+                output.draw(cell(text, _TONES.get(tone, "")))
+            case Grid():
+                output.draw(_grid(block, width))
+            case Lanes():
+                output.draw(*_lanes(block, width))
+            case Legend():
+                output.draw(Text("  ").join(Text.assemble((x, _MARKS[x]), " ", MARKS[x]) for x in _MARKS))
+
+
+def _grid(grid: Grid, width: int) -> Table:
+    rows = [[f"{x:,}" if isinstance(x, int) else for_terminal(x, PATH_LIMIT) for x in row] for row in grid.rows]
+    wanted = [max(map(width_of, column)) for column in zip(grid.header, *rows, strict=True)]
+    if grid.bars:
+        wanted[0] = max(wanted[0], 24)  # so that several such tables line up
+    widths = shared(wanted, [4] * len(wanted), width - 2 * (len(wanted) - 1))
+    bar = min(_BAR, width - sum(widths) - 2 * len(widths)) if grid.bars else 0
+    table = Table(box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="bold")
+    for at, name in enumerate(grid.header):
+        numbers = all(_NUMBER.fullmatch(row[at]) for row in rows)
+        table.add_column(
+            name,
+            justify="right" if numbers else "left",
+            overflow="fold",
+            min_width=None if grid.prose else widths[at],
+            no_wrap=not grid.prose or at < len(widths) - 1,
+        )
+    for at, row in enumerate(rows):
+        cells = [Text(fitted(text, each).rstrip()) for text, each in zip(row, widths, strict=True)]
+        cells[-1] = Text(row[-1]) if grid.prose else cells[-1]
+        cells += [Text("#" * math.ceil(bar * grid.bars[at] / max(grid.bars)), "red")] if bar > 3 else []
+        table.add_row(*cells)
+    return table
+
+
+def _lanes(lanes: Lanes, width: int) -> Iterator[Text]:
+    names = min(20, max((width_of(for_terminal(node)) for node in lanes.lanes), default=0))
+    room = max(10, min(STEPS, width - names - 3))
+    for node, lane in lanes.lanes.items():
+        marks = "".join(
+            max(lane[at * STEPS // room : (at + 1) * STEPS // room], key=_ORDER.index) for at in range(room)
+        )
+        runs = [(found[0], _MARKS.get(found[1], "")) for found in re.finditer(r"(.)\1*", marks)]
+        yield Text.assemble(fitted(for_terminal(node), names), " |", *runs, "|")
+    yield cell(" " * (names + 1) + lanes.since + lanes.until.rjust(room + 2 - len(lanes.since)), "dim")

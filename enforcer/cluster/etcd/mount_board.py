@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``mount/NODE/ID`` in etcd: what each node has mounted from guarded devices.
+
+There is one record for each mount, so a mount costs one small write on a node with any number of them. The record
+``mount/NODE/`` with an empty id says that the node tells its mounts at all, and in which boot. Nodes of other versions
+never look at these records, and no round of the daemon reads them: only who asks for them does.
+
+They have no TTL. What a node had mounted when it fell silent is what people want to know then. The node's next boot
+takes them away.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterable, Mapping, Sequence
+
+from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, put
+from enforcer.cluster.etcd.client import EtcdCaller
+from enforcer.cluster.etcd.record_copy import RecordCopy
+from enforcer.cluster.etcd.records import VERSION, Layout
+from enforcer.cluster.mount_board import NodeMounts
+from enforcer.model.lease import Holder
+from enforcer.model.mounted import GuardedMount, read
+
+CALL_S = 3.0
+BATCH = 50  # records in one transaction
+
+
+class EtcdMountBoard:
+    """The MountBoard of one cluster, as one node writes on it."""
+
+    def __init__(self, client: EtcdCaller, cluster: str, holder: Holder) -> None:
+        self._etcd, self._layout, self._holder = Etcd(client), Layout(cluster), holder
+        self._everybodys = RecordCopy(self._etcd, self._layout, (self._layout.mounts,))
+        self._told: Mapping[str, GuardedMount] | None = None  # what stands there of ours; None: that is not known
+
+    async def post(self, mine: Mapping[str, GuardedMount]) -> None:
+        node, told = self._holder.node, self._told
+        there = await self._ours() if told is None else {}
+        self._told = None  # a write without an answer may have happened or not
+        gone = there.keys() - {self._layout.mount(node, each) for each in ("", *mine)}
+        gone |= {self._layout.mount(node, each) for each in (told or {}).keys() - mine.keys()}
+        if told is None:
+            await self._write([(self._layout.mount(node, ""), {"boot_id": self._holder.boot_id})], there)
+        new = [
+            (self._layout.mount(node, each), mount)
+            for each, mount in mine.items()
+            if (told or {}).get(each) is not mount
+        ]
+        for at in range(0, len(new), BATCH):
+            await self._write([(key, mount.facts()) for key, mount in new[at : at + BATCH]], there)
+        for at in range(0, len(gone), BATCH):
+            ops = [delete(key) for key in sorted(gone)[at : at + BATCH]]
+            await self._etcd.write([], ops, budget_s=CALL_S)
+        self._told = dict(mine)
+
+    async def _write(self, records: Iterable[tuple[str, Mapping[str, object]]], there: Mapping[str, bytes]) -> None:
+        """Those that do not stand there already."""
+        values = {key: _dump(value) for key, value in records}
+        if ops := [put(key, value) for key, value in values.items() if there.get(key) != value]:
+            await self._etcd.write([], ops, budget_s=CALL_S)
+        await asyncio.sleep(0)
+
+    def doubt(self) -> None:
+        self._told = None
+
+    async def read(self) -> Mapping[str, NodeMounts]:
+        below = self._layout.mounts
+        found: dict[str, dict[str, KeyValue]] = {}
+        for pair in (await self._everybodys.read(budget_s=CALL_S)).below[below]:
+            node, mount_id = self._layout.parts(pair.key, below, 2)
+            found.setdefault(node, {})[mount_id] = pair
+        return {node: _node(records) for node, records in found.items() if "" in records}
+
+    async def _ours(self) -> Mapping[str, bytes]:
+        prefix = self._layout.mounts_of(self._holder.node)
+        records: Sequence[KeyValue] = (
+            await RecordCopy(self._etcd, self._layout, (prefix,)).read(budget_s=CALL_S)
+        ).below[prefix]
+        return {pair.key: pair.value for pair in records}
+
+
+def _node(records: Mapping[str, KeyValue]) -> NodeMounts:
+    """A record that cannot be read says nothing: it is for people, and must not hide the others."""
+    head = _load(records[""])
+    mounts = (read(_load(pair)) for mount_id, pair in sorted(records.items()) if mount_id)
+    return NodeMounts(str(head.get("boot_id")), tuple(mount for mount in mounts if mount.id))
+
+
+def _dump(value: Mapping[str, object]) -> bytes:
+    return json.dumps({"v": VERSION, **value}, separators=(",", ":"), sort_keys=True).encode("ascii")
+
+
+def _load(pair: KeyValue) -> Mapping[str, object]:
+    try:
+        value = json.loads(pair.value)
+    except (ValueError, RecursionError):
+        return {}
+    return value if isinstance(value, dict) else {}

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One pass through logs, in batches, so that the memory does not grow with them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import TypeVar
+
+from enforcer.audit.line import Line, decoder
+from enforcer.audit.parts import Part
+from enforcer.audit.record import stamp
+from enforcer.audit.wanted import Wanted
+
+Shape = TypeVar("Shape", bound=Line)
+STOPPED = ("refuse", "would-refuse")
+_LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
+
+
+@dataclass(slots=True)
+class Scope:
+    """What an answer was made from. Times are RFC 3339 in UTC."""
+
+    records: int = 0
+    first: str = ""
+    last: str = ""
+    nodes: list[str] = field(default_factory=list)
+    damaged: int = 0  # lines that are no records
+    lost: int = 0  # records that the daemon could not write
+
+
+def scan(
+    parts: Iterable[Part],
+    wanted: Wanted,
+    scope: Scope,
+    shape: type[Shape],
+    unfiltered: Callable[[list[Shape]], None] | None = None,
+    unread: Collection[str] = (),
+) -> Iterator[list[Shape]]:
+    """The wanted records, each file in its own order. It fills in ``scope``. Raises EnforcerError.
+
+    ``unfiltered`` is given all records, wanted or not. ``unread``: keys that nobody will look at.
+    """
+    decode, nodes = decoder(shape, unread), set[str]()
+    for part in parts:
+        for found in map(decode, part.blocks()):
+            lines = [x for x in found if x and x.seq > 0 and x.schema > 0 and x.prev is not None]
+            scope.damaged += len(found) - len(lines) if part.named or lines else 0
+            if unfiltered is not None:
+                unfiltered(lines)
+            for gap in [line for line in lines if line.lost]:  # whatever the filters: nobody knows what was lost
+                scope.lost += gap.lost if not wanted.since or (gap.when or wanted.since) >= wanted.since else 0
+            for keep in wanted.filters:
+                lines = list(filter(keep, lines))
+            if times := [*filter(None, (scope.first, scope.last)), *[line.time for line in lines if line.time]]:
+                scope.first, scope.last = min(times), max(times)
+            scope.records += len(lines)
+            nodes.update([line.node for line in lines])
+            yield lines
+    scope.nodes = sorted(nodes)
+
+
+def seconds(time: str) -> float:
+    """Since 1970; 0 for what is no time."""
+    try:
+        found = datetime.fromisoformat(time).timestamp()
+    except (ValueError, OverflowError):
+        return 0.0
+    return found if 0 < found < _LATEST_S else 0.0
+
+
+def written(time_s: float) -> str:
+    """RFC 3339 in UTC."""
+    return stamp(datetime.fromtimestamp(time_s, UTC))

@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Collects what logs say about who held which lease when. ``timeline.py`` makes the answer from it.
+
+A node's own log tells of its permits and of the ends of its leases. A refusal in another node's log tells who held the
+lease at that moment, and since when. Each such fact is a span in which the lease was certainly held.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from array import array
+from collections import defaultdict
+from typing import NamedTuple
+from urllib.parse import quote
+
+from enforcer.audit.line import Line, LineHolder
+from enforcer.history.scan import seconds
+from enforcer.model.events import LEASE_GONE
+from enforcer.model.lease_names import PREFIX
+
+PERMITTED, GIVEN_BACK, LOST, SEEN = range(4)  # how a span is known
+ANY_MODE = "?"  # the record of an adoption does not tell whether the lease is shared
+_SHARED = ("gfs2", "ocfs2")
+_ADOPTED = re.compile(r"(\S+) is re-adopted with token (\d{1,19})")
+_CONFLICT = re.compile(r"IN USE ON TWO NODES: (\S+): ")
+_BOOT = re.compile(r"\bboot (\S+(?: and \S+)*) (?:of|is) ")
+_TOKENS = (1 << 53) - 1  # what a float holds exactly
+
+
+class Note(NamedTuple):
+    """Something that happened at one moment. Times are seconds since 1970."""
+
+    at_s: float
+    node: str
+    resource: str
+    text: str
+
+
+class Sightings:
+    """Takes the records of any number of logs, each log in its order. Numbers are kept in arrays: they are many."""
+
+    def __init__(self) -> None:
+        def numbers() -> array[float]:
+            return array("d")
+
+        # (resource, holder, its boot, mode, who tells) -> token, how, from, to; token, how ...
+        self.spans: defaultdict[tuple[str, str, str, str, str], array[float]] = defaultdict(numbers)
+        self.refusals: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # by resource and node
+        self.let_through: defaultdict[tuple[str, str, str], array[float]] = defaultdict(numbers)  # and by holder
+        self.conflicts: list[Note] = []
+        self.calm: list[Note] = []  # a conflict is over; without a resource: a new daemon looks for them anew
+        self.fenced: dict[str, Note] = {}  # by boot id
+        self.cut: defaultdict[str, array[float]] = defaultdict(numbers)  # by boot id: when it has cut itself off
+        self.stranded = set[tuple[str, int]]()  # (boot id, token)
+        self.gaps: list[tuple[str, float, float, str]] = []  # node, from, to, why
+        self.boots: dict[tuple[str, str], float] = {}  # (node, boot id) -> its first record
+        self.first_s, self.last_s = math.inf, 0.0  # the files of one node may come in any order
+        self.latest: dict[str, Line] = {}  # by node
+        self.unmounted: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # by resource and boot id
+        self.examples: dict[tuple[tuple[str, ...], str], Line] = {}  # one record for each device, with its names
+
+    def take(self, lines: list[Line]) -> None:
+        """The next records."""
+        latest = self.latest
+        for at_s in filter(None, [seconds(line.time) for line in lines[:1] + lines[-1:]]):
+            self.first_s, self.last_s = min(self.first_s, at_s), max(self.last_s, at_s)
+        for line in lines:
+            if not (at_s := seconds(line.time)):
+                continue
+            node, boot_id, device = line.node, line.boot_id, line.device
+            before = latest.get(node)
+            if before is None or before.boot_id != boot_id:
+                self.boots.setdefault((node, boot_id), at_s)
+            if device is None:
+                self._note(line, at_s, before)
+            elif line.kind == "umount":
+                for resource in device.resources:
+                    self.unmounted[resource, boot_id].append(at_s)
+            else:
+                self.examples.setdefault((device.resources, device.name), line)
+                if line.effect != "permit":
+                    self._stopped(line, at_s, device.resources)
+                for resource in device.resources if line.token and line.effect == "permit" else ():
+                    key = (resource, node, boot_id, "CW" if line.fstype in _SHARED else "", node)
+                    self.spans[key].fromlist([line.token & _TOKENS, PERMITTED, at_s, at_s])
+            if line.kind != "adopt" or before is None:  # those come before the daemon says that it has started
+                latest[line.node] = line
+
+    def _stopped(self, line: Line, at_s: float, resources: tuple[str, ...]) -> None:
+        for resource in resources:
+            self.refusals[resource, line.node].append(at_s)
+        if line.holder and line.source == "store":  # what the guard knows of others may be seconds old
+            self._seen(line, line.holder, at_s)
+        if line.holder and line.effect == "would-refuse" and line.holder.node != line.node:
+            self.let_through[line.holder.resource, line.node, line.holder.node].append(at_s)
+
+    def _seen(self, line: Line, holder: LineHolder, at_s: float) -> None:
+        if holder.liveness != "live":
+            self.stranded.add((holder.boot_id, holder.token))
+        key = (holder.resource, holder.node, holder.boot_id, holder.mode, line.node)
+        self.spans[key].fromlist([holder.token & _TOKENS, SEEN, seconds(holder.since) or at_s, at_s])
+
+    def _note(self, line: Line, at_s: float, before: Line | None) -> None:
+        kind, node, token = line.kind, line.node, line.token & _TOKENS
+        if kind == LEASE_GONE:
+            until_s = seconds(line.until)
+            span = [token, GIVEN_BACK if until_s else LOST, seconds(line.since) or at_s, until_s or at_s]
+            self.spans[line.resource, node, line.boot_id, line.mode, node].fromlist(span)
+        elif kind in ("lease-acquire", "lease-release", "lease-lost") and token:
+            how = PERMITTED if kind == "lease-acquire" else GIVEN_BACK if kind == "lease-release" else LOST
+            self.spans[PREFIX + quote(line.name, safe=":", errors="replace"), node, line.boot_id, "EX", node].extend(
+                (token, how, at_s, at_s)
+            )
+        elif kind == "adopt" and (found := _ADOPTED.fullmatch(line.reason)):
+            self.spans[found[1], node, line.boot_id, ANY_MODE, node].extend(
+                (int(found[2]) & _TOKENS, PERMITTED, at_s, at_s)
+            )
+        elif kind == "adopt":
+            for resource in line.resources:
+                self.spans[resource, node, line.boot_id, ANY_MODE, node].extend((token, PERMITTED, at_s, at_s))
+        elif kind == "cut":
+            self.cut[line.boot_id].append(at_s)
+        elif kind in ("conflict", "conflict-over") and (found := _CONFLICT.match(line.reason)):
+            (self.conflicts if kind == "conflict" else self.calm).append(
+                Note(at_s, node, found[1], line.reason[found.end() :])
+            )
+        elif kind == "fence-confirm" and (found := _BOOT.search(line.reason)):
+            for boot_id in found[1].split(" and "):
+                self.fenced.setdefault(boot_id, Note(at_s, node, "", line.reason))
+        elif kind == "gap" and before is not None:
+            self.gaps.append((node, seconds(before.time), at_s, f"{line.lost} records were lost"))
+        elif kind == "start" and before is not None and before.kind != "adopt" and before.time <= line.time:
+            why = "enforcerd was stopped" if before.kind == "stop" else "enforcerd ended without a word in this time"
+            self.gaps.append((node, seconds(before.time), at_s, why))
+            if before.kind != "conflict":  # else this daemon has just found it
+                self.calm.append(Note(at_s, node, "", ""))

@@ -1,0 +1,235 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Who held each LUN when: a lane for each node, what happened on the way, and whether two nodes ever overlapped."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from heapq import nlargest
+
+from enforcer.history.holds import Hold, Key, boots_by_node, excludes, holds, overlaps
+from enforcer.history.scan import seconds, written
+from enforcer.history.sightings import ANY_MODE, Sightings
+
+STEPS = 200  # a lane has no finer parts
+LISTED = 100  # leases, and events of each kind, for one LUN: the latest
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """It was held up to ``certain``. ``until`` is when it had ended at the latest; empty if it may still be held."""
+
+    resource: str
+    node: str
+    mode: str
+    token: int
+    since: str
+    certain: str
+    until: str
+    ended: str
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """``kind``: overlap, fenced, takeover or gap."""
+
+    time: str
+    kind: str
+    node: str
+    text: str
+
+
+@dataclass(slots=True)
+class Lun:
+    """A lane has one character for each of ``STEPS``, see ``MARKS``."""
+
+    lun: str
+    lanes: dict[str, str]
+    leases: list[Lease]
+    lease_count: int
+    events: list[Event]
+    refusals: int
+    overlaps: int
+
+
+@dataclass(frozen=True, slots=True)
+class Clock:
+    """The clock of ``node`` is ahead of that of ``of`` by at least so much."""
+
+    node: str
+    of: str
+    ahead_s: float
+
+
+@dataclass(slots=True)
+class Timeline:
+    """Times are RFC 3339 in UTC, by the clock of the node that wrote them."""
+
+    since: str
+    until: str
+    luns: list[Lun] = field(default_factory=list)
+    gaps: list[Event] = field(default_factory=list)
+    clocks: list[Clock] = field(default_factory=list)
+    without_log: list[str] = field(default_factory=list)  # holders of whom only other nodes' logs tell
+
+
+#: What a lane is made of. A later one hides an earlier one.
+MARKS = {
+    " ": "",
+    "-": "perhaps",
+    "=": "held",
+    "?": "no daemon",
+    "x": "refused",
+    "T": "takeover",
+    "F": "fenced",
+    "!": "two nodes",
+}
+_OF_EVENT = {"takeover": "T", "fenced": "F", "overlap": "!"}
+_Happened = tuple[float, str, str, str]  # an Event with its time in seconds
+
+
+def timeline(
+    seen: Sightings, since_s: float, until_s: float, wanted: Callable[[str], bool], *, leases: bool = True
+) -> Timeline:
+    """Between two moments (seconds since 1970, 0 for as far as the logs go), for the LUNs that are ``wanted``.
+
+    Without ``leases``, those are listed only for the first LUN.
+    """
+    since_s = (
+        since_s or min([seen.first_s, *seen.boots.values(), until_s or math.inf]) if seen.boots or since_s else until_s
+    )
+    until_s = until_s or max([since_s, seen.last_s, *(seconds(line.time) for line in seen.latest.values())])
+    stopped = [
+        (x.node, seconds(x.time), until_s, "enforcerd was stopped") for x in seen.latest.values() if x.kind == "stop"
+    ]
+    gaps = sorted(
+        (gap for gap in (*seen.gaps, *stopped) if gap[1] <= until_s and gap[2] >= since_s), key=lambda g: g[1]
+    )
+    found = Timeline(written(since_s), written(until_s))
+    found.gaps = [Event(written(a), "gap", node, f"{why}: {b - a:.0f} s") for node, a, b, why in gaps[-LISTED:]]
+    ahead, keys = dict[tuple[str, str], float](), defaultdict[str, list[Key]](list)
+    for key in seen.spans:
+        keys[_lun(key[0])].append(key)
+    refused, double = _refused(seen), _double_uses(seen, since_s)
+    boots = boots_by_node(seen)
+    for lun in filter(wanted, sorted({*keys, *refused, *double})):
+        held, lanes = holds(seen, keys[lun], boots, ahead), _Lanes(since_s, until_s)
+        events = [each for each in (*double[lun], *_events(seen, held, since_s)) if since_s <= each[0] <= until_s]
+        held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
+        refusals = lanes.draw(held, refused[lun], events, gaps)
+        if held or events or refusals:
+            latest = sorted(x for kind in _OF_EVENT for x in nlargest(LISTED, (e for e in events if e[1] == kind)))
+            told = [Event(written(at_s), *rest) for at_s, *rest in latest]
+            count = sum(each[1] == "overlap" for each in events)
+            listed = [*map(_lease, held[-LISTED:])] if leases or not found.luns else []
+            found.luns.append(Lun(lun, lanes.text(), listed, len(held), told, refusals, count))
+    found.luns.sort(key=lambda each: not each.overlaps)
+    found.clocks = [Clock(*pair, round(by_s, 1)) for pair, by_s in sorted(ahead.items())]
+    found.without_log = sorted({node for each in found.luns for node in each.lanes} - seen.latest.keys())
+    return found
+
+
+def _lun(resource: str) -> str:
+    return resource.partition("/")[0]
+
+
+def _refused(seen: Sightings) -> defaultdict[str, list[tuple[str, Iterable[float]]]]:
+    found = defaultdict[str, list[tuple[str, Iterable[float]]]](list)
+    for (resource, node), times in seen.refusals.items():
+        found[_lun(resource)].append((node, times))
+    return found
+
+
+def _double_uses(seen: Sightings, since_s: float) -> defaultdict[str, list[_Happened]]:
+    """By LUN: uses without a lease, while another node had it. One that lasts at ``since_s`` is told then."""
+    found = defaultdict[str, list[_Happened]](list)
+    calm = {(note.node, note.resource): note.at_s for note in sorted(seen.calm) if note.at_s < since_s}
+    for note in seen.conflicts:
+        over = any(calm.get((note.node, each), 0) >= note.at_s for each in (note.resource, ""))
+        found[_lun(note.resource)].append(
+            (note.at_s if over else max(note.at_s, since_s), "overlap", note.node, note.text)
+        )
+    for (resource, node, holder), times in seen.let_through.items():
+        text = f"let through in mode audit while {holder} held {resource}"
+        found[_lun(resource)] += [(at_s, "overlap", node, text) for at_s in times]
+    return found
+
+
+def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happened]:
+    for one, other in overlaps(held):
+        at_s = max(other.begin_s, min(since_s, one.sure_s, other.sure_s))  # it may have begun before what is shown
+        yield (
+            at_s,
+            "overlap",
+            other.node,
+            f"got {other.resource} {one.sure_s - other.begin_s:.0f} s before {one.node} let go",
+        )
+    for boot_id, node in {hold.boot_id: hold.node for hold in held if hold.ended == "fenced"}.items():
+        yield seen.fenced[boot_id].at_s, "fenced", node, seen.fenced[boot_id].text
+    left: dict[tuple[str, str], Hold] = {}
+    for hold in held:
+        for key in [key for key, each in left.items() if excludes(each, hold)] if left else ():
+            before = left.pop(key)
+            yield hold.begin_s, "takeover", hold.node, f"took {hold.resource} over from {before.node} ({before.ended})"
+        if hold.ended in ("fenced", "lost", "rebooted", "stranded"):
+            left[hold.resource, hold.node] = hold
+        elif left:
+            left.pop((hold.resource, hold.node), None)
+
+
+def _lease(hold: Hold) -> Lease:
+    times = (written(at_s) if at_s < math.inf else "" for at_s in (hold.begin_s, hold.sure_s, hold.end_s))
+    since, certain, until = times
+    mode = "" if hold.mode == ANY_MODE else hold.mode or "EX"
+    return Lease(hold.resource, hold.node, mode, hold.token, since, certain, until, hold.ended)
+
+
+class _Lanes:
+    """Those of one LUN."""
+
+    def __init__(self, since_s: float, until_s: float) -> None:
+        self._since_s, self._until_s = since_s, until_s
+        self._each_s = (STEPS - 0.001) / max(until_s - since_s, 0.001)
+        self._lanes = defaultdict[str, bytearray](lambda: bytearray(b" " * STEPS))
+
+    def draw(
+        self,
+        held: list[Hold],
+        refused: list[tuple[str, Iterable[float]]],
+        events: list[_Happened],
+        gaps: list[tuple[str, float, float, str]],
+    ) -> int:
+        """In the order of ``MARKS``. Returns how many of the refusals are in this time."""
+        for hold in held:
+            if hold.end_s > hold.sure_s:
+                self._fill(hold.node, hold.sure_s, hold.end_s, b"-")
+        drawn = dict[str, float]()  # by node: thousands of leases may fall into one step
+        for hold in held:
+            if hold.sure_s >= drawn.get(hold.node, 0):
+                self._fill(hold.node, hold.begin_s, hold.sure_s, b"=")
+                drawn[hold.node] = (
+                    self._since_s + ((hold.sure_s - self._since_s) * self._each_s // 1 + 1) / self._each_s
+                )
+        within = [(node, [x for x in times if self._since_s <= x <= self._until_s]) for node, times in refused]
+        nodes = {*self._lanes, *(node for node, times in within if times)}
+        for node, from_s, to_s, _ in gaps:
+            if node in nodes:
+                self._fill(node, from_s, to_s, b"?")
+        for node, times in within:
+            for at in {int((at_s - self._since_s) * self._each_s) for at_s in times}:
+                self._lanes[node][at] = ord("x")
+        for kind, mark in _OF_EVENT.items():
+            for at_s, _, node, _ in (each for each in events if each[1] == kind):
+                self._fill(node, at_s, at_s, mark.encode())
+        return sum(len(times) for _, times in within)
+
+    def _fill(self, node: str, from_s: float, to_s: float, mark: bytes) -> None:
+        if to_s >= self._since_s and from_s <= min(to_s, self._until_s):
+            first = int(max(0, from_s - self._since_s) * self._each_s)
+            end = int((min(to_s, self._until_s) - self._since_s) * self._each_s) + 1
+            self._lanes[node][first:end] = mark * (end - first)
+
+    def text(self) -> dict[str, str]:
+        return {node: lane.decode() for node, lane in sorted(self._lanes.items())}

@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The control group of a command that runs under a lease: all of it ends, whatever it has started.
+
+The proof of its end is that the group could be removed. The kernel removes no group with a live process in it, and
+nobody enters one that is gone: who was stopped on his way into it fails. Writing to ``cgroup.kill`` kills the group and
+those below it, children that are just being born included (Documentation/admin-guide/cgroup-v2.rst, since Linux 5.14).
+
+The group lies in that of the process which asked for it. So the limits of its service hold for the command, too, and
+whoever stops that service stops both.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from pathlib import Path
+
+from enforcer.model.errors import EnforcerError
+
+PREFIX = "enforcer-lease-"
+POLL_S = 0.005
+_TABLE = Path("/proc/self/mountinfo")
+
+
+def make(pid: int) -> Path:
+    """An empty group for what the process ``pid`` wants to start. Raises EnforcerError."""
+    try:
+        inside = next(line for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines() if line.startswith("0::"))
+        parent = _hierarchy() / inside.removeprefix("0::").strip("/")
+        group = parent / f"{PREFIX}{pid}-{os.urandom(4).hex()}"
+        group.mkdir()
+    except (OSError, StopIteration) as error:
+        hint = "mount | grep cgroup2; does the caller run in a container?"
+        raise EnforcerError(f"no control group could be made for the command: {error}", hint=hint) from None
+    return group
+
+
+def _hierarchy() -> Path:
+    """Where the groups are. Raises OSError."""
+    for line in _TABLE.read_text().splitlines():  # proc_pid_mountinfo(5)
+        fields, _, rest = line.partition(" - ")
+        root, target = fields.split()[3:5]
+        if rest.startswith("cgroup2 ") and root == "/":
+            return Path(target)
+    raise FileNotFoundError("cgroup2 is not mounted")
+
+
+def enter(group: Path) -> None:
+    """Put the calling process into the group. Raises OSError if the group is gone."""
+    (group / "cgroup.procs").write_text("0")
+
+
+def ask_to_end(group: Path) -> None:
+    """SIGTERM to every process of the group, and SIGCONT, so that one that is stopped can hear it."""
+    for pid in _processes(group):
+        with contextlib.suppress(OSError):  # it has ended
+            descriptor = os.pidfd_open(pid)
+            try:
+                if pid in _processes(group):  # or the number is another process's by now
+                    signal.pidfd_send_signal(descriptor, signal.SIGTERM)
+                    signal.pidfd_send_signal(descriptor, signal.SIGCONT)
+            finally:
+                os.close(descriptor)
+
+
+def _processes(group: Path) -> list[int]:
+    found: list[int] = []
+    for each in _tree(group):
+        with contextlib.suppress(OSError):
+            found += map(int, (each / "cgroup.procs").read_text().split())
+    return found
+
+
+def kill(group: Path) -> None:
+    """SIGKILL to all of it. Raises OSError."""
+    with contextlib.suppress(FileNotFoundError):
+        (group / "cgroup.kill").write_text("1")
+
+
+def empty(group: Path) -> bool:
+    """True if no process lives in the group or below it. Some may come yet."""
+    try:
+        return "populated 1" not in (group / "cgroup.events").read_text()
+    except OSError:
+        return True  # it is gone
+
+
+def remove(group: Path) -> bool:
+    """True if the group is gone: then nothing of it runs, and nothing ever will."""
+    if not empty(group):
+        return False  # and what is empty below it may still be wanted
+    for each in _tree(group):
+        try:
+            each.rmdir()
+        except FileNotFoundError:
+            continue
+        except OSError:  # EBUSY: somebody lives in it
+            return False
+    return True
+
+
+def _tree(group: Path) -> list[Path]:
+    """The group and all below it, the lowest first."""
+    return [Path(directory) for directory, _, _ in os.walk(group, topdown=False)] or [group]
+
+
+def end(group: Path, until_s: float) -> bool:
+    """Kill again and again until the group is gone; False if it is not by then, on the monotonic clock."""
+    while True:
+        with contextlib.suppress(OSError):
+            kill(group)
+        if remove(group):
+            return True
+        if time.monotonic() >= until_s:
+            return False
+        time.sleep(POLL_S)

@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The names of the events that a node tells subscribers (docs/events.md), and which of them end what others began."""
+
+from __future__ import annotations
+
+from typing import Final
+
+MOUNTED: Final = "mounted"
+GONE: Final = "gone"
+LEASE_TAKEN: Final = "lease-taken"
+LEASE_GONE: Final = "lease-gone"
+NODE_FENCED: Final = "node-fenced"
+TAKEN_OVER: Final = "taken-over"
+LIVE: Final = "live"  # all was told that is in use now; what follows happens as it is told
+TOO_SLOW: Final = "too-slow"  # the last event on this connection
+
+ENDED_BY: Final = {MOUNTED: GONE, LEASE_TAKEN: LEASE_GONE}

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Writes a first policy for the disks of a node. It only records, and its comments say why each disk is in it."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+
+from enforcer.model.escape import for_terminal
+from enforcer.policy.rules import RULE_USES
+
+_HEAD = """\
+# A first policy, by "enforcer policy generate". It refuses nothing. Give all nodes the same file.
+# After some days, for each rule: "enforcer audit ready RULE", then "enforcer policy promote RULE".
+
+# Remove this table when all rules enforce. Then disks that no rule names are protected, too.
+[defaults]
+multi_attached = "audit"           # LUNs that several nodes see and no rule names
+unknown        = "permit"          # devices whose LUN cannot be identified
+on_deadline    = "refuse-guarded"  # a late answer refuses only what a rule enforces
+"""
+_NOTES = 12  # lines before one rule
+
+
+@dataclass(slots=True)
+class Group:
+    """Disks that get one rule: a LUN, or all LUNs of a volume group."""
+
+    name: str
+    masks: set[str] = field(default_factory=set)
+    notes: list[str] = field(default_factory=list)
+
+
+def text(groups: Iterable[Group], left_out: Iterable[str]) -> str:
+    """A policy file. ``left_out``: a sentence for each thing that got no rule."""
+    lines, taken = [_HEAD], set[str]()
+    for group in groups:
+        notes = list(dict.fromkeys(group.notes))
+        lines += _comments([*notes[:_NOTES], *([f"and {len(notes) - _NOTES} more"] if notes[_NOTES:] else [])])
+        masks = json.dumps(sorted(group.masks))
+        lines += ["[[rule]]", f'id    = "{_free_id(group.name, taken)}"', 'mode  = "audit"']
+        lines += [f"on    = {json.dumps(RULE_USES)}", f"match = {{ device = {masks} }}", ""]
+    if not taken:
+        lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
+    lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
+    return "\n".join(lines).rstrip("\n") + "\n"
+
+
+def _comments(notes: Iterable[str]) -> Iterator[str]:
+    return (f"# {for_terminal(note)}" for note in notes)
+
+
+def _free_id(name: str, taken: set[str]) -> str:
+    found = base = re.sub(r"[^A-Za-z0-9_.]+", "-", name).strip("-_.")[:56] or "disk"
+    number = len(taken)
+    while found in taken:
+        number += 1
+        found = f"{base}-{number}"
+    taken.add(found)
+    return found

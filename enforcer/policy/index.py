@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the rules that may be about a request, without asking each of ten thousand.
+
+A rule is filed under the masks of one of its conditions. It cannot match if none of them fits, so it is left out then.
+Whether one that is found does match, ``enforcer.policy.match`` says as for any other rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from enforcer.policy import spellings
+from enforcer.policy.mask_table import MaskTable
+from enforcer.policy.masks import has_wildcard
+
+if TYPE_CHECKING:
+    from enforcer.policy.rules import Rule
+
+# A rule is filed under the first of these conditions that has only whole names, or else under the first that it has.
+# Those that tell most rules apart come first.
+CONDITIONS = ("device", "source", "target", "unit", "exe", "comm", "uid", "fstype")
+LISTS = frozenset({"device", "source", "target", "fstype"})  # conditions with several masks
+
+_FEW = 8  # so many masks of a rule are compared sooner than left out
+
+#: For each condition the values that it is held against: several for a device, none if it cannot hold. None: not known.
+Known = Mapping[str, Collection[str] | None]
+
+
+class RuleIndex:
+    """All rules of a policy."""
+
+    __slots__ = ("_always", "_by_id", "_files", "preparing", "umounts")
+
+    def __init__(self, rules: Iterable[Rule]) -> None:
+        self._by_id: dict[str, Rule] = {}
+        self._files: dict[str, _File] = {}
+        self._always: dict[int, Rule] = {}  # the rules without such a condition, by their places
+        self.preparing: dict[int, Rule] = {}  # the rules that have something done before a mount, by their places
+        self.umounts: list[Rule] = []  # the rules about umounts
+        for place, rule in enumerate(rules):
+            if rule.prepare:
+                self.preparing[place] = rule
+            if rule.on_umount is not None:
+                self.umounts.append(rule)
+            self._by_id.setdefault(rule.id, rule)
+            has = [name for name in CONDITIONS if _has(rule, name)]
+            condition = next((name for name in has if not _has_wildcards(rule, name)), has[0] if has else None)
+            if condition is None:
+                self._always[place] = rule
+            else:
+                self._files.setdefault(condition, _File(condition)).add(place, rule)
+
+    def by_id(self, rule_id: str) -> Rule | None:
+        """The first rule of that id."""
+        return self._by_id.get(rule_id)
+
+    def about(self, known: Known) -> list[Rule]:
+        """The rules that may match, in their order.
+
+        Of rules that must all say the same, because the value that would tell them apart is not known, there is only
+        the first. A rule with many masks comes with those that fit.
+        """
+        found = dict(self._always)
+        for condition, file in self._files.items():
+            found |= file.find(known.get(condition))
+        return [found[place] for place in sorted(found)]
+
+
+class _File:
+    """The rules that are filed under one condition."""
+
+    def __init__(self, condition: str) -> None:
+        self._condition = condition
+        self._table: MaskTable[tuple[int, Rule, str]] = MaskTable()  # with the mask as it is written
+        self._first_alike: dict[object, tuple[int, Rule]] = {}
+
+    def add(self, place: int, rule: Rule) -> None:
+        for mask, written in _masks(rule, self._condition):
+            self._table.add(mask, (place, rule, written))
+        if self._condition != "device":  # the names of a device are always known
+            self._first_alike.setdefault(all_but(rule, self._condition), (place, rule))
+
+    def find(self, values: Collection[str] | None) -> dict[int, Rule]:
+        """The rules with a mask that fits one of the values, by their places."""
+        if values is None:
+            return dict(self._first_alike.values())
+        found: dict[int, Rule] = {}
+        fitting: dict[int, dict[str, None]] = {}
+        for value in values:
+            for place, rule, written in self._table.fitting(value):
+                found[place] = rule
+                fitting.setdefault(place, {})[written] = None
+        return {place: self._only(rule, fitting[place]) for place, rule in found.items()}
+
+    def _only(self, rule: Rule, fitting: Collection[str]) -> Rule:
+        """The rule without the masks that do not fit, if it has many."""
+        if self._condition not in LISTS or len(getattr(rule.match, self._condition)) <= _FEW:
+            return rule
+        less: dict[str, Any] = {self._condition: tuple(fitting)}
+        return replace(rule, match=replace(rule.match, **less))
+
+
+def _has(rule: Rule, condition: str) -> bool:
+    """True if the condition names something. One that excludes a caller holds for nearly all others."""
+    if condition in LISTS:
+        return bool(getattr(rule.match, condition))
+    mask = getattr(rule.match.subject, condition)
+    return mask is not None and not mask.negate
+
+
+def _has_wildcards(rule: Rule, condition: str) -> bool:
+    return any(has_wildcard(mask) for mask, _ in _masks(rule, condition))
+
+
+def _masks(rule: Rule, condition: str) -> Iterator[tuple[str, str]]:
+    """The masks of a condition as they are compared, each with what stands in the rule."""
+    if condition == "device":
+        for written in rule.match.device:
+            meaning = spellings.meaning(written)
+            yield from ((mask, written) for mask in (*meaning.surely, *meaning.perhaps))
+    elif condition in LISTS:
+        yield from ((mask, mask) for mask in getattr(rule.match, condition))
+    else:
+        mask = str(getattr(rule.match.subject, condition))
+        yield mask, mask
+
+
+def all_but(rule: Rule, condition: str = "") -> object:
+    """All that decides how strict a rule is with a request, but for one condition. Equal if two rules say the same."""
+    match, others = rule.match, [name for name in CONDITIONS if name != condition]
+    values = (tuple(getattr(match, name)) if name in LISTS else getattr(match.subject, name) for name in others)
+    return frozenset(rule.on), rule.mode, rule.verdict, rule.multi_attached, *values

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Which rule has something done before a mount, also if the device is not there yet; and which before an umount."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from enforcer.model.intent import Intent
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.policy.match import Answer, match_rule, rules_about
+from enforcer.policy.rules import Policy, Rule
+from enforcer.policy.spellings import around
+
+NOWHERE = DevNum(0, 0)
+
+
+def preparing(policy: Policy, intent: Intent) -> Rule | None:
+    """The rule whose steps come before this mount: the first that matches, if it has any.
+
+    A mount through fsconfig(2) has no mount point yet. A condition on that holds then.
+    """
+    for rule in policy.index.preparing.values():
+        if match_rule(rule, intent) is not Answer.NO:
+            return None if _decided_before(policy, intent, rule) else rule
+    return None
+
+
+def _decided_before(policy: Policy, intent: Intent, rule: Rule) -> bool:
+    for earlier in rules_about(policy, intent):
+        if earlier.id == rule.id:
+            return False
+        if match_rule(earlier, intent) is Answer.YES:
+            return True
+    return False
+
+
+def clearing(policy: Policy, intent: Intent) -> Rule | None:
+    """The first rule about this umount. Its device, type and mount point are known."""
+    asked = replace(intent, kind=UseKind.MOUNT)  # the conditions mean the same
+    for rule in policy.index.umounts:
+        if match_rule(replace(rule, on=frozenset({UseKind.MOUNT})), asked) is Answer.YES:
+            return rule
+    return None
+
+
+def by_path(intent: Intent) -> Intent:
+    """The same mount, with the device that its source names by its path; it may not be there."""
+    if intent.device is not None or not intent.source.startswith("/dev/"):
+        return intent
+    names = list(around(intent.source))
+    for name in tuple(names):
+        if name.startswith("lv:"):
+            group, volume = (part.replace("-", "--") for part in name.removeprefix("lv:").split("/", 1))
+            names += [f"/dev/{name.removeprefix('lv:')}", f"/dev/mapper/{group}-{volume}"]
+    device = Device(NOWHERE, intent.source.removeprefix("/dev/"), (), tuple(dict.fromkeys(names)), problem="not there")
+    return replace(intent, device=device)

@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Programs that rules name and that this node would not run. Only notes: a policy may be written on another machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from enforcer.policy.document import Problem
+from enforcer.policy.rules import Policy, Rule
+
+
+def notes(policy: Policy) -> tuple[Problem, ...]:
+    """One for each program of each rule."""
+    named = [(rule, path) for rule in policy.rules for path in dict.fromkeys(_programs(rule))]
+    if not named:
+        return ()
+    from enforcer.model.programs import untrusted  # it takes a while to load
+
+    remedy = "Install it on each node, writable for root alone"
+    return tuple(
+        Problem(rule.file, rule.line, f"rule {rule.id}: {path} {why}, so it is not run here", remedy)
+        for rule, path in named
+        if (why := untrusted(path))
+    )
+
+
+def _programs(rule: Rule) -> Iterable[str]:
+    steps = [words for step in rule.prepare if step.kind == "run" for words in (step.words, step.done, step.undo)]
+    return [words[0] for words in (*steps, rule.on_mounted, rule.on_gone) if words]

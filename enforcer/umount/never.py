@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What no plan may stop: process 1, whatever the caller runs in, the cluster manager, the lease store, our daemons."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from enforcer.uses.lookup import read
+from enforcer.uses.owners import Owner, owner
+
+_CLUSTER = (
+    "booth.*|corosync.*|dlm|drbd.*|etcd|glusterd|lvmlockd|lvmlocks|o2cb|pacemaker.*|pcsd.*|sanlock|sbd.*|wdmd|"
+    "enforcerd|enforcer-.+"
+)
+_NODE = (
+    "autofs|dbus.*|iscsi.*|lvm2-.+|multipathd|open-iscsi|network.*|NetworkManager.*|polkit|sshd?|systemd-.+|user@[0-9]+"
+)
+#: With them, containers and virtual machines could stop that have nothing to do with it.
+_HOSTS = "containerd|crio|docker|incus.*|k3s.*|kubelet|libvirtd|lxc.*|lxd.*|podman.*|pve.+|rke2.*|snapd.*|virt.+"
+_NEVER = re.compile(rf"(?:(?:{_CLUSTER}|{_NODE}|{_HOSTS})\.(?:service|socket|timer|path)|init\.scope)")
+
+
+def why_not(unit: str) -> str:
+    """Why a unit is never stopped, as the end of a sentence; "" if it may be."""
+    return "the node or its cluster needs it" if _NEVER.fullmatch(unit) else ""
+
+
+def around_caller(proc: Path = Path("/proc"), caller: str = "self") -> frozenset[Owner]:
+    """The owners of a process, by default of this one, and of all that it descends from."""
+    found, pid = set(), caller
+    while pid != "0":
+        try:
+            status = read(f"{proc}/{pid}/status")
+            found.add(owner(read(f"{proc}/{pid}/cgroup"), read(f"{proc}/{pid}/comm").removesuffix(b"\n")))
+        except OSError:
+            break
+        pid = next((line.split()[1].decode() for line in status.splitlines() if line.startswith(b"PPid:")), "0")
+    return frozenset(found)

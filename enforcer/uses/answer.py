@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Everything that uses a subject, gathered and grouped by owner."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import from_bytes
+from enforcer.model.resource import DevNum
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.mounts import Mount
+from enforcer.storage.sysfs import Unreadable
+from enforcer.uses import managers, namespaces, sockets
+from enforcer.uses.kernel_uses import KernelUse, KernelUses
+from enforcer.uses.lookup import read
+from enforcer.uses.managers import Need
+from enforcer.uses.owners import Owner, owner
+from enforcer.uses.processes import Found, Process, Scan, Wanted
+from enforcer.uses.subject import Mounts, Spread, Subject, spread
+from enforcer.uses.unnamed import Unnamed
+
+_LOCAL = frozenset({"devtmpfs", "ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "tmpfs", "ramfs", "rootfs", "overlay"})
+
+
+@dataclass(frozen=True, slots=True)
+class MountPoint:
+    """A place where a filesystem is mounted."""
+
+    path: str  # escaped
+    fstype: str
+    source: str  # escaped
+    dev: DevNum
+    within: str = ""  # whose mount namespace it is, if not ours
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerUse:
+    """What the processes of one owner use."""
+
+    owner: Owner
+    processes: tuple[Process, ...]
+
+    def count(self, what: str) -> int:
+        """The sum of one field of the processes."""
+        return sum(int(getattr(process, what)) for process in self.processes)
+
+
+@dataclass(slots=True)
+class Answer:
+    """What was found. ``unseen`` says where we could not look."""
+
+    subject: Subject
+    mounts: list[MountPoint] = field(default_factory=list)
+    below: list[MountPoint] = field(default_factory=list)  # mounted on a directory of it
+    stacked: list[MountPoint] = field(default_factory=list)  # on a loop device whose file lies on it, and the like
+    owners: list[OwnerUse] = field(default_factory=list)
+    kernel: list[KernelUse] = field(default_factory=list)
+    needs: list[Need] = field(default_factory=list)
+    unnamed: list[str] = field(default_factory=list)
+    unseen: list[str] = field(default_factory=list)
+    may_not_look: bool = False  # root would see more
+
+
+def pids_of(proc: Path) -> tuple[int, ...]:
+    """All processes but this one. Raises OSError."""
+    numbers = (int(entry.name) for entry in proc.iterdir() if entry.name.isascii() and entry.name.isdigit())
+    return tuple(sorted(number for number in numbers if number != os.getpid()))
+
+
+def gather(
+    subject: Subject, mounts: Mounts, pids: Sequence[int], root: Path = Path("/"), units: bytes | None = None
+) -> Answer:
+    """Look at mounts, processes and the kernel's own uses. Raises nothing: what cannot be seen is said.
+
+    ``units``: what ``systemctl show`` has said to a caller that asks the managers itself. Then none is asked here.
+    """
+    answer = Answer(subject)
+    all_of_it = spread(subject, mounts, root)
+    proc = root / "proc"
+    bound = sockets.bound_on(all_of_it.filesystems, proc, pids)
+    if bound.failed:
+        answer.unseen.append(f"sockets that are bound to a name there: {bound.failed}")
+    found = Scan(_wanted(all_of_it, mounts, frozenset(bound.inodes)), proc).look(pids)
+    answer.owners = by_owner(found.using)
+    _mounts(answer, all_of_it, mounts, proc)
+    uses = KernelUses(all_of_it, mounts, root)
+    for look in (uses.devices, uses.swap, uses.overlays, uses.nfs_exports, uses.scsi_targets, uses.nvme_targets):
+        try:
+            answer.kernel += [use for use in look() if use.dev not in subject.devices]
+        except Unreadable as error:
+            answer.unseen.append(str(error))
+    names = managers.programs(proc, pids) if units is None else ()
+    ask: managers.Ask = managers.output if units is None else lambda _: units
+    for need in (managers.units(all_of_it, mounts, root, ask), managers.resources(all_of_it, mounts, names, root)):
+        try:
+            answer.needs += need
+        except EnforcerError as error:
+            answer.unseen.append(str(error))
+    answer.unnamed = list(Unnamed(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
+    _unseen(answer, found, mounts)
+    return answer
+
+
+def _wanted(spread: Spread, mounts: Mounts, bound: frozenset[bytes]) -> Wanted:
+    def ids(some: Iterable[Mount]) -> frozenset[bytes]:
+        return frozenset(str(mount.id).encode() for mount in some)
+
+    return Wanted(
+        ids(mount for mount in mounts.all if mount.dev in spread.filesystems),
+        ids(mounts.all),
+        spread.filesystems | spread.devices,  # a filesystem that is in no table has the number of its device
+        spread.devices,
+        ids(mount for mount in mounts.all if mount.fstype in _LOCAL) if spread.devices else frozenset(),
+        bound,
+    )
+
+
+def by_owner(using: Iterable[Process]) -> list[OwnerUse]:
+    """Who writes comes first, then who has most processes."""
+    groups: dict[Owner, list[Process]] = {}
+    for process in using:
+        groups.setdefault(owner(process.cgroup, process.comm), []).append(process)
+    found = [OwnerUse(each, tuple(processes)) for each, processes in groups.items()]
+    return sorted(found, key=lambda use: (-use.count("writing"), -len(use.processes), use.owner))
+
+
+def _mounts(answer: Answer, spread: Spread, mounts: Mounts, proc: Path) -> None:
+    itself = answer.subject.filesystems or spread.filesystems
+    for namespace in mounts.namespaces:
+        within = "" if namespace is mounts.namespaces[0] else _whose(proc, namespace.pid)
+        ids = {mount.id for mount in namespace.mounts if mount.dev in itself}
+        for mount in namespace.mounts:
+            place = MountPoint(mount.shown_target, mount.fstype, from_bytes(mount.source), mount.dev, within)
+            if mount.dev in itself:
+                answer.mounts.append(place)
+            elif mount.dev in spread.filesystems:
+                answer.stacked.append(place)
+            elif mount.parent in ids:
+                answer.below.append(place)
+
+
+def _whose(proc: Path, pid: int) -> str:
+    try:
+        return str(owner(read(f"{proc}/{pid}/cgroup"), read(f"{proc}/{pid}/comm").removesuffix(b"\n")))
+    except OSError:
+        return f"process {pid}"
+
+
+def _unseen(answer: Answer, found: Found, mounts: Mounts) -> None:
+    answer.may_not_look = found.hidden > 0
+    if found.hidden:
+        answer.unseen.append(f"{found.hidden} processes belong to others: only root may look at them")
+    if found.late:
+        answer.unseen.append(f"{found.late} processes could not be looked at: they wait in the kernel themselves")
+    for mount in namespaces.without_processes(mounts.namespaces):
+        answer.unseen.append(
+            f"the mount namespace that {mount.shown_target} keeps has no process: nobody sees its mounts"
+        )

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Uses that belong to no process: the kernel itself has the file or the device.
+
+Each list is read as the kernel writes it. The paths in them are followed in the kernel's memory only.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+
+from enforcer.model.escape import from_bytes
+from enforcer.model.resource import DevNum
+from enforcer.storage.mounts import split_options, swaps, unescape
+from enforcer.storage.sysfs import children, read_bytes
+from enforcer.uses.stack import device_name
+from enforcer.uses.subject import Mounts, Spread
+
+_LAYERS = re.compile(rb"(?:lowerdir|upperdir|workdir|datadir)\+?")
+_NUMBER = re.compile(rb"Major: ([0-9]+) Minor: ([0-9]+)")
+
+
+class Kind(StrEnum):
+    """What in the kernel uses it; the words of ``--json``."""
+
+    DEVICE = "device"
+    LOOP = "loop"
+    SWAP = "swap"
+    OVERLAY = "overlay"
+    NFS_EXPORT = "nfs-export"
+    LIO = "lio"
+    NVMET = "nvmet"
+
+
+@dataclass(frozen=True, slots=True)
+class KernelUse:
+    """One use. Both texts are escaped."""
+
+    kind: Kind
+    name: str
+    detail: str = ""
+    dev: DevNum | None = None  # of a device
+
+    def __str__(self) -> str:
+        form = {
+            Kind.DEVICE: "{0} stands on it",
+            Kind.LOOP: "{0} is a loop device on {1}",
+            Kind.SWAP: "{0} is active swap",
+            Kind.OVERLAY: "the overlay mounted at {0} has a layer in {1}",
+            Kind.NFS_EXPORT: "the NFS server exports {0} to {1}",
+            Kind.LIO: "the SCSI target (LIO) serves {1} as {0}",
+            Kind.NVMET: "the NVMe target serves {1} as {0}",
+        }[self.kind]
+        return form.format(self.name, self.detail)
+
+
+class KernelUses:
+    """Looks for uses of one subject."""
+
+    def __init__(self, spread: Spread, mounts: Mounts, root: Path = Path("/")) -> None:
+        self._spread, self._mounts, self._root = spread, mounts, root
+
+    def devices(self) -> Iterator[KernelUse]:
+        """Loop devices, and what stands on them."""
+        loops = {loop.dev: loop for loop in self._spread.loops}
+        for dev in sorted(self._spread.devices):
+            if dev in loops:
+                yield KernelUse(Kind.LOOP, loops[dev].name, from_bytes(loops[dev].file), dev)
+            else:
+                yield KernelUse(Kind.DEVICE, device_name(self._root, dev), dev=dev)
+
+    def swap(self) -> Iterator[KernelUse]:
+        """/proc/swaps (swap_show in mm/swapfile.c)."""
+        for path in swaps(self._root):
+            if self._meets(path):
+                yield KernelUse(Kind.SWAP, from_bytes(path))
+
+    def overlays(self) -> Iterator[KernelUse]:
+        """Their layers are told by the paths that they were mounted with (ovl_show_options in fs/overlayfs)."""
+        for namespace in self._mounts.namespaces:
+            for mount in namespace.mounts:
+                if mount.fstype == "overlay":
+                    layers = (
+                        each
+                        for key, value in split_options(mount.options)
+                        if _LAYERS.fullmatch(key)
+                        for each in value.split(b":")
+                        if each.startswith(b"/")
+                    )
+                    for layer in layers:
+                        below = self._mounts.by_text(layer, namespace.mounts)
+                        if below is not None and below.dev in self._spread.filesystems and below.dev != mount.dev:
+                            yield KernelUse(Kind.OVERLAY, mount.shown_target, from_bytes(layer))
+                            break
+
+    def nfs_exports(self) -> Iterator[KernelUse]:
+        """``path TAB client(options)`` (svc_export_show in fs/nfsd/export.c): what clients have asked for."""
+        for line in (read_bytes(self._root / "proc/fs/nfsd/exports", 1 << 24) or b"").split(b"\n"):
+            path, tab, client = line.partition(b"\t")
+            if tab and not line.startswith(b"#") and self._meets(unescape(path)):
+                yield KernelUse(
+                    Kind.NFS_EXPORT, from_bytes(unescape(path)), from_bytes(unescape(client.split(b"(")[0]))
+                )
+
+    def scsi_targets(self) -> Iterator[KernelUse]:
+        """``info`` has the device's number, or a file's path (target_core_iblock.c, target_core_file.c)."""
+        core = self._root / "sys/kernel/config/target/core"
+        for adapter in children(core):
+            for name in children(core / adapter):
+                info = read_bytes(core / adapter / name / "info") if "_" in adapter else None
+                path = (read_bytes(core / adapter / name / "udev_path") or b"").removesuffix(b"\n") if info else b""
+                number = _NUMBER.match((info or b"").rpartition(b"\n        ")[2])
+                if number and int(number[1]):
+                    meets = DevNum(int(number[1]), int(number[2])) in self._spread.devices
+                else:
+                    meets = bool(path) and self._meets(path)
+                if meets:
+                    yield KernelUse(
+                        Kind.LIO, from_bytes(f"{adapter}/{name}".encode("utf-8", "surrogateescape")), from_bytes(path)
+                    )
+
+    def nvme_targets(self) -> Iterator[KernelUse]:
+        """``device_path`` of each namespace that is enabled (drivers/nvme/target/configfs.c)."""
+        subsystems = self._root / "sys/kernel/config/nvmet/subsystems"
+        for subsystem in children(subsystems):
+            for number in children(subsystems / subsystem / "namespaces"):
+                place = subsystems / subsystem / "namespaces" / number
+                path = (read_bytes(place / "device_path") or b"").removesuffix(b"\n")
+                if (read_bytes(place / "enable") or b"").strip() == b"1" and self._meets(path):
+                    name = f"{subsystem} namespace {number}"
+                    yield KernelUse(Kind.NVMET, from_bytes(name.encode("utf-8", "surrogateescape")), from_bytes(path))
+
+    def _meets(self, path: bytes) -> bool:
+        """True if the path leads to a device or to a file of the subject."""
+        filesystem, device = self._mounts.where(path)
+        return device in self._spread.devices if device else filesystem in self._spread.filesystems

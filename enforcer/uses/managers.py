@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Who needs the filesystem by its configuration, whether it has a file open now or not: units and cluster resources.
+
+Their managers are asked only if they run, and not for long.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import from_bytes
+from enforcer.model.resource import DevNum
+from enforcer.storage.names import lvm_names
+from enforcer.storage.sysfs import Unreadable, device_dir, read_text
+from enforcer.uses.lookup import read
+from enforcer.uses.subject import Mounts, Spread, devices_of
+
+WITHIN_S = 2.0
+_PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
+#: Without mounts: systemctl fails for one whose path is not UTF-8, and any user may make that by FUSE.
+UNIT_TYPES = ("*.service", "*.socket", "*.timer", "*.path", "*.target", "*.scope", "*.slice")
+#: systemctl asks for each unit by itself, and most units are inactive.
+NOT_IDLE = "--state=active,reloading,refreshing,activating,deactivating,maintenance"
+_UNITS = ("systemctl", "show", NOT_IDLE, "--property=Id,ActiveState,RequiresMountsFor", *UNIT_TYPES)
+_IDLE = (b"inactive", b"failed")
+#: As ``comm`` has them. On a remote node, the second one passes questions on to the cluster.
+CIB_SERVERS = frozenset({b"pacemaker-based", b"pacemaker-remot", b"pacemaker_remot"})
+
+Ask = Callable[[tuple[str, ...]], bytes]
+
+
+class Manager(StrEnum):
+    """Who knows of the need; the words of ``--json``."""
+
+    SYSTEMD = "systemd"
+    PACEMAKER = "pacemaker"
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """A unit that is active, or a configured resource. The name is escaped."""
+
+    manager: Manager
+    name: str
+
+    def __str__(self) -> str:
+        if self.manager is Manager.SYSTEMD:
+            return f"{self.name} needs it mounted (RequiresMountsFor)"
+        return f"cluster resource {self.name} manages it (Pacemaker)"
+
+
+def output(words: tuple[str, ...], within_s: float = WITHIN_S, **variables: str) -> bytes:
+    """What a program prints, with these in its environment. Raises EnforcerError if it fails or takes too long."""
+    environment = {"PATH": _PLACES, "LC_ALL": "C", **variables}
+    try:
+        done = subprocess.run(
+            words, stdin=subprocess.DEVNULL, capture_output=True, timeout=within_s, check=True, env=environment, cwd="/"
+        )
+    except subprocess.TimeoutExpired:
+        raise EnforcerError(f"{words[0]} does not answer within {within_s:g} s") from None
+    except subprocess.CalledProcessError as error:
+        raise EnforcerError(f"{words[0]} fails with exit code {error.returncode}") from None
+    except OSError as error:
+        raise EnforcerError(f"{words[0]}: {error.strerror}") from None
+    return done.stdout
+
+
+def programs(proc: Path, pids: Iterable[int]) -> frozenset[bytes]:
+    """The names of all programs that run."""
+    found = set()
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            found.add(read(f"{proc}/{pid}/comm").removesuffix(b"\n"))
+    return frozenset(found)
+
+
+def units(spread: Spread, mounts: Mounts, root: Path, ask: Ask = output) -> Iterator[Need]:
+    """Active units whose RequiresMountsFor leads to the filesystem. Raises EnforcerError.
+
+    systemctl prints one paragraph for each unit, and a path with a blank or newline as ``[unprintable]``
+    (src/shared/bus-print-properties.c in systemd).
+    """
+    if not (root / "run/systemd/system").is_dir():  # sd_booted(3)
+        return
+    for paragraph in ask(_UNITS).split(b"\n\n"):
+        fields = dict(line.split(b"=", 1) for line in paragraph.split(b"\n") if b"=" in line)
+        name, paths = fields.get(b"Id", b""), fields.get(b"RequiresMountsFor", b"").split()
+        if fields.get(b"ActiveState", b"inactive") in _IDLE:
+            continue
+        if any(path.startswith(b"/") and mounts.where(path)[0] in spread.filesystems for path in paths):
+            yield Need(Manager.SYSTEMD, from_bytes(name))
+
+
+def resources(
+    spread: Spread, mounts: Mounts, programs: Iterable[bytes], root: Path, ask: Ask = output
+) -> Iterator[Need]:
+    """Resources whose devices hold the filesystem. ``programs``: names of those that run. Raises EnforcerError."""
+    if CIB_SERVERS.isdisjoint(programs):
+        return
+    from enforcer.cluster.manager.pacemaker import CONFIGURATION
+    from enforcer.cluster.manager.pacemaker_configuration import read_configuration
+    from enforcer.cluster.manager.pacemaker_xml import Unreadable as NoConfiguration
+
+    try:
+        managed = read_configuration(ask(CONFIGURATION)).managed
+    except NoConfiguration as error:
+        raise EnforcerError(str(error)) from None
+    devices = _holding(spread, mounts, root)
+    volumes = {volume for dev in devices if (volume := _volume(root, dev))}
+    for resource in managed:
+        named = any(mounts.where(path.encode("utf-8", "surrogateescape"))[1] in devices for path in resource.devices)
+        if resource.volumes:
+            named |= any(f"{group}/{volume}" in resource.volumes for group, volume in volumes)
+        else:
+            named |= any(group in resource.volume_groups for group, _ in volumes)
+        if named:
+            yield Need(Manager.PACEMAKER, from_bytes(resource.id.encode("utf-8", "surrogateescape")))
+
+
+def _holding(spread: Spread, mounts: Mounts, root: Path) -> frozenset[DevNum]:
+    """The devices of the subject, and those that its filesystems lie on."""
+    found = set(spread.devices)
+    for mount in mounts.all:
+        if mount.dev in spread.filesystems:
+            found.update(devices_of(root, mount))
+    return frozenset(found)
+
+
+def _volume(root: Path, dev: DevNum) -> tuple[str, str] | None:
+    """Group and name of a logical volume, None for any other device."""
+    try:
+        directory = device_dir(root, dev)
+        names = lvm_names(read_text(directory / "dm/name") or "") if directory else None
+    except Unreadable:
+        return None
+    return names[:2] if names else None

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Uses that the kernel counts, and that no list names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from enforcer.model.resource import DevNum
+from enforcer.storage import dmtable
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.mounts import btrfs_siblings
+from enforcer.storage.sysfs import Unreadable, device_dir, linked_devices
+from enforcer.uses.kernel_uses import KernelUse, Kind
+from enforcer.uses.processes import Found
+from enforcer.uses.subject import Mounts, Spread, devices_of
+
+#: They have a directory in /sys/fs, named after the device, for as long as the superblock lives (fs/ext4/sysfs.c,
+#: fs/xfs/xfs_super.c, fs/f2fs/sysfs.c). btrfs has one that lists its devices (fs/btrfs/sysfs.c).
+_SHOW_THEMSELVES = ("ext4", "f2fs", "xfs")
+_OPEN_IT = (Kind.SWAP, Kind.LIO, Kind.NVMET)
+
+
+class Unnamed:
+    """Compares what the kernel counts with what was found."""
+
+    def __init__(self, mounts: Mounts, disks: DiskAccess) -> None:
+        self._disks, self._root = disks, disks.root
+        self._mounted = {dev for mount in set(mounts.all) for dev in devices_of(disks.root, mount)}
+
+    def uses(self, spread: Spread, found: Found, kernel: Iterable[KernelUse]) -> Iterator[str]:
+        """One sentence for each device that has such uses."""
+        known = sum(process.devices for process in found.using) + sum(use.kind in _OPEN_IT for use in kernel)
+        for dev in sorted(spread.devices):
+            try:
+                directory = device_dir(self._root, dev)
+                holders = len(linked_devices(directory / "holders", some=True)) if directory else 0
+            except Unreadable:
+                continue
+            if directory is None:
+                continue
+            alive = self._alive(dev, directory.name)
+            if alive and dev not in self._mounted:
+                where = "is in no mount table (umount -l, or a hidden namespace)"
+                yield f"{directory.name} holds a live {alive} that {where}"
+            if (directory / "dm").exists():
+                more = self._opened(dev) - known - holders - bool(alive or dev in self._mounted)
+                if more > 0:
+                    yield f"{directory.name} is open {more} more times than can be named"
+
+    def _alive(self, dev: DevNum, name: str) -> str:
+        """The type of the filesystem that is mounted from the device, wherever that is; "" if none shows itself."""
+        for fstype in _SHOW_THEMSELVES:
+            if (self._root / "sys/fs" / fstype / name).exists():
+                return fstype
+        return "btrfs" if btrfs_siblings(self._root, [dev]) else ""
+
+    def _opened(self, dev: DevNum) -> int:
+        try:
+            return dmtable.open_count(self._disks, dev)
+        except OSError:
+            return 0

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The kernel's guard table: one entry for each device, from what the policy says, what this node holds, and what others
+hold. Entries are made here and nowhere else, so the kernel and the daemon cannot come to disagree in two places."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from enforcer.kernel import abi
+from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.kernel.tables import Tables
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.grips import Grip, Hold, most_specific
+from enforcer.workflow.disks.known import Known
+
+
+class GuardTable:
+    """``deadline``: leases hang on a session."""
+
+    def __init__(self, tables: Tables, policy: CurrentPolicy, *, deadline: bool) -> None:
+        self._tables, self._policy, self._deadline = tables, policy, deadline
+        self.grips: dict[ResourceId, Grip] = {}
+        self._others: dict[str, frozenset[ResourceId]] = {}  # LUN -> what other nodes hold of it
+        self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
+
+    def learn(self, held: Mapping[ResourceId, Grip | None], others: Mapping[str, Collection[ResourceId]]) -> set[str]:
+        """Take note of what has changed, as :meth:`Devices.set_grips` tells it. The LUNs whose entries it changes."""
+        changed = set[str]()
+        for resource, grip in held.items():
+            if self.grips.get(resource) != grip:
+                changed.add(resource.lun)
+            if grip is None:
+                self.grips.pop(resource, None)
+            else:
+                self.grips[resource] = grip
+        for lun, resources in others.items():
+            if self._others.get(lun, frozenset()) != frozenset(resources):
+                changed.add(lun)
+                self._others[lun] = frozenset(resources)
+            if not resources:
+                self._others.pop(lun, None)
+        return changed
+
+    def learn_double(self, double: Mapping[ResourceId, str]) -> set[str]:
+        """What is in use on two nodes now. The LUNs whose entries that changes."""
+        changed = {r.lun for r in set(double) ^ set(self._double)}
+        self._double = dict(double)
+        return changed
+
+    def double(self, device: Device) -> str:
+        """Why nothing new may begin on a device that two nodes use, or ""."""
+        return next((s for r, s in self._double.items() if any(r.meets(own) for own in device.resources)), "")
+
+    def write(self, known: Known) -> None:
+        """Bring the entry of a device up to date. Raises KernelError."""
+        device = known.device
+        if device.name.startswith("dm-") and not device.size_bytes and not device.below:
+            self.delete(device.dev)  # a map without a table is nothing yet
+            return
+        self._tables.guard.put(device.dev.to_kernel(), self.entry(known))
+
+    def delete(self, dev: DevNum) -> None:
+        """Whatever has this number is unknown from now on."""
+        self._tables.guard.delete(dev.to_kernel())
+
+    def guards(self, dev: DevNum) -> bool:
+        """True if the table has the device as guarded now."""
+        entry = self._tables.guard.get(dev.to_kernel())
+        return entry is not None and entry.state != GuardState.UNGUARDED
+
+    def entry(self, known: Known) -> abi.Guard:
+        """The entry of a device as everything stands now."""
+        guarding = known.guarding
+        if not guarding.guarded and not (known.device.system and self._closing(known)):
+            return abi.Guard(state=GuardState.UNGUARDED, generation=self._policy.now.generation)
+        flags = (GuardFlag.AUDIT if guarding.audit else GuardFlag(0)) | (
+            GuardFlag.DEADLINE if self._deadline else GuardFlag(0)
+        )
+        flags |= GuardFlag.MAP if known.device.name.startswith("dm-") else 0
+        flags |= known.loops
+        entry = abi.Guard(flags=flags, error=-(guarding.errno or 16), generation=self._policy.now.generation)
+        wanted = known.device.resources
+        held = [most_specific(self.grips, r) for r in wanted]
+        grips = [self.grips[h] for h in held if h is not None]
+        if any(mine.meets(other) for mine in wanted for other in self._others.get(mine.lun, ())):
+            entry.state = GuardState.ELSEWHERE
+        elif not wanted or known.device.problem or len(grips) < len(wanted) or any(g.stale for g in grips):
+            entry.state = GuardState.FREE
+        elif any(grip.hold is Hold.CLOSING for grip in grips):
+            entry.state = GuardState.CLOSING
+        elif self.double(known.device):
+            entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
+        else:
+            entry.state = GuardState.LIVE
+            entry.token = max(grip.token for grip in grips)
+            entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
+        return entry
+
+    def _closing(self, known: Known) -> bool:
+        """A lease of it is just being given back (swap that was guarded before it was used): nothing may start."""
+        held = (most_specific(self.grips, r) for r in known.device.resources)
+        return any(h is not None and self.grips[h].hold is Hold.CLOSING for h in held)

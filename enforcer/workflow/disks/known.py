@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One device of this node with all that was found out about it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from enforcer.kernel.abi import GuardFlag
+from enforcer.model.resource import Device, ResourceId
+from enforcer.policy.engine import Facts, Guarding
+
+NO_FLAG = GuardFlag(0)
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """One device, classified."""
+
+    device: Device
+    guarding: Guarding
+    facts: Facts
+    also: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
+    loops: GuardFlag = NO_FLAG  # what rules say of loop devices on it
+    found: Device | None = None  # as it was last looked at, before anything was added
+
+    @property
+    def own(self) -> Device:
+        """The device without what only other nodes call it."""
+        return (
+            self.device
+            if not self.also
+            else replace(self.device, resources=tuple(r for r in self.device.resources if r not in self.also))
+        )
+
+    @property
+    def may_be_lost(self) -> bool:
+        """True if nobody can tell its LUN, so that a lease from before this daemon may be for it."""
+        if self.device.resources:
+            return bool(self.device.problem and self.device.unidentified and not self.device.system)
+        return self.guarding.guarded

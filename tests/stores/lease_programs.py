@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What runs on a node that leases names, each a process of its own: ``lease_programs.py NAME SETTINGS ...``.
+
+``daemon``: enforcerd as it is, on a gate that is no kernel's. ``revoker``: enforcer-revoker, but what would reset the
+machine is a file. ``link``: the way to etcd; while it is stopped, packets are lost. ``writer``: a command that writes
+down when it runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.daemon.assembly import Start
+from enforcer.daemon.service import Service
+from enforcer.kernel import abi
+from enforcer.lost.files import read_deadline
+from enforcer.revoker import serving
+from tools.scaling.no_kernel import DictTable, NoKernel
+
+
+class Deadlines(DictTable):
+    """The kernel's table, from what the keeper tells the revoker at the same time."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._run_dir = run_dir
+
+    def get(self, _key: int | bytes, _default: object = None) -> abi.Deadline:
+        told = read_deadline(self._run_dir)
+        return abi.Deadline(deadline_ns=told.stop_ns if told else 0)
+
+
+def daemon(file: str) -> None:
+    chosen = settings.load(Path(file))
+    gate, run_dir = NoKernel(), Path(chosen.paths.run_dir)
+    gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]
+    service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force())
+
+    async def run() -> None:
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, service.stop)
+        await service.run()
+
+    asyncio.run(run())
+
+
+def revoker(file: str) -> None:
+    run_dir = Path(settings.load(Path(file)).paths.run_dir)
+    run_dir.mkdir(exist_ok=True)
+    reset, said = ((run_dir.parent / name).open("ab").fileno for name in ("reset", "said"))
+    serving.serve(run_dir, os.dup(reset()), os.dup(said()))
+
+
+def link(port: str, to: str) -> None:
+    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            while data := await reader.read(65536):
+                writer.write(data)
+                await writer.drain()
+        except OSError:
+            pass
+        finally:
+            writer.close()
+
+    async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        up_reader, up_writer = await asyncio.open_connection("127.0.0.1", int(to))
+        await asyncio.gather(pump(reader, up_writer), pump(up_reader, writer))
+
+    async def run() -> None:
+        await (await asyncio.start_server(connected, "127.0.0.1", int(port))).serve_forever()
+
+    asyncio.run(run())
+
+
+def writer(file: str) -> None:
+    with Path(file).open("a", buffering=1) as stamps:
+        while True:
+            stamps.write(f"{time.clock_gettime_ns(time.CLOCK_BOOTTIME)} {os.environ['ENFORCER_TOKEN']}\n")
+            time.sleep(0.002)
+
+
+if __name__ == "__main__":
+    {"daemon": daemon, "revoker": revoker, "link": link, "writer": writer}[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What people mistype gets the answer that helps."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+from lab_day import DAY, ONE, ROOT, enforcer
+
+
+@pytest.mark.parametrize(
+    ("typed", "code", "told"),
+    [
+        ("stauts", 2, "did you mean status?"),
+        ("policy chek", 2, "did you mean check?"),
+        ("policy check --strcit", 2, "usage: enforcer policy check"),
+        ("audit --sicne 2h", 2, "did you mean --since?"),
+        ("audit --effect refused", 2, "did you mean refuse?"),
+        ("audit sumary", 2, "did you mean summary?"),
+        ("audit ready", 2, "enforcer audit ready RULE"),
+        ("audit summary -f", 2, "--follow does not go with summary"),
+        ("audit -n -5", 2, "'-5' is no count"),
+        ("audit --until soon", 2, "--until 'soon' is no time"),
+        ("audit --since 1h --until 2h", 2, "before --since"),
+        ("audit --columns tiem", 2, "did you mean time?"),
+        ("audit --rule nope", 0, "no record fits --rule nope; the latest records have db"),
+        ("audit --holder node2", 0, "did you mean node-2?"),
+        ("audit timeline nope", 1, "no record is about nope"),
+        ("audit ready webb", 1, "did you mean web?"),
+        ("help", 0, "usage: enforcer "),
+        ("help policy replay", 0, "usage: enforcer policy replay"),
+        (f"policy check --dir {DAY}", 0, "4 rules"),
+        (f"policy show {DAY}", 0, "no-9p"),
+    ],
+)
+def test_a_command(typed, code, told):
+    said = enforcer(*typed.split(), *(("--file", ONE) if typed.startswith("audit") else ()))
+    assert said.code == code and told in said.out + said.err, said
+
+
+@pytest.mark.parametrize(
+    ("verb", "text", "told"),
+    [
+        ("config", "[store]\nttl = 30", 'Write "30s"'),
+        ("config", '[store]\nttl = 300\nrenew = "60s"', 'Write "300s"'),
+        ("config", '[store]\nkind = "etcd"\nendpoints = "http://192.0.2.1:2379"', "a list"),
+        ("policy", '[[rule]]\nid = "a"\non = "mount"\nerrno = "EFOO"', "Use EBUSY, EPERM"),
+        ("policy", '[[rule]]\nid = "a"\non = "mount"\nerrno = "erofs"', '"EROFS"'),
+    ],
+)
+def test_one_mistake_in_a_file_is_told_once(tmp_path, verb, text, told):
+    (tmp_path / "file").write_text(text)
+    said = enforcer(verb, "check", tmp_path / "file")
+    (line,) = [line for line in (said.out + said.err).splitlines() if "file:" in line]
+    assert told in line
+
+
+def test_a_disk_that_is_not_there_is_no_disk_error(tmp_path):
+    assert "check the name" in enforcer("sanlock", "init", tmp_path / "nope").err
+
+
+def test_a_page_is_not_written_over_a_log(tmp_path):
+    (log := tmp_path / "log").write_bytes(ONE.read_bytes())
+    assert enforcer("audit", "--html", log, "--file", ONE).code == 2 and log.read_bytes() == ONE.read_bytes()
+
+
+def test_who_follows_a_log_that_is_not_there_is_told_so_and_gets_it_when_it_comes(tmp_path):
+    words = [sys.executable, "-m", "enforcer.cli.main", "audit", "-f", "--file", tmp_path / "log"]
+    with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:
+        try:
+            assert "there is no audit log" in child.stdout.readline()
+            (tmp_path / "log").write_bytes(ONE.read_bytes())
+            assert any("REFUSE" in line for line in child.stdout)
+        finally:
+            child.kill()

@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Steps before a mount, played under a systemd of their own (``lab_systemd``), which has no D-Bus."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+from lab_umount import runs
+
+from enforcer.policy.steps import Step, StepKind
+from enforcer.workflow.preparing.commands import Commands
+from enforcer.workflow.preparing.run import Run
+from enforcer.workflow.preparing.runs import Runs
+from enforcer.workflow.preparing.work import work_of
+
+
+def steps(where: Path) -> dict[str, Any]:
+    """A unit with what it needs, a program that leaves a server behind, and a unit that runs already."""
+    server = where / "server"
+    server.write_text(f"#!/bin/sh\nsetsid sleep 1000 >/dev/null 2>&1 &\necho $! >{where}/pid\n")
+    server.chmod(0o755)
+    wanted = [
+        Step(StepKind.UNIT, ("san.service",)),
+        Step(StepKind.RUN, (str(server),)),
+        Step(StepKind.UNIT, ("scene.service",)),
+    ]
+
+    async def play() -> dict[str, Any]:
+        run = Run([work_of(step, {}) for step in wanted], Commands(), Runs(where, lambda *_: None, lambda _: False))
+        await run.go()
+        during, pid = runs("san.service", "login.service", "scene.service"), int((where / "pid").read_text())
+        cgroup = Path(f"/proc/{pid}/cgroup").read_text()
+        left = await run.take_back()
+        after = runs("san.service", "scene.service")
+        units = sorted(run.units)
+        return {
+            "why": run.failure,
+            "during": [*during],
+            "cgroup": cgroup,
+            "left": left,
+            "after": [*after],
+            "units": units,
+        }
+
+    return asyncio.run(play())
+
+
+def failing(where: Path) -> dict[str, Any]:
+    async def play() -> str:
+        run = Run(
+            [work_of(Step(StepKind.UNIT, ("broken.service",)), {})],
+            Commands(),
+            Runs(where, lambda *_: None, lambda _: False),
+        )
+        await run.go()
+        return run.failure
+
+    return {"why": asyncio.run(play())}

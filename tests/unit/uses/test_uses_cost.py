@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A look at a thousand processes takes a thousand times what it takes for one, and no more."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from pathlib import Path
+from types import FrameType
+
+from tools.scaling import uses
+
+MOST_CALLS = 5 * uses.FILES + 50  # for one process: open, read, read, close and a path for each file
+
+
+def calls(root: Path) -> int:
+    """How many calls of the os module a look takes, in all threads."""
+    counted = 0
+
+    def count(frame: FrameType, event: str, called: object) -> None:
+        nonlocal counted
+        counted += event == "c_call" and getattr(called, "__module__", "") == os.open.__module__
+
+    threading.setprofile(count)
+    sys.setprofile(count)
+    try:
+        answer = uses.look(root)
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)  # type: ignore[arg-type]
+    assert sum(owner.count("writing") for owner in answer.owners) == len(list((root / "proc").glob("[0-9]*")))
+    return counted
+
+
+def test_the_work_grows_with_the_number_of_processes_and_no_faster(tmp_path: Path) -> None:
+    uses.make(tmp_path / "few", 10)
+    uses.make(tmp_path / "many", 110)
+    few, many = calls(tmp_path / "few"), calls(tmp_path / "many")
+    assert few > 10 * uses.FILES
+    assert many - few <= 100 * MOST_CALLS

@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The daemon records what the views need: what its policy went by, and the ends of leases."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from lab_court import BROKEN, LOCAL, ONLY_SWAP, mount
+from lab_node import ME, SAN, SECOND, B
+
+from enforcer.audit.line import decoder
+from enforcer.audit.record import Origin, build
+from enforcer.daemon.lease_records import LeaseRecords
+from enforcer.history.replay import JudgedLine, Replaying
+from enforcer.model.escape import to_json
+from enforcer.model.lease import Lease
+from enforcer.model.lifecycle import Phase, State
+from enforcer.model.resource import Mode
+from enforcer.policy.rules import RuleMode, RuleVerdict
+from enforcer.workflow.leasing.holdings import Held
+
+
+@pytest.mark.parametrize("dev", [SECOND, LOCAL, BROKEN])
+@pytest.mark.parametrize("rule", [SAN, ONLY_SWAP, replace(SAN, verdict=RuleVerdict.REFUSE, mode=RuleMode.AUDIT)])
+def test_a_record_is_enough_to_come_to_the_same_verdict(court, rule, dev):
+    court.rules(rule)
+    intent, verdict = court.judge(mount(dev))
+    (line,) = decoder(JudgedLine)(to_json(build(Origin("node", "boot"), intent, verdict)).encode())
+    replaying = Replaying(court.node.policy)
+    replaying.take([line])
+    assert (replaying.result().judged, replaying.result().older, replaying.result().changes) == (1, 0, [])
+    assert replaying.decision(line, line.judged).rule == verdict.rule
+
+
+@pytest.mark.parametrize(
+    ("phases", "given_back"),
+    [
+        ([Phase.LIVE, Phase.CLOSING, None], True),
+        ([Phase.LIVE, Phase.CLOSING, Phase.LIVE, Phase.TAKEN_OVER, None], False),
+    ],
+)
+def test_the_end_of_a_lease_has_one_record(phases, given_back):
+    told = []
+    records = LeaseRecords(lambda _kind, _sentence, facts: told.append(facts))
+    for phase in phases:
+        records.hear({B: Held(Lease(B, Mode.EX, ME, 7, ""), State(phase))} if phase else {}, [B])
+    assert [(each["token"], bool(each["until"])) for each in told] == [(7, given_back)]

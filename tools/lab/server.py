@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A server as a site has it: Debian with systemd and udev, an iSCSI target on another machine, etcd, and
+mount-enforcer as ``make install`` leaves it.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from tools.lab import debian, iscsi
+from tools.lab.debian import Debian
+from tools.lab.etcd import EtcdServer
+from tools.lab.images import CHECKOUT
+from tools.lab.lab import Lab
+
+PACKAGES = (
+    *("busybox-static", "crun", "podman"),
+    *("libvirt-clients", "libvirt-daemon-system", "qemu-system-x86", "systemd-container"),
+    *("lvm2", "open-iscsi", "postgresql", "python3-venv"),
+)
+NOT_AT_BOOT = "libvirtd.service libvirt-guests.service podman.service podman-restart.service podman-auto-update.service"
+NETWORK = "[Match]\nMACAddress={mac}\n[Network]\nAddress={address}\nLinkLocalAddressing=no\n"
+SETTINGS = """
+[node]
+name = "node-1"
+[store]
+kind = "etcd"
+cluster = "lab"
+endpoints = {endpoints}
+ttl = "60s"
+[keeper]
+progress_timeout = "20s"
+"""
+# An emulated CPU needs more than systemd grants by default.
+PATIENT = {
+    "/etc/systemd/system.conf.d/lab.conf": "[Manager]\nDefaultDeviceTimeoutSec=600\nDefaultTimeoutStartSec=600\n",
+    "/etc/systemd/system/enforcerd.service.d/lab.conf": "[Service]\nTimeoutStartSec=600\n",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """It knows the target of ``iscsi``, and is not logged in. Our units are enabled, and not started yet."""
+
+    node: Debian
+    etcd: EtcdServer
+
+
+@contextmanager
+def server(release: str = "trixie", kernel: str = "6.12") -> Iterator[Server]:
+    """Raises ImageError, LostVM, CommandFailed."""
+    installed = debian.image(release, PACKAGES)
+    lab = Lab(kernel, 2, peer_network=True)
+    networks = lab.nodes.pop(0).networks  # the server takes the place of the first node
+    lab.prepare()
+    with debian.machine_in(lab, installed, networks) as node:
+        assert lab.etcd is not None
+        iscsi.export(lab.nodes[0])
+        for network in networks:
+            node.put(
+                f"/etc/systemd/network/{network.name}.network", NETWORK.format(mac=network.mac, address=network.address)
+            )
+        for path, text in PATIENT.items():
+            node.put(path, text)
+        node.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.2026-11.lab:node1\n")
+        node.put("/etc/enforcer/enforcer.toml", SETTINGS.format(endpoints=json.dumps(lab.etcd_urls)))
+        node.run(
+            f"systemctl --no-reload disable {NOT_AT_BOOT}; systemctl enable --now systemd-networkd", 300, check=True
+        )
+        _install(node)
+        node.run(f"iscsiadm -m discovery -t sendtargets -p {iscsi.PORTAL}", 120, check=True)
+        yield Server(node, lab.etcd)
+
+
+def _install(node: Debian) -> None:
+    """The wheel is built here, where that takes seconds."""
+    place = node.workdir
+    build = [sys.executable, "-m", "pip", "-q", "wheel", str(CHECKOUT), "--no-deps", "-w", str(place)]
+    subprocess.run(build, check=True)
+    wheel = next(place.glob("*.whl"))
+    node.put(f"/root/{wheel.name}", wheel.read_bytes())
+    debian.clone(node)
+    where = {"PREFIX": "/opt/mount-enforcer", "PYTHON": "/usr/bin/python3", "PIP_COMPILE": "false"}
+    node.run(f"{debian.CLONE}/tools/install.sh /root/{wheel.name}", 900, check=True, env=where)
+    node.run("systemctl enable enforcer-revoker enforcer-keeper enforcerd enforcer-drain", 120, check=True)

@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A node of a made-up fleet: the daemon's own rounds, and the keeper's session, against a real etcd.
+
+It has no kernel and no disks, and no processes of its own, so a thousand of them fit into one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from enforcer.cluster.etcd.session import EtcdSession
+from enforcer.cluster.etcd.store import EtcdStore
+from enforcer.cluster.view import NoCluster
+from enforcer.daemon.covered_uses import CoveredUses
+from enforcer.daemon.neighbours import Neighbours
+from enforcer.daemon.reconcile import Reconciler
+from enforcer.model.lease import Claim, Granted, Holder
+from enforcer.model.resource import ResourceId, UseKind
+from enforcer.policy.rules import Defaults, Match, Policy, Rule
+from enforcer.storage.identity import Identities
+from enforcer.storage.system import SystemDevices
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.lease_reservations import Reservations
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing.conflicts import Conflicts
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.requests.consent import Consent
+from tools.scaling.machine import BlankDisks
+from tools.scaling.no_kernel import DictTables
+from tools.scaling.traffic import CountingClient
+
+TTL_S = 600  # one process plays all nodes, and is not back in time for a session of 30 s
+WITHIN_S = 30.0
+ALL = Rule("san", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("wwn-*",)))
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """Where the nodes are."""
+
+    endpoints: tuple[str, ...]
+    cluster: str
+    root: Path  # what every node sees of its disks (tools/scaling/machine.py)
+
+
+class Member:
+    """A node that lives, and has told which LUNs it sees."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.holder = Holder(name, name.rjust(36, "0"), name.rjust(32, "0"))
+        self.client = CountingClient(site.endpoints, node=name, per_try_s=WITHIN_S)
+        self.session = EtcdSession(self.client, site.cluster, self.holder, ttl_s=TTL_S)
+        self.store = EtcdStore(
+            self.client, site.cluster, self.holder, session=lambda: self.session.facts, ttl_s=float(TTL_S)
+        )
+
+    async def join(self, luns: frozenset[str]) -> None:
+        await self.session.open()
+        await self.store.publish(luns, "d" * 64)
+
+    async def take(self, lun: str) -> int:
+        """Lease it; the token."""
+        claims = frozenset({Claim(ResourceId(lun))})
+        granted = await self.store.acquire(claims, {"fstype": "ext4"}, budget_s=WITHIN_S)
+        assert isinstance(granted, Granted), granted
+        return granted.token
+
+    async def give(self, lun: str, token: int) -> None:
+        await self.store.release(frozenset({ResourceId(lun)}), token)
+
+    async def use(self, lun: str) -> None:
+        """As a mount and an umount do: every other node learns of both."""
+        await self.give(lun, await self.take(lun))
+
+
+class Daemon(NamedTuple):
+    """The parts of a node's daemon that are measured."""
+
+    reconciler: Reconciler  # what it does every few seconds
+    state: StoreState  # what it thinks of the store
+    devices: Devices
+    leases: Leases
+
+
+def daemon_of(member: Member, site: Site) -> Daemon:
+    """With all that these parts need."""
+    tables, disks = DictTables(), BlankDisks(root=site.root)
+    policy = CurrentPolicy(Policy(rules=(ALL,), defaults=Defaults(), generation=1))
+    devices = Devices(
+        tables,
+        Identities(site.root, node=member.holder.node),
+        policy=policy,
+        system=lambda **_: SystemDevices({}),
+        deadline=True,
+    )
+    devices.rescan()
+    uses, state = Uses(tables, disks), StoreState()
+    reserved = ReservedLuns((), site.root, member.holder.boot_id)
+    reservations = Reservations(devices, member.store, member.holder, disks, reserved, uses.of)
+    leases = Leases(LeaseClient(member.store, member.holder, lambda: None), devices, uses, disks, reservations)
+    uncounted = UncountedUses(devices, uses, disks)
+    conflicts = Conflicts(member.store.board(), devices, member.holder, lambda *_: None)
+    covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)
+    neighbours = Neighbours(
+        member.store,
+        devices,
+        policy,
+        here=member.holder.node,
+        session=lambda: member.session.facts,
+        cache=site.root / f"seen-{member.holder.node}.json",
+    )
+    reconciler = Reconciler(devices, leases, neighbours, uncounted, covered, state)
+    return Daemon(reconciler, state, devices, leases)

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A gate without a kernel, for whoever wants the daemon and no virtual machine: its tables are dictionaries."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from typing import Any, cast
+
+from enforcer.daemon.gate import Gate
+from enforcer.kernel.tables import Tables
+from enforcer.policy.rules import Policy
+
+NAMES = ("guard", "ledger", "closes", "tasks", "params", "asks", "config", "selves", "stats", "deadline", "supers")
+
+
+class DictTable(dict[int, Any]):
+    """One table of the kernel; the key is the number, as bytes or not."""
+
+    def get(self, key: int | bytes, default: Any = None) -> Any:
+        return super().get(int.from_bytes(key, "little") if isinstance(key, bytes) else key, default)
+
+    def put(self, key: int, value: Any) -> None:
+        self[key] = value
+
+    def delete(self, key: int) -> bool:
+        return self.pop(key, None) is not None
+
+    def each_key(self) -> Iterator[bytes]:
+        for key in list(self):
+            yield key.to_bytes(8, "little")
+
+
+class DictTables(Tables):
+    """All that a daemon reads and writes."""
+
+    def __init__(self) -> None:
+        for name in NAMES:
+            setattr(self, name, DictTable())
+        self.types: dict[str, object] = {}
+
+    def fstype(self, name: str, handling: object) -> None:
+        self.types[name] = handling
+
+    def fstype_names(self) -> set[str]:
+        return set(self.types)
+
+
+class NoKernel:
+    """Takes every verdict, and never asks for one."""
+
+    def __init__(self) -> None:
+        self.tables = DictTables()
+        self.adopted = False
+
+    @asynccontextmanager
+    async def in_force(self) -> AsyncIterator[Gate]:
+        """For ``assembly.put_together``."""
+        yield cast(Gate, self)
+
+    def answer(self, unique: int, value: bytes) -> None: ...
+
+    async def serve(self, _answers: object, _handle: object, *, lost: Callable[[str], None]) -> None: ...
+
+    async def enforce(self, _policy: Policy) -> None: ...
+
+    async def watch(self) -> None: ...
+
+    def status(self) -> dict[str, object]:
+        return {}
