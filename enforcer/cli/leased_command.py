@@ -27,7 +27,6 @@ ANSWER_S = 60.0  # beyond the time that the holder is waited for; a command has 
 AGAIN_S = 1.0
 RELEASE_S = 20.0
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
-KILLED_S = 0.1
 
 
 def ask_for(socket: Path, request: Mapping[str, object], wait_s: float) -> Mapping[str, object]:
@@ -65,9 +64,10 @@ class LeasedCommand:
         try:
             status = self._until_it_ends(self._start(before))
         finally:
-            lost = self._is_lost()
+            lost = groups.is_lost(self._group)
             self._end_rest()
-            self._give_back()
+            if not lost:  # or the store is out of reach, and the news must not wait for it
+                self._give_back()
         if lost:
             raise LeaseLost(
                 f"the lease {for_terminal(self._name)} was lost, so the command was killed",
@@ -96,13 +96,7 @@ class LeasedCommand:
             number = signal.sigwait(self._ending | {signal.SIGCHLD})
             if number != signal.SIGCHLD:
                 return 128 + number
-        if status == -signal.SIGKILL:
-            time.sleep(KILLED_S)  # whoever kills for a lost lease removes the group next
         return status if status >= 0 else 128 - status
-
-    def _is_lost(self) -> bool:
-        """Nobody else removes the group before the lease is given back."""
-        return not self._group.exists()
 
     def _end_rest(self) -> None:
         """Whatever the command has left, or all of it: SIGTERM, and SIGKILL after a while or when told to end again."""
@@ -118,5 +112,5 @@ class LeasedCommand:
         try:
             Client(self._socket, timeout=RELEASE_S).ask("lease-release", {"name": self._name, "token": self._token})
         except EnforcerError as error:
-            if not self._is_lost():
+            if not groups.is_lost(self._group):
                 sys.stderr.write(f"enforcer: enforcerd gives the lease back later: {for_terminal(str(error), 2048)}\n")

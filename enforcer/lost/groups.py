@@ -21,6 +21,7 @@ from enforcer.model.errors import EnforcerError
 
 PREFIX = "enforcer-lease-"
 POLL_S = 0.005
+LOST = "user.enforcer.lost"  # an extended attribute of the group; cgroup2 has those since Linux 5.7
 _TABLE = Path("/proc/self/mountinfo")
 
 
@@ -77,6 +78,20 @@ def kill(group: Path) -> None:
     """SIGKILL to all of it. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         (group / "cgroup.kill").write_text("1")
+
+
+def mark_lost(group: Path) -> None:
+    """Tell the owner of the group why its command is about to be killed."""
+    with contextlib.suppress(OSError):  # the kill must follow in any case
+        os.setxattr(group, LOST, b"1")
+
+
+def is_lost(group: Path) -> bool:
+    """True if the group is marked as lost, or gone."""
+    try:
+        return LOST in os.listxattr(group)
+    except OSError:
+        return not group.exists()
 
 
 def empty(group: Path) -> bool:

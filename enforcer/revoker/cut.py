@@ -202,6 +202,7 @@ class Revoker:
     def _end(self, ending: tuple[Path, ...], end_ns: int) -> None:
         """All of these commands, the last one no later than the first. Ends with an error if the time is over."""
         for group in ending:
+            groups.mark_lost(group)
             with contextlib.suppress(OSError):
                 groups.kill(group)
         until_s = time.monotonic() + (end_ns - boot_ns()) / 1e9

@@ -154,8 +154,11 @@ def test_without_a_quorum_mounts_are_refused_and_the_kernel_stops_by_itself(
     assert refused.rc == 1 and "errno 16 " in refused.out, "without a daemon it is refused at once"
     story.works(one, f"umount {ways.MOUNT_POINT}")
 
-    etcd.start()
+    # The new leader gives each session one TTL. An emulated keeper may need longer than that to start.
+    story.works(one, ": >/run/keeper.log")
     cluster.start(one)
+    pace.until(120, lambda: "not renewed" in one.run("cat /run/keeper.log").out, "the keeper does not try")
+    etcd.start()
     cluster.ready(one)
     cluster.ready(two)
     assert sessions(etcd) == before, "the members count from new, and both keepers went on in time"

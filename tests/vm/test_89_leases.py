@@ -58,8 +58,9 @@ def test_a_command_is_dead_before_the_other_side_of_a_cut_link_runs_it(
     pace.until(cluster.ttl_s + 30, lambda: stamps(two), "the other node does not take over")
     ended, began = stamps(one)[-1] + offsets(cluster, one)[1], stamps(two)[0] + offsets(cluster, two)[0]
     assert ended < began, f"{(ended - began) / 1e9:.1f} s too late"
+    pace.until(10, lambda: "was lost" in one.run("cat /run/lease.log").out, "the user is not told")
     one.link(True)
     time.sleep(1)
-    assert stamps(one)[-1] + offsets(cluster, one)[0] < began and "was lost" in one.run("cat /run/lease.log").out
+    assert stamps(one)[-1] + offsets(cluster, one)[0] < began
     released = cluster.ask(two, "lease-release", name="job")
     assert released == {"name": "job", "lost": False}

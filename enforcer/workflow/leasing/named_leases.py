@@ -238,6 +238,7 @@ class NamedLeases:
             groups.ask_to_end(group)
         while not groups.remove(group):
             if boot_ns() >= kill_ns:
+                groups.mark_lost(group)
                 groups.kill(group)
             if boot_ns() >= kill_ns + int(KILLED_S * 1e9) and kill_ns:
                 raise TimeoutError("its command was killed, and does not end")

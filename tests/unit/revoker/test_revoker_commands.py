@@ -74,3 +74,15 @@ def test_it_tells_the_daemon_that_it_ends_commands(machine: Machine) -> None:
     machine.turns()
     beat = read_beat(machine.root / "run")
     assert beat is not None and beat.ends_groups
+
+
+def test_the_owner_of_a_command_can_tell_the_loss_before_the_group_is_gone(machine: Machine, monkeypatch) -> None:
+    group = make_group()
+    monkeypatch.setattr(groups, "remove", lambda group: True)  # as if the revoker had no CPU after the kill
+    promise(machine, group)
+    assert not groups.is_lost(group)
+    machine.deadline(0)
+    machine.turns(1)
+    assert groups.is_lost(group)
+    group.rmdir()
+    assert groups.is_lost(group)
