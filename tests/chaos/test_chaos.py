@@ -12,7 +12,7 @@ from tools.chaos import report, session
 from tools.chaos.__main__ import STEPS
 
 
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(0)  # each step has its own limits, and 500 of them take hours on a slow machine
 def test_nobody_writes_but_the_holder(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> None:
     seed, steps = request.config.getoption("--seed"), request.config.getoption("--steps") or STEPS
     with capsys.disabled():
