@@ -20,7 +20,6 @@ static __always_inline struct enf_ask *new_ask(__u32 op)
 	__u32 zero = 0, tid = bpf_get_current_pid_tgid();
 	struct task_struct *me = (void *)bpf_get_current_task();
 	struct enf_ask *blank = bpf_map_lookup_elem(&blank_ask, &zero), *a;
-	struct pt_regs *regs;
 
 	if (!blank || bpf_map_update_elem(&asks, &tid, blank, BPF_ANY))
 		return NULL;
@@ -37,8 +36,7 @@ static __always_inline struct enf_ask *new_ask(__u32 op)
 	a->start_ns = BPF_CORE_READ(me, start_boottime);
 	a->mount_ns = BPF_CORE_READ(me, nsproxy, mnt_ns, ns.inum);
 	a->cgroup_id = bpf_get_current_cgroup_id();
-	regs = (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
-	a->syscall_nr = BPF_CORE_READ(regs, orig_ax);
+	a->syscall_nr = call_number(task_registers());
 	bpf_get_current_comm(a->comm, sizeof(a->comm));
 	return a;
 }

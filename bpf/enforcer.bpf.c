@@ -6,6 +6,7 @@
  *           file_ioctl                                       from which a lease can be acquired
  *   guard   cgroup/dev, fentry/fexit bdev_file_open_by_dev   knows exact dev_t, never sleeps, trusts only the table
  *   ledger  file_open, file_free_security, superblocks       what is in use, so that a lease outlives the use
+ *   protect bpf, pins, mounts, signals, the tracing switch   keeps accidents from taking the gate out of force
  *
  * A tracing program that is preempted makes the same program be skipped for the next task on that CPU (seen on 6.18,
  * within seconds).  So no refusal and no count hangs on one alone: claims by files are judged and counted in LSM
@@ -17,6 +18,7 @@
 #include "guard.h"
 #include "ledger.h"
 #include "supers.h"
+#include "protect.h"
 
 char LICENSE[] SEC("license") = "GPL";
 
@@ -30,6 +32,7 @@ struct enf_constants {
 	enum enf_ask_flag ask_flag;
 	enum enf_event_kind event_kind;
 	enum enf_alarm alarm;
+	enum enf_part_kind part_kind;
 	enum enf_event_flag event_flag;
 };
 

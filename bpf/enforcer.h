@@ -4,7 +4,7 @@
 #ifndef ENFORCER_H
 #define ENFORCER_H
 
-#define ENF_ABI 9
+#define ENF_ABI 10
 
 #define ENF_PATH_BYTES 1024 /* a longer source or target is flagged, not guessed: PATH_MAX would cost 8 KiB a task */
 #define ENF_FSTYPE_BYTES 32 /* longest name in /proc/filesystems is under 16 */
@@ -14,7 +14,8 @@
 #define ENF_OPENS 4         /* block device opens nest: a driver's open that opens its lower device */
 #define ENF_EARLY 16        /* members of one filesystem that are opened before its ask */
 #define ENF_PARAMS 8        /* options of one mount that name devices; btrfs may list members */
-#define ENF_SELVES 4        /* enforcerd, keeper, and their successors during an upgrade */
+#define ENF_SELVES 4        /* enforcerd, keeper, revoker, upcall anchor */
+#define ENF_UNLOCK_S 86400  /* the protection is never off for longer */
 
 enum enf_op { /* which gate asks */
 	ENF_OP_SB_MOUNT = 1,
@@ -72,6 +73,17 @@ enum enf_event_kind {
 	ENF_EV_NO_ANSWER = 10, /* a gate asked and nobody answered: the fail-mode decided */
 	ENF_EV_ALARM = 11,     /* something that must not happen did; mode holds enum enf_alarm */
 	ENF_EV_NO_DEVICE = 12, /* the source of a mount is not there; struct enf_missing */
+	ENF_EV_PROTECTED = 13, /* somebody was kept from harming the gate; mode holds enum enf_part_kind */
+	ENF_EV_UNLOCKED = 14,  /* the protection is off for "mode" seconds */
+};
+
+enum enf_part_kind { /* what is protected, and what its id is */
+	ENF_PART_TABLE = 1,     /* id of the map */
+	ENF_PART_LINK = 2,      /* id of the link */
+	ENF_PART_PINS = 3,      /* inode of a directory on "dev" */
+	ENF_PART_MOUNT = 4,     /* id of the mount that is never used again */
+	ENF_PART_PROCESSES = 5, /* 0: all in the table selves */
+	ENF_PART_TRACING = 6,   /* 0: kernel.ftrace_enabled */
 };
 
 enum enf_alarm {
@@ -109,7 +121,7 @@ struct enf_ask {
 	__u64 asked_ns; /* boot clock */
 	__u64 start_ns; /* start of the task, boot clock: tells a reused TID apart */
 	__u64 cgroup_id;
-	__u64 arg; /* ioctl: user pointer; sb_alloc_security: key of its element in params */
+	__u64 arg; /* ioctl: user pointer; sb_alloc_security, mount_new: key of its element in params */
 	__u64 mount_flags;
 	__u32 op;
 	__u32 tid;
@@ -206,6 +218,18 @@ struct enf_use {
 	__u32 has_holder;
 	__u32 flags; /* enum enf_use_flag */
 	__u32 pad;
+};
+
+struct enf_handover { /* a count of the gate before this one */
+	__u64 file; /* key in uses; 0 if it is about opens in flight */
+	__s64 n;    /* is added to the count: 1 or -1 for a file */
+	struct enf_use use;
+};
+
+struct enf_part { /* key of the table parts */
+	__u32 kind;
+	__u32 dev;
+	__u64 id;
 };
 
 struct enf_super {

@@ -56,8 +56,9 @@ static __always_inline void leave_permit(const char *fstype, __u64 intent, __u32
 	__builtin_memcpy(t->permit_fstype, fstype, sizeof(t->permit_fstype));
 }
 
-SEC("lsm.s/sb_mount")
-int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const char *type, unsigned long flags, void *data, int ret)
+/* The verdict about a mount(2): 0 or -errno.  Its options are in "data", or, once the kernel has parsed them, in the
+ * element of "params" with the key "fc". */
+static __always_inline int judge_mount(const char *dev_name, const struct path *path, const char *type, unsigned long flags, void *data, __u64 fc)
 {
 	char fstype[ENF_FSTYPE_BYTES] = {};
 	struct enf_ask *a;
@@ -65,8 +66,6 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 	int error = 0, answer;
 	long n;
 
-	if (ret)
-		return ret; /* another module has refused already */
 	if (type && passes_at_once(type))
 		return 0; /* a type that touches no device, and no rule names it */
 	if (!enforcing())
@@ -90,6 +89,7 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 	if (data && bpf_probe_read_kernel_str(a->options, sizeof(a->options), data) == sizeof(a->options))
 		a->flags |= ENF_ASK_OPTIONS_CUT;
 	a->mount_flags = flags;
+	a->arg = fc;
 	if (bpf_d_path((struct path *)path, a->target, sizeof(a->target)) < 0)
 		a->target[0] = 0; /* too long: its tail must not pass for the whole */
 	answer = put_ask(a);
@@ -100,6 +100,24 @@ int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const
 		leave_permit(fstype, a->intent, 0, ENF_PERMIT_NO_ANSWER);
 	drop_ask();
 	return bounded(error); /* 0: permitted, and the guard checks the dev_t again */
+}
+
+SEC("lsm.s/sb_mount")
+int BPF_PROG(gate_sb_mount, const char *dev_name, const struct path *path, const char *type, unsigned long flags, void *data, int ret)
+{
+	if (ret)
+		return ret; /* another module has refused already */
+	return judge_mount(dev_name, path, type, flags, data, 0);
+}
+
+/* In place of gate_sb_mount where the kernel has a hook for each mount operation (enforcer/kernel/hooks.py).  The parser
+ * has cut "data" into pieces by now (do_new_mount(), fs/namespace.c). */
+SEC("lsm.s/mount_new")
+int BPF_PROG(gate_mount_new, struct fs_context *fc, const struct path *path, int mnt_flags, unsigned long flags, void *data, int ret)
+{
+	if (ret)
+		return ret; /* another module has refused already */
+	return judge_mount(BPF_CORE_READ(fc, source), path, BPF_CORE_READ(fc, fs_type, name), flags, NULL, (__u64)fc);
 }
 
 static __always_inline bool permit_fresh(struct enf_task *t)

@@ -41,7 +41,7 @@ static __always_inline void report_guard(__u32 kind, __u32 dev, const struct enf
 		return;
 	e->dev = dev;
 	e->error = error;
-	e->syscall_nr = regs ? BPF_CORE_READ(regs, orig_ax) : -1;
+	e->syscall_nr = regs ? call_number(regs) : -1;
 	e->state = q->state;
 	unanswered = (f && f->flags & ENF_FRAME_NO_ANSWER) || (t && t->gate_no_answer);
 	e->intent = unanswered ? (f && f->intent ? f->intent : t ? t->gate_intent : 0) : new_intent();

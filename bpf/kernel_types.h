@@ -22,17 +22,17 @@ struct gendisk;
 typedef struct { int counter; } atomic_t;
 struct block_device { dev_t bd_dev; struct gendisk *bd_disk; atomic_t bd_openers; };
 struct gendisk { struct block_device *part0; };
-struct super_block { dev_t s_dev; unsigned long s_flags; struct file_system_type *s_type; struct block_device *s_bdev; };
+struct super_block { dev_t s_dev; unsigned long s_flags, s_magic; struct file_system_type *s_type; struct block_device *s_bdev; };
 struct inode;
 struct dentry { struct super_block *d_sb; struct inode *d_inode; };
 struct vfsmount { struct super_block *mnt_sb; };
 struct path { struct vfsmount *mnt; struct dentry *dentry; };
 struct nameidata { struct path path; }; /* fs/namei.c */
-struct mount { struct vfsmount mnt; int mnt_id; }; /* fs/mount.h */
+struct mount { struct vfsmount mnt; int mnt_id; __u64 mnt_id_unique; }; /* fs/mount.h */
 struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; };
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
 struct address_space { struct inode *host; };
-struct file { fmode_t f_mode; unsigned int f_flags; struct inode *f_inode; struct address_space *f_mapping; };
+struct file { fmode_t f_mode; unsigned int f_flags; struct inode *f_inode; struct address_space *f_mapping; void *private_data; };
 struct fdtable { unsigned int max_fds; struct file **fd; };
 struct files_struct { struct fdtable *fdt; };
 struct fs_context { struct file_system_type *fs_type; struct dentry *root; const char *source; unsigned int sb_flags; };
@@ -48,7 +48,7 @@ struct nsproxy { struct mnt_namespace *mnt_ns; };
 typedef struct { __u64 val; } kernel_cap_t;
 struct user_namespace { struct user_namespace *parent; };
 struct cred { kernel_cap_t cap_effective; struct user_namespace *user_ns; };
-struct thread_info { __u32 status; };
+struct thread_info { __u32 status; unsigned long flags; };
 struct task_struct {
 	struct thread_info thread_info;
 	int pid;
@@ -56,6 +56,7 @@ struct task_struct {
 	__u64 start_boottime;
 	unsigned long jobctl;
 	struct task_struct *group_leader;
+	struct task_struct *real_parent;
 	struct signal_struct *signal;
 	struct sigpending pending;
 	sigset_t blocked;
@@ -64,7 +65,14 @@ struct task_struct {
 	const struct cred *cred;
 	struct nameidata *nameidata;
 };
+#ifdef __TARGET_ARCH_x86
 struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };
+#else
+struct pt_regs { __u64 regs[31], orig_x0; __s32 syscallno; };
+#endif
+struct kernel_siginfo;
+struct bpf_map { __u32 id; };
+struct bpf_link { __u32 id; };
 
 #pragma clang attribute pop
 
@@ -90,9 +98,17 @@ struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };
 
 #define CAP_SYS_ADMIN 21 /* include/uapi/linux/capability.h */
 #define TS_COMPAT 2	  /* arch/x86/include/asm/thread_info.h: in a 32-bit system call */
+#define TIF_32BIT 22	  /* arch/arm64/include/asm/thread_info.h: a 32-bit program */
 #define X32_BIT 0x40000000
 
 #define NSEC_PER_TICK 10000000 /* USER_HZ is 100 on every architecture: include/asm-generic/param.h */
+
+#define BPF_FS_MAGIC 0xcafe4a11 /* include/uapi/linux/magic.h */
+#define PTRACE_MODE_ATTACH 2	/* include/linux/ptrace.h */
+#define SIGHUP 1		/* include/uapi/asm-generic/signal.h */
+#define SIGINT 2
+#define SIGTERM 15
+#define SIGCONT 18
 
 #define EPERM 1
 #define ENOENT 2

@@ -48,6 +48,35 @@ int BPF_PROG(uncount_file, struct file *file)
 	return 0;
 }
 
+/* enforcerd runs this at an upgrade for what was open before these programs counted (enforcer/kernel/upgrade.py).  User
+ * space cannot add to a count in one step.  Returns 0 or an errno. */
+SEC("syscall")
+int take_over_count(struct enf_handover *old)
+{
+	struct enf_use use = old->use, *there;
+	struct enf_ledger *l = ledger_of(use.dev);
+	__u64 file = old->file;
+	long error;
+
+	if (!l)
+		return EBUSY; /* the table is full */
+	if (!file) {
+		__sync_fetch_and_add(&l->inflight, old->n);
+		return 0; /* enforcerd writes it off once nobody has the device open */
+	}
+	if (old->n < 0) {
+		there = bpf_map_lookup_elem(&uses, &file);
+		if (there && there->since_ns == use.since_ns && !bpf_map_delete_elem(&uses, &file))
+			__sync_fetch_and_add(&l->uses, -1);
+		return 0; /* it was closed while it was handed over */
+	}
+	__sync_fetch_and_add(&l->uses, 1);
+	error = bpf_map_update_elem(&uses, &file, &use, BPF_NOEXIST);
+	if (error)
+		__sync_fetch_and_add(&l->uses, -1);
+	return -error; /* EEXIST: both gates have counted it */
+}
+
 SEC("fentry/bdev_add")
 int BPF_PROG(forget_at_birth, struct block_device *bdev, dev_t dev)
 {

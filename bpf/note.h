@@ -62,7 +62,7 @@ static __noinline int report_missing(struct fs_context *fc, struct enf_frame *f)
 		return 0;
 	}
 	begin_event(&m->event, ENF_EV_NO_DEVICE);
-	m->event.syscall_nr = regs ? (int)regs->orig_ax : -1;
+	m->event.syscall_nr = regs ? call_number(regs) : -1;
 	__builtin_memcpy(m->event.fstype, f->fstype, sizeof(m->event.fstype));
 	if (bpf_probe_read_kernel_str(m->source, sizeof(m->source), fc->source) < 0)
 		m->source[0] = 0;

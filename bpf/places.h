@@ -47,8 +47,6 @@ static __always_inline int judge_partition(struct file *file, unsigned int cmd, 
 	return bounded(error); /* 0: it will lie where the table on the disk has it, or the whole disk is ours */
 }
 
-struct bpf_map;
-
 static long find_map_in_use(struct bpf_map *table, const __u32 *key, struct enf_guard *g, int *error)
 {
 	__u32 dev = *key;

@@ -49,6 +49,15 @@ int BPF_PROG(check_move_mount, const struct path *from_path, const struct path *
 	return check_superblock(from_path->mnt->mnt_sb);
 }
 
+/* In place of check_move_mount where the kernel has a hook for each mount operation. */
+SEC("lsm/mount_move")
+int BPF_PROG(check_mount_move, const struct path *from_path, const struct path *to_path, int ret)
+{
+	if (ret)
+		return ret; /* another module has refused already */
+	return check_superblock(from_path->mnt->mnt_sb);
+}
+
 SEC("lsm.s/sb_remount")
 int BPF_PROG(check_remount, struct super_block *sb, void *mnt_opts, int ret)
 {

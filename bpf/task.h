@@ -8,6 +8,7 @@
 #ifndef TASK_H
 #define TASK_H
 
+#include "calls.h"
 #include "maps.h"
 #include <bpf/bpf_core_read.h>
 #include <bpf/bpf_tracing.h>
@@ -58,17 +59,6 @@ static __always_inline void alarm(__u32 what, __u32 dev)
 	bpf_ringbuf_submit(e, 0);
 }
 
-/* The registers with which this task entered the system call that it is in, or NULL.  ax is -ENOSYS from the entry until
- * the call returns (arch/x86/entry/entry_64.S).  So there are none in a kernel thread or a worker of io_uring, which have
- * no system call (copy_thread(), arch/x86/kernel/process.c), and none for work that a task does on its way back to user
- * space. */
-static __always_inline struct pt_regs *call_registers(void)
-{
-	struct pt_regs *regs = (void *)bpf_task_pt_regs(bpf_get_current_task_btf());
-
-	return regs->ax == (unsigned long)-ENOSYS ? regs : NULL;
-}
-
 /* A number for the system call that this task is in, from its arguments; 0 outside of one.  Two calls in a row may have
  * the same number if they are alike in everything. */
 static __always_inline __u64 this_call(void)
@@ -78,10 +68,10 @@ static __always_inline __u64 this_call(void)
 
 	if (!regs)
 		return 0;
-	mixed = regs->orig_ax;
-	mixed = mixed * CALL_MIX + regs->di;
-	mixed = mixed * CALL_MIX + regs->si;
-	return mixed * CALL_MIX + regs->dx;
+	mixed = call_number(regs);
+	mixed = mixed * CALL_MIX + CALL_ARG1(regs);
+	mixed = mixed * CALL_MIX + CALL_ARG2(regs);
+	return mixed * CALL_MIX + CALL_ARG3(regs);
 }
 
 /* Counts the elements of "tasks", before one is made and after one is gone.  A look at the count is much cheaper than one
@@ -254,7 +244,7 @@ static __always_inline bool sets_option(void)
 {
 	struct pt_regs *regs = call_registers();
 
-	return regs && BPF_CORE_READ(regs, orig_ax) == NR_FSCONFIG && (__u32)BPF_CORE_READ(regs, si) < FSCONFIG_CMD_CREATE;
+	return regs && call_number(regs) == NR_FSCONFIG && (__u32)CALL_ARG2(regs) < FSCONFIG_CMD_CREATE;
 }
 
 /* True in the very table load that the daemon has called a carrier's: multipath has every path open for writing on
@@ -265,8 +255,8 @@ static __always_inline bool loads_carrier(struct enf_task *t)
 
 	if (!t || !t->carrier_arg || !regs)
 		return false;
-	return BPF_CORE_READ(regs, orig_ax) == NR_IOCTL && (BPF_CORE_READ(regs, si) & 0xff) == DM_TABLE_LOAD_CMD &&
-	       (BPF_CORE_READ(regs, si) >> 8 & 0xff) == DM_IOCTL && BPF_CORE_READ(regs, dx) == t->carrier_arg;
+	return call_number(regs) == NR_IOCTL && (CALL_ARG2(regs) & 0xff) == DM_TABLE_LOAD_CMD &&
+	       (CALL_ARG2(regs) >> 8 & 0xff) == DM_IOCTL && CALL_ARG3(regs) == t->carrier_arg;
 }
 
 /* True while mount.ocfs2 hands the heartbeat its device: a write(2) to configfs (o2hb_region_dev_store(),
@@ -275,7 +265,7 @@ static __always_inline bool starts_heartbeat(struct enf_task *t, __u32 dev)
 {
 	struct pt_regs *regs = call_registers();
 
-	return t && t->heartbeat_dev == dev && regs && BPF_CORE_READ(regs, orig_ax) == NR_WRITE;
+	return t && t->heartbeat_dev == dev && regs && call_number(regs) == NR_WRITE;
 }
 
 /* System calls that tell the guard or the gate what is going on.  CHECKS_ACCESS: it opens nothing, but the guard is asked
@@ -284,14 +274,13 @@ enum { OTHER = 0, CHECKS_ACCESS = 1, MOUNTS = 2, SWAPS_OFF = 3 };
 
 static __always_inline int syscall_class(void)
 {
-	struct task_struct *me = (void *)bpf_get_current_task();
 	struct pt_regs *regs = call_registers();
 	__u32 nr;
 
 	if (!regs)
 		return OTHER;
-	nr = BPF_CORE_READ(regs, orig_ax);
-	if (BPF_CORE_READ(me, thread_info.status) & TS_COMPAT) { /* arch/x86/entry/syscalls/syscall_32.tbl */
+	nr = call_number(regs);
+	if (in_32_bit_call()) { /* arch/x86/entry/syscalls/syscall_32.tbl */
 		switch (nr) {
 		case 33: case 307: case 439: case 30: case 271: case 299: case 320: case 412:
 			return CHECKS_ACCESS; /* access faccessat faccessat2 utime utimes futimesat utimensat utimensat_time64 */
@@ -348,7 +337,7 @@ static __always_inline bool judged_by_sb_mount(void)
 	struct task_struct *me = bpf_get_current_task_btf();
 	struct pt_regs *regs = call_registers();
 
-	return regs && regs->orig_ax == (me->thread_info.status & TS_COMPAT ? NR_MOUNT_COMPAT : NR_MOUNT) && !me->nameidata &&
+	return regs && call_number(regs) == (in_32_bit_call() ? NR_MOUNT_COMPAT : NR_MOUNT) && !me->nameidata &&
 	       may_mount_devices();
 }
 

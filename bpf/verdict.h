@@ -24,11 +24,10 @@ static __always_inline bool enforcing(void)
 	return c && c->enforce;
 }
 
-static __always_inline bool is_self(void)
+static __always_inline bool is_ours(struct task_struct *task)
 {
-	struct task_struct *me = (void *)bpf_get_current_task();
-	__u32 tgid = bpf_get_current_pid_tgid() >> 32;
-	__u64 start_ticks = BPF_CORE_READ(me, group_leader, start_boottime) / NSEC_PER_TICK;
+	__u32 tgid = BPF_CORE_READ(task, tgid);
+	__u64 start_ticks = BPF_CORE_READ(task, group_leader, start_boottime) / NSEC_PER_TICK;
 
 #pragma unroll
 	for (__u32 i = 0; i < ENF_SELVES; i++) {
@@ -39,6 +38,11 @@ static __always_inline bool is_self(void)
 			return true;
 	}
 	return false;
+}
+
+static __always_inline bool is_self(void)
+{
+	return is_ours((void *)bpf_get_current_task());
 }
 
 /* After an answer the table is asked once more: a permit that waited for its caller may be old. */

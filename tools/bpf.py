@@ -27,22 +27,22 @@ class CompileError(Exception):
     """There is no object; the message is the compiler's, or says what is missing."""
 
 
-def architecture() -> str:
-    """This machine's name in bpf_tracing.h. Raises CompileError."""
-    machine = os.uname().machine
+def architecture(machine: str = "") -> str:
+    """The name in bpf_tracing.h of a machine as ``uname -m`` calls it, or of this one. Raises CompileError."""
+    machine = machine or os.uname().machine
     if machine not in _ARCHITECTURES:
         raise CompileError(f"{machine} is not supported: {', '.join(_ARCHITECTURES)}")
     return _ARCHITECTURES[machine]
 
 
-def flags(root: Path = ROOT) -> list[str]:
+def flags(root: Path = ROOT, machine: str = "") -> list[str]:
     """Everything between ``clang`` and the source. Raises CompileError."""
     result = [
         "-O2",
         "-g",
         "-target",
         "bpf",
-        f"-D__TARGET_ARCH_{architecture()}",
+        f"-D__TARGET_ARCH_{architecture(machine)}",
         "-Wall",
         "-Wextra",
         "-Wno-unused-parameter",  # a hook has the arguments that the kernel gives it
@@ -63,11 +63,11 @@ def _run(command: list[str], root: Path) -> None:
         raise CompileError(done.stderr.strip() or f"{command[0]} failed")
 
 
-def compile_object(output: Path, root: Path = ROOT) -> None:
+def compile_object(output: Path, root: Path = ROOT, machine: str = "") -> None:
     """Write ``output`` whole or not at all. Raises CompileError."""
     with tempfile.TemporaryDirectory(dir=output.parent, prefix=".bpf-") as place:
         draft = Path(place) / output.name
-        _run(["clang", *flags(root), "-c", SOURCE, "-o", str(draft)], root)
+        _run(["clang", *flags(root, machine), "-c", SOURCE, "-o", str(draft)], root)
         if shutil.which("llvm-strip"):
             _run(["llvm-strip", "-g", str(draft)], root)
         draft.rename(output)
@@ -77,12 +77,13 @@ def main(arguments: list[str]) -> int:
     """Returns the exit code."""
     parser = argparse.ArgumentParser(prog="tools/bpf.py", description="Compile bpf/ into one object.")
     parser.add_argument("output", nargs="?", type=Path, default=OBJECT)
-    parser.add_argument("--check", action="store_true", help="compile, and keep nothing")
+    parser.add_argument("--check", action="store_true", help="compile for each architecture, and keep nothing")
     wanted = parser.parse_args(arguments)
     try:
         if wanted.check:
             with tempfile.TemporaryDirectory() as place:
-                compile_object(Path(place) / OBJECT.name)
+                for machine in _ARCHITECTURES:
+                    compile_object(Path(place) / OBJECT.name, machine=machine)
         else:
             compile_object(wanted.output.absolute())
     except (CompileError, OSError) as error:

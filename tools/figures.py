@@ -70,7 +70,8 @@ import sys
 from pathlib import Path
 sys.path.insert(0, checkout)
 from enforcer.kernel.tables import open_pinned
-table = open_pinned(Path(pins)).deadline
+tables = open_pinned(Path(pins))
+table = tables.deadline
 began, renewed = boot_ns(), 0
 spawn("/run/start-keeper")
 while renewed <= began and boot_ns() < began + 60_000_000_000:

@@ -7,7 +7,7 @@ one busy, so the suites after them run two at a time, those that may be cut shor
 the end, for it was said among the lines of others long ago. The last line is the whole outcome, alone: ``N passed, N
 failed``.
 
-A slow machine must not fail a case. So fewer nodes run at a time there. And when something came late, or was refused
+A slow machine must not fail a case. So each pair of nodes has a core. And when something came late, or was refused
 without need, while the nodes were waiting for a CPU, the file runs once more after everything else, with the machine to
 itself: that result counts. The end says which files needed it, and which cases could not be judged or did not run.
 The tier ``all`` is to end in a time that one waits for. What is marked ``full`` and has not begun by then is left out,
@@ -37,7 +37,6 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = "4"  # these wait less, and each process has to load them all
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
-SLOW = 1.5  # on a machine whose cores need this much longer, a suite has one pair of nodes
 STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
 UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no case marked "full" begins later
 ALL_S = 45 * 60  # the tier "all" is to take no longer, also on a slow machine; CI ends it after 90 minutes
@@ -136,7 +135,7 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
 def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
-    Most cases wait most of the time: so several ``pairs`` of nodes share the files, unless the cores are slow.
+    Several ``pairs`` of nodes share the files if there are cores for them. Three pairs on two cores starve each other.
     """
     several = ("-n", str(pairs), "--dist", "loadfile", "--no-loadscope-reorder")
 
@@ -146,7 +145,7 @@ def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
-        share = several if pairs > 1 and pace.slower_here() < SLOW else ()
+        share = several if pairs > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
         return pytest("tests/vm", "--kernel", series, "-m", which, *share)(terminal, more)
 
     return suite

@@ -234,7 +234,20 @@ def _config(parser: Parser) -> None:
     check.add_argument("--json", action="store_true", help="one object: the mistakes, and what is in force")
 
 
+def _unlock(parser: Parser) -> None:
+    parser.add_argument("--minutes", type=float, default=10.0, metavar="N", help="how long (default: 10); 0 ends it")
+    parser.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _setup(parser: Parser) -> None:
+    parser.add_argument("--root", type=path, metavar="DIR", help="put the files below DIR, and change nothing else")
+    parser.add_argument("--prefix", type=path, metavar="DIR", help="with --root: where bin/python3 will be on the node")
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
 def _doctor(parser: Parser) -> None:
+    parser.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
     parser.add_argument("--json", action="store_true", help="one object")
 
 
@@ -301,7 +314,10 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         _policy,
     ),
     "config": ("check enforcer.toml without starting anything", "enforcer config check", _config),
-    "doctor": ("check what enforcement needs of this machine", "enforcer doctor", _doctor),
+    "doctor": ("check the kernel, the settings, the policy and the lease store", "enforcer doctor", _doctor),
+    "selftest": ("try every way to use a scratch device, and see that each is refused", "enforcer selftest", _status),
+    "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
+    "setup": ("after pip install: put units, policy and manual pages in place", "enforcer setup", _setup),
     "witness": (
         "watch the mount family of system calls, and compare them with the audit log",
         "enforcer witness --seconds 3600 --compare",

@@ -75,12 +75,25 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     trouble = bool(kernel.get("misses") or kernel.get("drops"))
     kept = f"{count} programs, {_plain(kernel.get('misses'))} misses, {_plain(kernel.get('drops'))} drops"
     grid.add_row("kernel", cell(kept, "yellow" if trouble else ""))
+    if number(kernel, "unlocked_s"):
+        grid.add_row("", cell(f"UNLOCKED for another {number(kernel, 'unlocked_s')} s", "bold yellow"))
+    _add_versions(grid, data)
     counters = mapping(data, "counters")
     grid.add_row("devices", cell(number(data, "devices")))
     if missing := texts(data, "names_without_disk"):
         grid.add_row("not here", cell(f"disks named in the settings: {', '.join(missing)}"))
     grid.add_row("counters", cell(", ".join(f"{name} {_plain(value)}" for name, value in counters.items())))
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in texts(data, "warnings"))]
+
+
+def _add_versions(grid: Table, data: Mapping[str, object]) -> None:
+    """This daemon's version, and the nodes that have another one."""
+    if text(data, "version"):
+        grid.add_row("version", cell(text(data, "version")))
+    for other in mappings(data, "other_versions"):
+        nodes = texts(other, "nodes")
+        more = f" and {len(nodes) - 8} more" if len(nodes) > 8 else ""
+        grid.add_row("", cell(f"{text(other, 'version')} on {', '.join(nodes[:8])}{more}", "yellow"))
 
 
 def _add_cluster(grid: Table, cluster: Mapping[str, object]) -> None:

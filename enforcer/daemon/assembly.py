@@ -53,6 +53,7 @@ from enforcer.daemon.reconcile import Reconciler
 from enforcer.daemon.recorder import Recorder, recording
 from enforcer.daemon.reload import Configuration, Reload
 from enforcer.daemon.rule_commands import RuleCommands
+from enforcer.daemon.selftest_verb import SelftestVerb
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
 from enforcer.kernel.tables import Tables
@@ -177,7 +178,9 @@ async def put_together(
     stack.push_async_callback(requests.close)
     stack.push_async_callback(tasks.close)
     tasks.start(hotplug.run(), naming.run())  # disks come and change while the first round waits for the store
-    await kernel.serve(requests, to_all(reactions.handle, judge.preparation.heard, mounts.own.hear), lost=tasks.fail)
+    hearers = to_all(reactions.handle, judge.preparation.heard, mounts.own.hear)
+    selftest = SelftestVerb(devices, recorder, settings.paths, hearers)
+    await kernel.serve(requests, selftest.hear, lost=tasks.fail)
     await kernel.enforce(policy.now)  # before anything is waited for that others could hold up
     conflicts = Conflicts(make_board(store), devices, me, recorder.notice)
     reconciler = _make_reconciler(base, devices, leasing, consent, conflicts)
@@ -205,7 +208,12 @@ async def put_together(
         "layers": LayersVerb(own, store, view, conflicts, looking).answer,
         "cluster-mounts": mounts.answer,
     }
-    acting = {**fencing.verbs, **PrepareVerbs(judge.preparation).verbs(), "policy-reload": reload.answer}
+    acting = {
+        **fencing.verbs,
+        **PrepareVerbs(judge.preparation).verbs(),
+        "policy-reload": reload.answer,
+        "selftest": selftest.answer,
+    }
     await _start(_make_control(base, reading, acting, LeaseVerbs(me, store, names)), stack)
 
     back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
@@ -294,7 +302,6 @@ async def _find_devices(base: _Base, kernel: Gate) -> tuple[Devices, DiskNaming]
     if devices.seen_unknown():  # or every disk of this node would be guarded until a lease store answers
         await recall(devices, _seen(base))
     await asyncio.to_thread(devices.rescan)
-    kernel.tables.introduce(0, os.getpid())
     return devices, DiskNaming(devices, names)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
@@ -19,8 +20,11 @@ from enforcer.daemon import probe
 from enforcer.kernel import abi, program
 from enforcer.kernel.events import EventStream, KernelEvent
 from enforcer.kernel.program import Attached
+from enforcer.kernel.protection import Protection, mount_of, parts_of
 from enforcer.kernel.tables import Tables
 from enforcer.kernel.upcall import UpcallServer
+from enforcer.lost.files import read_beat
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.policy.rules import Implicit, Policy
 
@@ -41,7 +45,17 @@ class Answers(Protocol):
 class Gate:
     """Made by :func:`in_force`. Nobody is answered before :meth:`serve`."""
 
-    def __init__(self, attached: Attached, tables: Tables, upcall: UpcallServer, events: EventStream) -> None:
+    def __init__(
+        self,
+        attached: Attached,
+        tables: Tables,
+        upcall: UpcallServer,
+        events: EventStream,
+        run_dir: Path,
+        *,
+        protect: bool,
+    ) -> None:
+        self._protection, self._protect, self._run_dir = Protection(attached.maps), protect, run_dir
         self.tables = tables
         self._attached, self._upcall, self._events = attached, upcall, events
 
@@ -69,7 +83,20 @@ class Gate:
     async def enforce(self, policy: Policy) -> None:
         """From now on refusals count. Raises EnforcerError if the gate does not answer as it is told."""
         self.tables.configure(enforce=1, strict=0, unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
-        await probe.drive()
+        await asyncio.to_thread(self._cover)
+        await probe.drive(self._attached.programs)
+
+    def _cover(self) -> None:
+        """A gate that ends with this process is only there for a trial, and is not protected."""
+        pins = self._attached.pinned if self._protect else None
+        self._protection.cover([*parts_of(pins), mount_of(self._run_dir / abi.UPCALL / abi.SERVED)] if pins else [])
+
+    def _introduce_revoker(self) -> None:
+        """It has no way to the tables itself."""
+        beat = read_beat(self._run_dir)
+        if beat is not None and not beat.silent(boot_ns()):
+            with contextlib.suppress(ProcessLookupError):
+                self.tables.introduce(abi.REVOKER, beat.pid)
 
     def status(self) -> dict[str, object]:
         """For the verb ``status``."""
@@ -82,6 +109,7 @@ class Gate:
                 "drops": int(stats.events_lost),
                 "strict": bool(config.strict),
                 "pinned": self._attached.pinned is not None,
+                **self._protection.status(),
             },
         }
 
@@ -89,6 +117,7 @@ class Gate:
         """For ever: start the anchor anew if it is gone."""
         while True:
             await asyncio.sleep(WATCH_S)
+            self._introduce_revoker()
             try:  # not stat(2): it may ask the server of that file, which is this very loop
                 Path(f"/proc/{self._upcall.anchor_pid}/exe").readlink()
             except OSError:
@@ -100,10 +129,11 @@ class Gate:
     async def _point_at_anchor(self) -> None:
         pid, inode, device = await asyncio.to_thread(self._upcall.identity)
         self.tables.configure(anchor_pid=pid, anchor_ino=inode, anchor_dev=device)
+        self.tables.introduce(abi.ANCHOR, pid)
 
 
 @contextlib.asynccontextmanager
-async def in_force(pins: Path | None, run_dir: Path) -> AsyncIterator[Gate]:
+async def in_force(pins: Path | None, run_dir: Path, *, protect: bool) -> AsyncIterator[Gate]:
     """Load the programs, or take over those that are pinned at ``pins``. What is pinned stays in force at the end.
 
     Raises KernelError, StalePins.
@@ -116,10 +146,11 @@ async def in_force(pins: Path | None, run_dir: Path) -> AsyncIterator[Gate]:
         events = EventStream(attached.maps["events"])
         stack.callback(events.close)
         tables = Tables(attached.maps)
+        tables.introduce(abi.DAEMON, os.getpid())
         nobody = partial(tables.configure, anchor_pid=0, anchor_ino=0, anchor_dev=0)
         nobody()  # the number of a mount that has ended may soon be another filesystem's
         stack.callback(nobody)
-        yield Gate(attached, tables, upcall, events)
+        yield Gate(attached, tables, upcall, events, run_dir, protect=protect)
 
 
 def _let_go(attached: Attached) -> None:

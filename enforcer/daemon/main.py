@@ -76,6 +76,7 @@ def _lock(run_dir: Path) -> int:
 
 
 def _detach(chosen: Settings) -> int:
+    import syslog
     from pathlib import Path
 
     from enforcer.kernel import program
@@ -85,6 +86,8 @@ def _detach(chosen: Settings) -> int:
         there = program.remove_pins(Path(chosen.paths.bpffs))
     finally:
         os.close(lock)
+    if there:
+        syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, "enforcerd --detach has taken the gate out of force")
     print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force")
     return Exit.OK
 
@@ -156,6 +159,9 @@ def _main(arguments: Sequence[str] | None) -> int:
         if verifier and options.verbose:
             sys.stderr.write(verifier)
         return int(error.exit_code)
+    except ImportError as error:
+        sys.stderr.write(f"enforcerd: {for_terminal(str(error), 2048)}\n  hint: install mount-enforcer again\n")
+        return int(Exit.NOT_INSTALLED)
     except OSError as error:
         sys.stderr.write(f"enforcerd: {for_terminal(str(error), 2048)}\n")
         return int(Exit.FAILURE)

@@ -9,8 +9,10 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
 from pathlib import Path
 
+from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look
 from enforcer.model.disk_facts import Published, read
@@ -57,7 +59,7 @@ class Neighbours:
         wanted = (mine, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
-        await self._store.publish(mine.entries(), digest)
+        await self._store.publish(replace(mine, version=__version__).entries(), digest)
         self._published = wanted
         return True
 

@@ -1,38 +1,52 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The self-test before READY: a mount of a type that does not exist must come back with the verdict that we gave.
+"""The short self-test before READY: a mount by each API and an open must come back with the verdict that we gave.
 
-It goes the whole way: the hook, the upcall, the loop, the verdict, the caller's errno. A gate that is attached but
+Each goes the whole way: the hook, the upcall, the loop, the verdict, the caller's errno. A gate that is attached but
 does not reach us would show here and nowhere else until it was too late.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ctypes
+import contextlib
 import errno
+import os
+import stat
+from collections.abc import Collection
+from pathlib import Path
 
-from enforcer.model.errors import EnforcerError
-from enforcer.workflow.requests.self_test import ERRNO, FSTYPE
+from enforcer.kernel import hooks
+from enforcer.kernel.selftest import PHANTOM, PHANTOM_PATH
+from enforcer.kernel.selftest.ways import WAYS, Absent, Subject
+from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+
+WITHIN_S = 30
+_HINT = "enforcer doctor; please report it"
 
 
-def _mount() -> int:
-    libc = ctypes.CDLL(None, use_errno=True)
-    libc.mount(b"probe", b"/", FSTYPE, 0, None)
-    return ctypes.get_errno()
-
-
-async def drive() -> None:
-    """Raises EnforcerError if the gate did not answer as it was told within 10 s."""
+def _holes() -> list[str]:
+    node, found = Path(PHANTOM_PATH), []
+    loaded = Path("/proc/filesystems").read_bytes().split()
+    fstype = next((name for name in (b"ext4", b"xfs", b"vfat") if name in loaded), b"ext4")
+    node.unlink(missing_ok=True)
+    os.mknod(node, stat.S_IFBLK | 0o600, os.makedev(*PHANTOM))
     try:
-        async with asyncio.timeout(10):
-            seen = await asyncio.to_thread(_mount)
+        for way in (way for way in WAYS if way.short):
+            with contextlib.suppress(Absent):
+                if (number := way.tried(Subject(bytes(node), PHANTOM, fstype, b"/"))) != way.errno:
+                    found.append(f"{way.name} is not judged ({errno.errorcode.get(number, number)})")
+    finally:
+        node.unlink()
+    return found
+
+
+async def drive(programs: Collection[str]) -> None:
+    """``programs``: those in force. Raises PrerequisiteMissing for a hole, EnforcerError without an answer, OSError."""
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            holes = await asyncio.to_thread(_holes)
     except TimeoutError as late:
-        raise EnforcerError(
-            "the self-test got no answer within 10 s", hint="enforcer doctor; please report it"
-        ) from late
-    if seen != ERRNO:
-        name = errno.errorcode.get(seen, str(seen))
-        raise EnforcerError(
-            f"the self-test came back with {name}: the gate does not reach the daemon",
-            hint="enforcer doctor; please report it",
-        )
+        raise EnforcerError(f"the self-test got no answer within {WITHIN_S} s", hint=_HINT) from late
+    holes += [f"{hook.program} is not attached" for hook in hooks.plan().attach if hook.program not in programs]
+    if holes:
+        raise PrerequisiteMissing(f"the self-test has found a hole: {'; '.join(holes)}", hint=_HINT)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from enforcer.cluster import claims
+from enforcer.daemon.protection_records import ProtectionRecords
 from enforcer.daemon.recorder import Recorder
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
@@ -55,6 +56,7 @@ class Reactions:
         """``look_soon(dev)``: a device has come or changed."""
         self._devices, self._leases, self._policy = devices, leases, policy
         self._recorder, self._store, self._look_soon = recorder, store_name, look_soon
+        self._protection = ProtectionRecords(recorder)
         self._unanswered: dict[int, Intent] = {}
         self.counts = {"guard_refusals": 0, "guard_would": 0, "alarms": 0, "unanswered": 0}
 
@@ -78,6 +80,8 @@ class Reactions:
                 self._recorder.verdict(self._intent(event, UseKind.UMOUNT), verdict)
             case EventKind.ALARM:
                 self._alarm(event)
+            case EventKind.PROTECTED | EventKind.UNLOCKED:
+                self._protection.hear(event)
 
     def _mount_done(self, event: KernelEvent) -> None:
         if event.intent:

@@ -22,10 +22,12 @@ from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.control import group_id
 from enforcer.daemon.tally import Tally
+from enforcer.kernel.selftest import RECORD
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.lease import Holder
-from enforcer.model.resource import UseKind
+from enforcer.model.resource import DevNum, UseKind
 from enforcer.settings import Settings
+from enforcer.workflow.requests import self_test
 
 log = logging.getLogger(__name__)
 MOST_TELLING = 16
@@ -58,6 +60,9 @@ class Recorder:
 
         The future is done when the caller has been told.
         """
+        if verdict.reason == self_test.REASON:
+            self.self_test(intent.dev, intent.caller.pid)
+            return None
         self.judged(intent, verdict)
         if intent.kind is UseKind.UMOUNT and self._has_its_record(intent.caller.tid, asked=began is not None):
             return None
@@ -96,6 +101,10 @@ class Recorder:
     def notice(self, kind: str, reason: str, facts: Mapping[str, object] | None = None) -> None:
         """A record that is no intent: start, stop, adoption, an alarm."""
         self.log.submit(audit_record.notice(self._origin, kind, reason, facts))
+
+    def self_test(self, dev: DevNum | None, pid: int) -> None:
+        """The record of a refusal that ``enforcer selftest`` has asked for."""
+        self.notice(RECORD, self_test.REASON, {"scratch": str(dev), "pid": pid})
 
     def close(self) -> None:
         """Write what is queued and end."""

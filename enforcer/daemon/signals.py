@@ -15,7 +15,9 @@ from enforcer.settings import Settings
 
 async def serve(chosen: Settings, *, pinned: bool, audit_only: bool) -> None:
     """Until it is told to end. Raises EnforcerError if it cannot start."""
-    gate = in_force(Path(chosen.paths.bpffs) if pinned else None, Path(chosen.paths.run_dir))
+    gate = in_force(
+        Path(chosen.paths.bpffs) if pinned else None, Path(chosen.paths.run_dir), protect=chosen.daemon.protect
+    )
     service = Service(Start(chosen, pinned=pinned, audit_only=audit_only), gate)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

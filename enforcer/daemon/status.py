@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+from enforcer import __version__
 from enforcer.audit.writer import AuditLog
 from enforcer.cluster.store import LeaseStore
 from enforcer.daemon.reactions import Reactions
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.clock import boot_ns
+from enforcer.model.disk_facts import FIRST_VERSION
 from enforcer.model.intent import Intent
 from enforcer.model.lease import Holder
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -31,7 +33,18 @@ def of_daemon(me: Holder, policy: CurrentPolicy, devices: Devices, *, audit_only
         "generation": policy.now.generation,
         "policy_digest": policy.now.digest,
         "devices": len(devices.known),
+        "version": __version__,
+        "other_versions": _other_versions(devices),
     }
+
+
+def _other_versions(devices: Devices) -> list[Section]:
+    """Of the nodes that live or hold leases, as of the last look at the store."""
+    nodes = dict[str, list[str]]()
+    for other in devices.others.neighbours or ():
+        if other.active and other.published.version != __version__:
+            nodes.setdefault(other.published.version or FIRST_VERSION, []).append(other.node)
+    return [{"version": version, "nodes": names} for version, names in sorted(nodes.items())]
 
 
 def of_store(store: LeaseStore, state: StoreState, conflicts: Conflicts) -> Section:

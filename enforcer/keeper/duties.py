@@ -170,7 +170,7 @@ class Keeper:
                 return
             if self._tables is None or inode != self._pinned_as:
                 self._tables, self._pinned_as = open_pinned(self._pins), inode
-                self._tables.introduce(1, os.getpid())
+                self._tables.introduce(abi.KEEPER, os.getpid())
             if deadline_ns is not None:
                 self._tables.deadline.put(0, abi.Deadline(deadline_ns=deadline_ns, renewed_ns=boot_ns()))
         except (EnforcerError, OSError) as error:
@@ -180,6 +180,7 @@ class Keeper:
     async def _watch_daemon(self) -> None:
         while True:
             await asyncio.sleep(1.0)
+            self._write_deadline(None)  # the gate must know us with any store, or it keeps us from ending the daemon
             if not await asyncio.to_thread(self._progress.check):
                 await asyncio.to_thread(self._progress.rescue)
 

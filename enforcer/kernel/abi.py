@@ -11,9 +11,11 @@ from typing import Any
 
 from enforcer.kernel.libbpf import library
 
-ABI = 9
+ABI = 10
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
+UNLOCK_S = 86400
+DAEMON, KEEPER, REVOKER, ANCHOR = range(SELVES)  # places in the table selves
 ASK, PROBE = b"user.enforcer.ask", b"user.enforcer.probe"  # attributes of the anchor; the second is the keeper's
 UPCALL, SERVED = "upcall", "served"  # in the run directory: a directory for root alone, and the mount in there
 
@@ -81,6 +83,17 @@ class EventKind(IntEnum):
     NO_ANSWER = 10
     ALARM = 11
     NO_DEVICE = 12
+    PROTECTED = 13
+    UNLOCKED = 14
+
+
+class PartKind(IntEnum):
+    TABLE = 1
+    LINK = 2
+    PINS = 3
+    MOUNT = 4
+    PROCESSES = 5
+    TRACING = 6
 
 
 class Alarm(IntEnum):
@@ -185,6 +198,14 @@ class Use(C.Structure):
         ("flags", _u32),
         ("pad", _u32),
     )
+
+
+class Handover(C.Structure):
+    _fields_ = (("file", _u64), ("n", _s64), ("use", Use))
+
+
+class Part(C.Structure):
+    _fields_ = (("kind", _u32), ("dev", _u32), ("id", _u64))
 
 
 class Super(C.Structure):
@@ -300,6 +321,8 @@ MIRRORS: dict[str, type[C.Structure]] = {
     "enf_ledger": Ledger,
     "enf_close": Close,
     "enf_use": Use,
+    "enf_handover": Handover,
+    "enf_part": Part,
     "enf_super": Super,
     "enf_self": Self,
     "enf_frame": Frame,
@@ -317,6 +340,7 @@ ENUMS: dict[str, tuple[type[IntEnum] | type[IntFlag], str]] = {
     "enf_fs_handling": (FsHandling, "ENF_FS_"),
     "enf_ask_flag": (AskFlag, "ENF_ASK_"),
     "enf_event_kind": (EventKind, "ENF_EV_"),
+    "enf_part_kind": (PartKind, "ENF_PART_"),
     "enf_alarm": (Alarm, "ENF_ALARM_"),
     "enf_event_flag": (EventFlag, "ENF_EVENT_"),
 }

@@ -39,12 +39,15 @@ _TABLE: dict[str, tuple[Any, list[Any]]] = {
     "bpf_program__attach": (_P, [_P]),
     "bpf_program__attach_cgroup": (_P, [_P, _I]),
     "bpf_program__fd": (_I, [_P]),
-    "bpf_program__pin": (_I, [_P, _S]),
-    "bpf_link__pin": (_I, [_P, _S]),
+    "bpf_program__set_autoload": (_I, [_P, C.c_bool]),
+    "bpf_prog_get_next_id": (_I, [_U32, C.POINTER(_U32)]),
+    "bpf_prog_test_run_opts": (_I, [_I, _P]),
+    "bpf_link__fd": (_I, [_P]),
     "bpf_link__destroy": (_I, [_P]),
     "bpf_map__name": (_S, [_P]),
     "bpf_map__fd": (_I, [_P]),
-    "bpf_map__pin": (_I, [_P, _S]),
+    "bpf_map__reuse_fd": (_I, [_P, _I]),
+    "bpf_obj_pin": (_I, [_I, _S]),
     "bpf_obj_get": (_I, [_S]),
     "bpf_obj_get_info_by_fd": (_I, [_I, _P, C.POINTER(_U32)]),
     "bpf_map_lookup_elem": (_I, [_I, _P, _P]),
@@ -145,6 +148,31 @@ def library() -> Library:
         except AttributeError as missing:
             raise PrerequisiteMissing(f"{path} is too old: {missing}", hint="install libbpf 1.1 or newer") from missing
     raise PrerequisiteMissing("libbpf.so.1 is not installed", hint="apt install libbpf1")
+
+
+def id_of(descriptor: int) -> int:
+    """The id of a table, program or link: the second field of its struct bpf_*_info. Raises KernelError."""
+    info = (C.c_uint32 * 2)()
+    library().check("bpf_obj_get_info_by_fd", descriptor, info, C.byref(_U32(C.sizeof(info))), what="object info")
+    return int(info[1])
+
+
+class _RunOptions(C.Structure):
+    """The beginning of struct bpf_test_run_opts (libbpf, bpf.h)."""
+
+    _fields_ = (
+        ("sz", C.c_size_t),
+        *(("data_in", _P), ("data_out", _P), ("data_size_in", _U32), ("data_size_out", _U32)),
+        *(("ctx_in", _P), ("ctx_out", _P), ("ctx_size_in", _U32), ("ctx_size_out", _U32)),
+        *(("retval", _U32), ("repeat", _I)),
+    )
+
+
+def run_program(descriptor: int, argument: C.Structure | C.c_uint32) -> int:
+    """Run a program of the type ``syscall``, and return its result. Raises KernelError."""
+    options = _RunOptions(sz=C.sizeof(_RunOptions), ctx_in=C.addressof(argument), ctx_size_in=C.sizeof(argument))
+    library().check("bpf_prog_test_run_opts", descriptor, C.byref(options), what="cannot run a kernel program")
+    return int(options.retval)
 
 
 def on_ring_record(handle: Callable[[bytes], None]) -> Any:

@@ -8,31 +8,13 @@ from __future__ import annotations
 import ctypes as C
 import os
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
-from enforcer.kernel import program
-from enforcer.kernel.libbpf import library
+from enforcer.kernel import hooks, program
 from enforcer.model.errors import EnforcerError, PermissionRefused, PrerequisiteMissing
 
-_BTF = Path("/sys/kernel/btf/vmlinux")
-_KFUNCS = (
-    "bpf_get_file_xattr",
-    "bpf_task_from_pid",
-    "bpf_get_task_exe_file",
-    "bpf_put_file",
-    "bpf_task_release",
-)
-_TRACED = (
-    "vfs_get_tree",
-    "lookup_bdev",
-    "bdev_file_open_by_dev",
-    "bdev_add",
-    "put_fs_context",
-)
 _HOOK = "bpf_lsm_file_open"
 _CAPABILITIES = {"CAP_SYS_ADMIN": 21, "CAP_SYS_PTRACE": 19, "CAP_BPF": 39, "CAP_PERFMON": 38}
-_BTF_KIND_FUNC = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,33 +68,20 @@ def _lsm() -> Prerequisite:
     )
 
 
-@cache
-def _btf_numbers() -> dict[str, int]:
-    """The functions that the kernel describes, of those that are looked for. Its types are megabytes: read once."""
-    lib = library()
-    btf = lib.call("btf__parse", os.fsencode(_BTF), None)
-    if not btf:
-        return {}
-    try:
-        found = {
-            name: lib.call("btf__find_by_name_kind", btf, name.encode(), _BTF_KIND_FUNC)
-            for name in (*_KFUNCS, *_TRACED, _HOOK)
-        }
-    finally:
-        lib.call("btf__free", btf)
-    return {name: number for name, number in found.items() if number >= 0}
-
-
-def _btf_functions() -> tuple[list[str], list[str]]:
-    """Which kfuncs and which traced functions are missing."""
-    there = _btf_numbers()
-    return [name for name in _KFUNCS if name not in there], [name for name in _TRACED if name not in there]
+def _tracing() -> Prerequisite:
+    on = _text("/proc/sys/kernel/ftrace_enabled") != "0"
+    sentence = "it is not switched off" if on else "ftrace is switched off, so the kernel would not call the programs"
+    return Prerequisite("ftrace", on, sentence, "sysctl kernel.ftrace_enabled=1")
 
 
 def _functions() -> list[Prerequisite]:
-    if not os.access(_BTF, os.R_OK):
-        return [Prerequisite("BTF", False, f"{_BTF} is not there", "boot a kernel built with CONFIG_DEBUG_INFO_BTF")]
-    kfuncs, traced = _btf_functions()
+    if not os.access(hooks.BTF, os.R_OK):
+        return [
+            Prerequisite("BTF", False, f"{hooks.BTF} is not there", "boot a kernel built with CONFIG_DEBUG_INFO_BTF")
+        ]
+    there, unhooked = hooks.functions(), hooks.plan().missing
+    kfuncs = [name for name in hooks.KFUNCS if name not in there]
+    traced = sorted({hook.function for hook in hooks.HOOKS if not hook.function.startswith(hooks.LSM)} - {"", *there})
     remedy = "boot Linux 6.12 or newer (Debian 13, or Debian 12 with backports)"
     return [
         Prerequisite("BTF", True, "the kernel describes its types"),
@@ -127,6 +96,12 @@ def _functions() -> list[Prerequisite]:
             not traced,
             "every traced function is there" if not traced else f"the kernel lacks {', '.join(traced)}",
             remedy,
+        ),
+        Prerequisite(
+            "hooks",
+            not unhooked,
+            "every way into use has a hook" if not unhooked else f"the kernel lacks {', '.join(unhooked)}",
+            f"{remedy}; if it is newer, upgrade mount-enforcer",
         ),
     ]
 
@@ -164,11 +139,11 @@ _BPF_PROG_LOAD, _TYPE_LSM, _ATTACH_LSM_MAC, _SYS_BPF = 5, 29, 27, {"x86_64": 321
 def _can_load() -> Prerequisite:
     """Load (not attach) a program of two instructions on a hook: the kernel's own word on whether it may be done."""
     name = "LSM programs can be loaded"
-    hook = _btf_numbers().get(_HOOK)
+    hook = hooks.functions().get(_HOOK)
     if hook is None:
         return Prerequisite(name, False, "the kernel has no BPF LSM hooks", "boot a kernel built with CONFIG_BPF_LSM")
     code = C.create_string_buffer(bytes.fromhex("b7000000000000009500000000000000"), 16)  # r0 = 0; exit
-    attributes = _LoadAttr(prog_type=_TYPE_LSM, insn_cnt=2, expected_attach_type=_ATTACH_LSM_MAC, attach_btf_id=hook)
+    attributes = _LoadAttr(prog_type=_TYPE_LSM, insn_cnt=2, expected_attach_type=_ATTACH_LSM_MAC, attach_btf_id=hook.id)
     attributes.insns = C.addressof(code)
     license_text = C.create_string_buffer(b"GPL")
     attributes.license = C.addressof(license_text)
@@ -194,7 +169,7 @@ def check() -> list[Prerequisite]:
     found = [_privileges(), *_functions()]
     if all(p.ok for p in found):  # without these its answer would be about them
         found.append(_can_load())
-    found.append(_lsm())
+    found += [_lsm(), _tracing()]
     found.append(
         Prerequisite(
             "lockdown",

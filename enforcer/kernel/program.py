@@ -3,25 +3,30 @@
 
 Links and tables are pinned, so a daemon that ends (or is killed) leaves the gate closed for guarded devices, and
 the next one adopts what it finds instead of loading again: no live mount notices, no count is lost. What is pinned
-carries the digest of the object that made it; another object does not adopt it silently.
+carries the digest of the object that made it; another object takes over from it (``upgrade.py``).
 """
 
 from __future__ import annotations
 
+import contextlib
 import ctypes as C
+import errno
 import hashlib
+import logging
 import os
 import shutil
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from enforcer.kernel import abi
+from enforcer.kernel import abi, hooks, upgrade
+from enforcer.kernel import pins as pinned
 from enforcer.kernel.libbpf import KernelError, library
-from enforcer.kernel.tables import Table
-from enforcer.model.errors import EnforcerError
+from enforcer.kernel.tables import Table, Tables, start_ticks
+from enforcer.model.errors import EnforcerError, Exit
 
+log = logging.getLogger(__name__)
 CGROUP_ROOT = Path("/sys/fs/cgroup")
-_GUARD_PROGRAM = "guard_device"
 MARKS = (
     "note_get_tree",
     "note_got_tree",
@@ -43,7 +48,9 @@ def object_digest(path: Path) -> str:
 
 
 class StalePins(EnforcerError):
-    """Something is pinned that this object did not make, or only a part of it."""
+    """Something is pinned that this version cannot take over."""
+
+    exit_code = Exit.NOT_INSTALLED  # another start would end in the same way
 
 
 @dataclass(slots=True)
@@ -54,7 +61,7 @@ class Attached:
     programs: dict[str, int]
     pinned: Path | None
     adopted: bool
-    _links: list[int] = field(default_factory=list)
+    _links: dict[str, int] = field(default_factory=dict)
     _object: int = 0
 
     def detach(self) -> None:
@@ -62,7 +69,7 @@ class Attached:
         if self.pinned is not None:
             shutil.rmtree(self.pinned, ignore_errors=True)
         lib = library()
-        for link in self._links:
+        for link in reversed(self._links.values()):
             lib.call("bpf_link__destroy", link)
         self._links.clear()
         if self._object:
@@ -104,114 +111,126 @@ def _recursion_misses(descriptor: int) -> int:
 
 
 def load(path: Path, pins: Path | None) -> Attached:
-    """Adopt what ``pins`` holds, or load ``path``, attach every program and pin all of it.
+    """Bring the object at ``path`` into force: adopt it if it is pinned whole, or else load, attach and pin it.
 
-    ``pins=None`` keeps everything in this process only: it ends with it. Raises KernelError with the verifier's log,
-    or StalePins.
+    What was pinned stays in force until the new programs are. ``pins=None`` keeps everything in this process only: it
+    ends with it. Raises KernelError with the verifier's log, StalePins, OSError.
     """
+    if pins is None:
+        return _load_and_attach(_checked(path))
     digest = object_digest(path)
-    if pins is not None and pins.exists():
-        return _adopt(pins, digest)
-    wrong = abi.mismatches(str(path))
-    if wrong:
-        raise KernelError("the compiled object and this package do not fit: " + "; ".join(wrong), hint="make build")
-    attached = _load_and_attach(path)
-    if pins is not None:
+    _introduce(pins)
+    _take_apart(pinned.beside(pins))  # of a daemon that was killed in the middle of this
+    if pinned.mark(pins, digest).is_dir() and not lacking(pins):
+        return Attached(pinned.open_all(pins / "maps"), pinned.open_all(pins / "programs"), pins, True)
+    with pinned.opened(pins / "maps") as old:
+        if pins.exists() and not upgrade.is_understood(old):
+            raise StalePins(f"{pins} holds the tables of a newer version, or only a part of them", hint=pinned.DETACH)
+        attached = _load_and_attach(_checked(path), {name: old[name] for name in upgrade.SHARED if name in old})
         try:
-            _pin(attached, pins, digest)
+            if old:
+                if holes := [hook.program for hook in hooks.plan().attach if hook.program not in attached.programs]:
+                    raise StalePins(f"{path} lacks {', '.join(holes)}, so the pinned programs stay", hint="make build")
+                upgrade.hand_over_counts(old, attached.programs["take_over_count"])
+            else:
+                Tables(attached.maps).configure()  # it says which ABI this is
+            links = {name: library().call("bpf_link__fd", link) for name, link in attached._links.items()}
+            pinned.put(pins, digest, {"maps": attached.maps, "programs": attached.programs, "links": links})
         except BaseException:
             attached.detach()
             raise
+    attached.pinned, attached.adopted = pins, bool(old)
+    _take_apart(pinned.beside(pins))
+    if old:
+        log.info("the programs of this version have taken over from those that were pinned")
     return attached
 
 
-def _load_and_attach(path: Path) -> Attached:
-    lib = library()
+def lacking(pins: Path) -> list[str]:
+    """The programs that this kernel needs and that are not pinned with their links."""
+    wanted = [(kind, hook.program) for hook in hooks.plan().attach for kind in ("links", "programs")]
+    wanted += [("programs", name) for name in hooks.RUN_BY_US]
+    return sorted({name for kind, name in wanted if not (pins / kind / name).exists()})
+
+
+def _checked(path: Path) -> Path:
+    if wrong := abi.mismatches(str(path)):
+        raise KernelError("the compiled object and this package do not fit: " + "; ".join(wrong), hint="make build")
+    return path
+
+
+def _introduce(pins: Path) -> None:
+    """Pinned programs let only our own processes change them."""
+    with pinned.opened(pins / "maps") as maps:
+        if "selves" in maps:
+            Table(maps["selves"], abi.Self, "selves").put(abi.DAEMON, abi.Self(start_ticks(os.getpid()), os.getpid()))
+
+
+def _take_apart(pins: Path) -> None:
+    if not pinned.take_apart(pins):
+        log.warning("some process still holds programs of the gate before this one; bpftool link show names it")
+
+
+def _load_and_attach(path: Path, shared: Mapping[str, int] | None = None) -> Attached:
+    """``shared``: tables that are there already, by name."""
+    lib, plan = library(), hooks.plan()
     lib.take_log()
     obj = lib.pointer("bpf_object__open_file", str(path).encode(), None, what=f"cannot open {path}")
-    links: list[int] = []
-    attached = Attached({}, {}, None, False, links, obj)
+    attached = Attached({}, {}, None, False, {}, obj)
     try:
-        lib.check("bpf_object__load", obj, what="the kernel refused the programs", hint="enforcer doctor")
-        for item in lib.each("bpf_object__next_map", obj):
-            attached.maps[lib.call("bpf_map__name", item).decode()] = lib.call("bpf_map__fd", item)
-        for item in lib.each("bpf_object__next_program", obj):
-            name = lib.call("bpf_program__name", item).decode()
-            attached.programs[name] = lib.call("bpf_program__fd", item)
-            what = f"cannot attach {name} ({lib.call('bpf_program__section_name', item).decode()})"
-            if name == _GUARD_PROGRAM:
-                root = os.open(CGROUP_ROOT, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-                try:
-                    links.append(lib.pointer("bpf_program__attach_cgroup", item, root, what=what))
-                finally:
-                    os.close(root)
-            else:
-                links.append(lib.pointer("bpf_program__attach", item, what=what, hint="enforcer doctor"))
+        maps = {lib.call("bpf_map__name", item).decode(): item for item in lib.each("bpf_object__next_map", obj)}
+        every = lib.each("bpf_object__next_program", obj)
+        programs = {lib.call("bpf_program__name", item).decode(): item for item in every}
+        for name in programs.keys() - {hook.program for hook in plan.attach} - {*hooks.RUN_BY_US}:
+            lib.check("bpf_program__set_autoload", programs.pop(name), False, what=f"cannot leave out {name}")
+        for name, descriptor in (shared or {}).items():
+            lib.check("bpf_map__reuse_fd", maps[name], descriptor, what=f"cannot take over the table {name}")
+        _verify(obj)
+        attached.maps = {name: lib.call("bpf_map__fd", item) for name, item in maps.items()}
+        attached.programs = {name: lib.call("bpf_program__fd", item) for name, item in programs.items()}
+        for hook in plan.attach:
+            if hook.program in programs:  # if not, the self-test keeps the daemon from getting ready
+                attached._links[hook.program] = _attach(programs[hook.program], hook)
     except BaseException:
         attached.detach()
         raise
     return attached
 
 
-def _pin(attached: Attached, pins: Path, digest: str) -> None:
-    lib = library()
-    draft = pins.with_name(pins.name + "_new")  # bpffs allows no dot in a name (kernel/bpf/inode.c, bpf_lookup)
-    shutil.rmtree(draft, ignore_errors=True)
-    for kind in ("maps", "links", "programs", f"object-{digest[:32]}"):
-        (draft / kind).mkdir(parents=True, mode=0o700)
-    for item in lib.each("bpf_object__next_map", attached._object):
-        name = lib.call("bpf_map__name", item)
-        if b"." in name:
-            continue  # a data section: the programs hold it, and nobody else wants it
-        lib.check("bpf_map__pin", item, str(draft / "maps").encode() + b"/" + name, what=f"pin {name!r}")
-    names = list(attached.programs)
-    for item, link, name in zip(
-        lib.each("bpf_object__next_program", attached._object), attached._links, names, strict=True
-    ):
-        lib.check("bpf_program__pin", item, str(draft / "programs" / name).encode(), what=f"pin {name}")
-        lib.check("bpf_link__pin", link, str(draft / "links" / name).encode(), what=f"pin the link of {name}")
-    draft.rename(pins)
-    attached.pinned = pins
+def _verify(obj: int) -> None:
+    try:
+        library().check("bpf_object__load", obj, what="the kernel refused the programs", hint="enforcerd --verbose")
+    except KernelError as error:
+        if error.errno not in (errno.ENOMEM, errno.EAGAIN):
+            error.exit_code = Exit.NOT_INSTALLED  # another start would end in the same way
+        raise
 
 
-def _adopt(pins: Path, digest: str) -> Attached:
-    hint = "end enforcement first: enforcerd --detach"
-    if not (pins / f"object-{digest[:32]}").is_dir():
-        raise StalePins(f"{pins} holds the programs of another version", hint=hint)
-    found: dict[str, dict[str, int]] = {"maps": {}, "programs": {}}
-    for kind, descriptors in found.items():
-        for pin in sorted((pins / kind).iterdir()):
-            descriptors[pin.name] = library().check("bpf_obj_get", str(pin).encode(), what=f"open {pin}", hint=hint)
-    links = {pin.name for pin in (pins / "links").iterdir()}
-    if links != set(found["programs"]) or not set(MARKS) <= links:
-        raise StalePins(
-            f"{pins} holds only a part of the programs: refusing to run with partial enforcement", hint=hint
-        )
-    return Attached(found["maps"], found["programs"], pins, True)
+def _attach(program: int, hook: hooks.Hook) -> int:
+    what = f"cannot attach {hook.program} to {hook.function or CGROUP_ROOT}"
+    if hook.function:
+        return library().pointer("bpf_program__attach", program, what=what, hint="enforcer doctor")
+    root = os.open(CGROUP_ROOT, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return library().pointer("bpf_program__attach_cgroup", program, root, what=what)
+    finally:
+        os.close(root)
 
 
 def _switch_off(pins: Path) -> None:
     """Say so in the configuration first: a link that was unpinned is freed some time later."""
-    try:
-        descriptor = library().check(
-            "bpf_obj_get", os.fsencode(pins / "maps" / "config"), what="open the configuration"
-        )
-    except KernelError:
-        return
-    try:
-        table = Table(descriptor, abi.Config, "config")
-        config = table.get(0)
-        if config is not None:
+    with contextlib.suppress(KernelError), pinned.opened(pins / "maps") as maps:  # damaged pins go all the same
+        _introduce(pins)
+        table = Table(maps.get("config", -1), abi.Config, "config")
+        if (config := table.get(0)) is not None:
             config.enforce = 0
             table.put(0, config)
-    finally:
-        os.close(descriptor)
 
 
 def remove_pins(pins: Path) -> bool:
-    """Take what is pinned out of force. True if there was anything."""
-    there = pins.exists()
-    if there:
-        _switch_off(pins)
-    shutil.rmtree(pins, ignore_errors=True)
-    return there
+    """Take what is pinned out of force. True if there was anything. Raises OSError."""
+    there = [place for place in (pins, pinned.beside(pins)) if place.exists()]
+    for place in there:
+        _switch_off(place)
+        shutil.rmtree(place)
+    return bool(there)

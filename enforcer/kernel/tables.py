@@ -6,6 +6,7 @@ from __future__ import annotations
 import ctypes as C
 import errno
 import os
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -97,7 +98,7 @@ class Tables:
         self.config.put(0, config)
 
     def introduce(self, slot: int, tgid: int) -> None:
-        """Tell the programs that process ``tgid`` is one of us (0 enforcerd, 1 keeper)."""
+        """Tell the programs that process ``tgid`` is one of us. ``slot``: ``abi.DAEMON`` or one of those beside it."""
         self.selves.put(slot, abi.Self(tgid=tgid, start_ticks=start_ticks(tgid)))
 
     def fstype(self, name: str, handling: abi.FsHandling | None) -> None:
@@ -151,8 +152,14 @@ def start_ticks(pid: int) -> int:
 
 
 def open_pinned(pins: Path) -> Tables:
-    """The tables of a gate that another process attached (the keeper's way). Raises KernelError."""
+    """The tables of a gate that another process attached (the keeper's way).
+
+    Their descriptors are closed when the result is dropped. Raises KernelError.
+    """
     maps = {}
     for pin in sorted((pins / "maps").iterdir()):
         maps[pin.name] = library().check("bpf_obj_get", os.fsencode(pin), what=f"cannot open {pin}")
-    return Tables(maps)
+    tables = Tables(maps)
+    for descriptor in maps.values():  # or the tables of each gate that was replaced would stay in the kernel's memory
+        weakref.finalize(tables, os.close, descriptor)
+    return tables

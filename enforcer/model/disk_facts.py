@@ -10,6 +10,7 @@ it.
 entry                             means
 ================================  ====================================================================================
 ``about-names:2``                 this node names disks as this version does; without the entry it is an older one
+``about-version:VERSION``         the version of its daemon; without the entry it is 0.1.0
 ``about-former:NAME``             the entry NAME is only there for nodes that may know a disk of this node by it
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
 ================================  ====================================================================================
@@ -26,7 +27,8 @@ from dataclasses import dataclass, field
 NAMING = 2  # goes up whenever a disk may get another name than before
 MOST_BYTES = 8192  # of descriptions, from one node
 MOST_MODEL = 40  # characters; NVMe has the longest
-_NAMES, _FORMER, _DISK = "about-names:", "about-former:", "about-disk:"
+_NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
+FIRST_VERSION = "0.1.0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,7 @@ class Published:
     former: frozenset[str] = frozenset()  # by which other nodes may know disks of this one
     disks: Mapping[str, DiskFacts] = field(default_factory=dict)  # LUN -> what is known of it
     naming: int = NAMING  # 1: the first version, which does not say
+    version: str = ""  # of its daemon, if it says
 
     @property
     def older(self) -> bool:
@@ -55,6 +58,7 @@ class Published:
         """The list to publish."""
         former = self.former - self.luns
         said = [f"{_NAMES}{self.naming}", *(f"{_FORMER}{name}" for name in former)]
+        said += [f"{_VERSION}{self.version}"] if self.version else []
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -72,7 +76,8 @@ class Published:
 def read(entries: Collection[str]) -> Published:
     """What a node of any version has published. An entry that cannot be read says nothing."""
     naming, former, disks = 1, set[str](), dict[str, DiskFacts]()
-    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK))}
+    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION))}
+    version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     for entry in entries:
         said = entry.partition(":")[2]
         if entry.startswith(_NAMES) and said.isdecimal():
@@ -83,4 +88,4 @@ def read(entries: Collection[str]) -> Published:
             size, model, lun = said.split(":", 2)
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
-    return Published(frozenset(names - former), frozenset(former), disks, naming)
+    return Published(frozenset(names - former), frozenset(former), disks, naming, version)

@@ -130,6 +130,7 @@ class Daemon:
     on_conflict: OnConflict = _setting(  # noqa: RUF009, it is a field()
         OnConflict.ALERT, "What a node does if it uses what is leased to another: alert or cut", kind="conflict"
     )
+    protect: bool = _setting(True, "Keep slips of root from harming the gate and its processes", kind="boolean")
 
 
 @dataclass(frozen=True, slots=True)

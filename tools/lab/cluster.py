@@ -66,6 +66,8 @@ cluster = "lab"
 {endpoints}
 ttl = "{ttl_s}s"
 renew = "2s"
+[daemon]
+protect = false  # the cases kill and stop the daemons
 [paths]
 policy_dirs = ["/run/policy.d"]
 [keeper]
@@ -239,6 +241,11 @@ class Cluster:
     def start_daemon(self, node: Node) -> Spawned:
         """Start enforcerd alone; returns at once."""
         return node.spawn("exec /bin/bash /run/start-enforcerd")
+
+    def stop_daemon(self, node: Node, signal: str = "TERM") -> None:
+        """End enforcerd alone, and wait for that. Raises CommandFailed."""
+        lock = "/run/enforcer/enforcerd.lock"
+        node.run(f"kill -{signal} $(cat {lock}) && flock {lock} true", 60, check=True)
 
     def ready(self, node: Node, timeout_s: float = 120, daemon: Spawned | None = None) -> float:
         """Wait until the daemon answers and its store is reached; seconds waited. Raises CommandFailed.

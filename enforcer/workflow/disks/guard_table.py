@@ -13,6 +13,7 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.disks.scratch import ENTRIES, Scratch
 
 
 class GuardTable:
@@ -20,6 +21,7 @@ class GuardTable:
 
     def __init__(self, tables: Tables, policy: CurrentPolicy, *, deadline: bool) -> None:
         self._tables, self._policy, self._deadline = tables, policy, deadline
+        self.scratch = Scratch()
         self.grips: dict[ResourceId, Grip] = {}
         self._others: dict[str, frozenset[ResourceId]] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
@@ -71,6 +73,8 @@ class GuardTable:
 
     def entry(self, known: Known) -> abi.Guard:
         """The entry of a device as everything stands now."""
+        if (effect := self.scratch.effect(known.device.dev)) is not None:
+            return ENTRIES[effect]
         guarding = known.guarding
         if not guarding.guarded and not (known.device.system and self._closing(known)):
             return abi.Guard(state=GuardState.UNGUARDED, generation=self._policy.now.generation)

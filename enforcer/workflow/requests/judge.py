@@ -40,6 +40,7 @@ class Judge:
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
             ("classify", resolver.find),  # which devices does it touch?
+            ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
             ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
             ("policy", policy.decide),  # what does the policy say?
             ("policy", partitions.judge),  # does it put a partition elsewhere than the table on the disk has it?

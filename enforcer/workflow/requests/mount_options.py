@@ -12,7 +12,7 @@ def read_options(entry: Entry, tables: Tables) -> bytes | None:
     """The options, separated by commas; None if they are too many or too long."""
     if abi.AskFlag.OPTIONS_CUT in entry.flags:
         return None
-    if entry.op is not abi.Op.SB_ALLOC:
+    if not entry.has_context:
         return entry.options
     params = tables.params.get(entry.arg)
     if params is not None and params.used > abi.PARAMS:

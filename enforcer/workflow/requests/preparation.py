@@ -53,6 +53,8 @@ class Preparation:
         if request.kind is not UseKind.MOUNT or not policy.index.preparing or is_self_test(request):
             return GO_ON
         await self._find(request)
+        if request.found.scratch is not None:
+            return GO_ON
         may = callers.may_mount(request.entry.tid)
         if may and self._runs.join_ready(request.number, callers.variable(request.entry.tid, PREPARED_FOR)):
             request.prepared = True

@@ -72,6 +72,11 @@ class Entry:
         )
 
     @property
+    def has_context(self) -> bool:
+        """True if the kernel has parsed the options of this mount. Then ``arg`` is their key in ``params``."""
+        return self.op is abi.Op.SB_ALLOC or (self.op is abi.Op.SB_MOUNT and self.arg != 0)
+
+    @property
     def key(self) -> tuple[object, ...]:
         """Equal for a system call and for the same call restarted after a signal."""
         return (
@@ -79,7 +84,7 @@ class Entry:
             self.start_ns,
             self.op,
             self.dev,
-            self.arg,
+            0 if self.op is abi.Op.SB_MOUNT else self.arg,  # a restarted mount(2) has a new context
             self.cmd,
             self.fstype,
             self.source,
@@ -100,6 +105,7 @@ class Found:
     problem: str = ""  # why a part of it could not be resolved
     carrier: bool = False  # a multipath map takes its paths: no lease, and no use
     strays: str = ""  # why a piece of a multipath map must not get this table
+    scratch: Effect | None = None  # it touches only a scratch device of the self-test, which has asked for this
 
 
 @dataclass(slots=True, eq=False)

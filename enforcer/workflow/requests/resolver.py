@@ -49,6 +49,8 @@ class Resolver:
             request.found = await self._below_table(request.entry, request.found)
         else:
             request.found = await self._device(request, request.found)
+        if not request.found.others and (effect := self._devices.table.scratch.effect(request.found.dev)):
+            request.found = replace(request.found, scratch=effect)
         return GO_ON
 
     async def _device(self, request: Request, found: Found) -> Found:

@@ -57,6 +57,7 @@ def test_constants() -> None:
         "OPENS": abi.OPENS,
         "SELVES": abi.SELVES,
         "PARAMS": abi.PARAMS,
+        "UNLOCK_S": abi.UNLOCK_S,
         "EARLY": abi.EARLY,
         "SHORT_TYPES": abi.SHORT_TYPES,
     }

@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The daemon's side of ``enforcer selftest``. Its refusals are recorded as notes, so they set off no alert."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from enforcer.daemon.recorder import Recorder
+from enforcer.kernel.abi import EventKind
+from enforcer.kernel.events import KernelEvent
+from enforcer.model.errors import UsageError
+from enforcer.model.intent import Effect
+from enforcer.model.resource import DevNum
+from enforcer.settings import Paths
+from enforcer.workflow.disks.devices import Devices
+
+_REFUSALS = (EventKind.GUARD_REFUSED, EventKind.ALARM, EventKind.NO_ANSWER)
+_MOUNTS = (EventKind.MOUNT_DONE, EventKind.UMOUNT)
+
+
+class SelftestVerb:
+    """``others`` hears all events of the kernel that are not the test's."""
+
+    def __init__(
+        self, devices: Devices, recorder: Recorder, paths: Paths, others: Callable[[KernelEvent], None]
+    ) -> None:
+        self._devices, self._recorder, self._paths, self._others = devices, recorder, paths, others
+
+    async def answer(self, request: Mapping[str, object]) -> dict[str, object]:
+        """Refuse the device ``major``:``minor`` from now on, or permit it. The answer says where log and pins are."""
+        major, minor = request.get("major"), request.get("minor")
+        effect = Effect.PERMIT if request.get("refuse") is False else Effect.REFUSE
+        dev = DevNum(major, minor) if type(major) is int and type(minor) is int else None
+        if dev is None or not self._devices.table.scratch.treat(dev, effect):
+            raise UsageError("that is no scratch device of the self-test", hint="enforcer selftest")
+        await self._devices.find([dev])
+        await self._devices.judge_again([dev])
+        return {"log_dir": self._paths.log_dir, "pins": self._paths.bpffs}
+
+    def hear(self, event: KernelEvent) -> None:
+        """One event of the kernel."""
+        if event.kind not in _REFUSALS + _MOUNTS or self._devices.table.scratch.effect(event.dev) is None:
+            self._others(event)
+        elif event.kind in _REFUSALS:
+            self._recorder.self_test(event.dev, event.tgid)

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The full self-test: every way, on a scratch device in memory, in a mount namespace that ends with the test."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Protocol
+
+from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, ways
+from enforcer.kernel.selftest.calls import closed, libc
+from enforcer.kernel.selftest.ways import WAYS, Absent, Subject, Way
+from enforcer.model.clock import boot_ns
+from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+from enforcer.model.resource import DevNum
+
+_BYTES = 4 << 20
+_CLONE_NEWNS, _ALL_SLAVE = 0x20000, 0x4000 | 1 << 19  # as a slave it keeps no mount that the host ends meanwhile
+_PROGRAMS = "/usr/sbin:/sbin:/usr/bin:/bin"
+
+
+class Daemon(Protocol):
+    """What the test needs of enforcerd."""
+
+    def treat(self, dev: DevNum, *, refuse: bool) -> None:
+        """Refuse or permit every use of the scratch device, whatever the policy says."""
+
+    def recorded(self, dev: DevNum, since_ns: int) -> bool:
+        """True if the audit log gets a record of the device that is not older, by the boot clock."""
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """What came of one way."""
+
+    way: str
+    present: bool = True  # this kernel has the way
+    judged: str = ""  # by the "daemon", or by the "kernel" from its table; "" if not by the part that should
+    refused: bool = False
+    recorded: bool = False
+    errno: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """False for a hole."""
+        return not self.present or (bool(self.judged) and self.refused and self.recorded)
+
+
+def run(daemon: Daemon) -> list[Row]:
+    """Try every way. Raises EnforcerError."""
+    if modprobe := shutil.which("modprobe", path=_PROGRAMS):  # a module that is not there is a way that is not there
+        subprocess.run([modprobe, "-qa", "loop", "ext4", "dm_mod", "md_mod"], capture_output=True)
+    try:
+        # Only this one thread leaves the mount namespace. At Ctrl-C it finishes its way, and so leaves nothing behind.
+        with _scratch() as subject, ThreadPoolExecutor(1) as apart:
+            apart.submit(_own_namespace).result()
+            return [apart.submit(_try, way, subject, daemon).result() for way in WAYS]
+    except OSError as error:
+        hint = "it needs loop devices and ext4; if a rule has refused it: enforcer explain last"
+        raise EnforcerError(f"the scratch device cannot be set up: {error}", hint=hint) from error
+
+
+def _own_namespace() -> None:
+    libc("unshare", _CLONE_NEWNS)
+    libc("mount", None, b"/", None, _ALL_SLAVE, None)
+
+
+@contextmanager
+def _scratch() -> Iterator[Subject]:
+    mke2fs = shutil.which("mke2fs", path=_PROGRAMS)
+    if mke2fs is None:
+        raise PrerequisiteMissing("the self-test needs mke2fs for its scratch device", hint="apt install e2fsprogs")
+    with ExitStack() as stack:
+        memory = stack.enter_context(closed(os.memfd_create(SCRATCH)))
+        os.ftruncate(memory, _BYTES)
+        made = subprocess.run([mke2fs, "-qF", f"/proc/{os.getpid()}/fd/{memory}"], capture_output=True, text=True)
+        if made.returncode:
+            raise OSError(made.stderr.strip())
+        path = ways.free_loop()
+        with closed(os.open(path, os.O_RDWR)) as loop:
+            ways.attach(loop, memory)
+            number = os.fstat(stack.enter_context(closed(os.open(path, os.O_RDONLY)))).st_rdev  # keeps it attached
+        place = stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{SCRATCH}-", dir="/run"))
+        yield Subject(path.encode(), DevNum(os.major(number), os.minor(number)), b"ext4", place.encode())
+
+
+def _try(way: Way, subject: Subject, daemon: Daemon) -> Row:
+    with ExitStack() as stack:
+        if way.mounted:
+            daemon.treat(subject.dev, refuse=False)
+            libc("mount", subject.path, subject.place, subject.fstype, ways.MS_RDONLY, None)
+            stack.callback(libc, "umount2", subject.place, ways.MNT_DETACH)
+        daemon.treat(subject.dev, refuse=True)
+        since_ns = boot_ns()
+        try:
+            number = way.tried(subject)
+        except Absent:
+            return Row(way.name, present=False)
+    by = "daemon" if way.errno in BY_DAEMON.values() else "kernel"
+    refused = number in (way.errno, BY_TABLE, *BY_DAEMON.values())
+    recorded = refused and daemon.recorded(subject.dev, since_ns)
+    return Row(way.name, True, by if number == way.errno else "", refused, recorded, errno.errorcode.get(number, ""))

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the programs of this version take over from the pinned programs of another one.
+
+Both are attached for a moment, and a use needs the consent of both. They share the tables that say what is guarded and
+leased, so the new programs refuse from their first instant. Each has its own counts, or a file would be counted twice.
+"""
+
+from __future__ import annotations
+
+import ctypes as C
+import errno
+import time
+from collections.abc import Mapping
+
+from enforcer.kernel import abi
+from enforcer.kernel.libbpf import KernelError, run_program
+from enforcer.kernel.tables import Table
+
+OLDEST_ABI = 8  # from this one on, the shared tables have had the same layout
+SHARED = (
+    *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked"),
+    *("events", "stats", "supers", "closes", "params"),  # no record is lost, and no event gets the number of another
+)
+_UNPERMITTED = 2  # enum enf_use_flag
+_SETTLE_S = 0.2
+
+
+class _AnyConfig(C.Structure):
+    """The configuration of any version: it begins with the number of its ABI, and may be longer than ours."""
+
+    _fields_ = (("abi", C.c_uint32), ("rest", C.c_ubyte * 4096))
+
+
+def is_understood(old: Mapping[str, int]) -> bool:
+    """True if this version knows the layout of these tables. Raises KernelError."""
+    if not {"config", "guard", "ledger", "uses"} <= old.keys():
+        return False
+    config = Table(old["config"], _AnyConfig, "config").get(0)
+    return config is not None and OLDEST_ABI <= config.abi <= abi.ABI
+
+
+def hand_over_counts(old: Mapping[str, int], program: int) -> None:
+    """Have ``program`` count what only the old gate has seen being opened. Call it while both gates are attached.
+
+    Raises KernelError.
+    """
+    uses, ledger = Table(old["uses"], abi.Use, "uses", 8), Table(old["ledger"], abi.Ledger, "ledger")
+    files = {key: use for key in uses.each_key() if (use := uses.get(key)) is not None}
+    time.sleep(_SETTLE_S)  # a refused open is counted for a moment, and its address is soon another file's
+
+    def is_open(key: bytes) -> bool:
+        now = uses.get(key)
+        return now is not None and now.since_ns == files[key].since_ns
+
+    def add(key: bytes, n: int, use: abi.Use) -> None:
+        use.flags &= ~_UNPERMITTED  # the new gate will not hear of its permit
+        error = run_program(program, abi.Handover(int.from_bytes(key, "little"), n, use))
+        if error not in (0, errno.EEXIST):
+            raise KernelError("a count of the old programs could not be taken over", errno=error)
+
+    taken = []
+    for key in filter(is_open, files):
+        add(key, 1, files[key])
+        taken.append(key)
+    for dev in set(ledger.each_key()):
+        if (counts := ledger.get(dev)) is not None and counts.inflight > 0:
+            add(b"", counts.inflight, abi.Use(dev=int.from_bytes(dev, "little")))
+    for key in taken:
+        if not is_open(key):
+            add(key, -1, files[key])

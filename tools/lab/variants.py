@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Other objects than the checkout's own, and the released version, for cases about upgrades and holes."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tools import bpf
+from tools.lab.images import CHECKOUT
+from tools.lab.vm import Node
+
+RELEASED = CHECKOUT / "tests/unit/released/samples/source.tar.xz"  # what "make install" of version 0.1.0 needs
+
+
+def without(program: str) -> bytes:
+    """The object, compiled without one program. Raises CompileError."""
+    with tempfile.TemporaryDirectory() as place:
+        root = Path(place)
+        for header in Path(shutil.copytree(CHECKOUT / "bpf", root / "bpf")).glob("*.h"):
+            header.write_text(re.sub(rf"(?ms)^SEC\S+\nint (BPF_PROG\()?{program}\b.*?^}}\n", "", header.read_text()))
+        bpf.compile_object(root / "object", root)
+        return (root / "object").read_bytes()
+
+
+def another_version(number: int) -> bytes:
+    """The same programs under another digest. A loader reads nothing behind the end of an ELF file."""
+    return bpf.OBJECT.read_bytes() + str(number).encode()
+
+
+def use(node: Node, variant: bytes) -> None:
+    """The next daemon of this node loads this object."""
+    node.put("/run/variant.o", variant)
+    node.run(f"umount {bpf.OBJECT}; mount --bind /run/variant.o {bpf.OBJECT}", check=True)
+
+
+def released(place: Path) -> Path:
+    """Unpack the sources of version 0.1.0 there, and compile its object. Raises CompileError, CalledProcessError."""
+    place.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-xf", RELEASED, "-C", place], check=True)
+    bpf.compile_object(place / "enforcer/kernel/enforcer.bpf.o", place)
+    return place
