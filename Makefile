@@ -49,13 +49,20 @@ bench: root tested ## What a verdict costs, beside its counterpart of the same r
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(FLEETS),build stores)
 	@exec $(VENV)/bin/python -m tools.$(if $(FLEETS),scaling.fleet,bench)
 
-build: packages-build ready ## The compiled kernel programs, and the wheel in dist/
+build: packages-build $(VENV)/bin/python ## The compiled kernel programs, and the wheel in dist/
 	@echo "build: the wheel in dist/"
-	@rm -rf dist
-	@$(VENV)/bin/pip -q wheel . --no-deps -w dist
+	@rm -f dist/*.whl
+	@$(VENV)/bin/pip -q wheel --disable-pip-version-check . --no-deps -w dist
 	@ls dist
 
-install: build ## Install on this node: $(PREFIX), units, policy, manual pages; DESTDIR= for a package
+deb: packages-build $(OBJECT) ## The package for Debian 12 and 13, in dist/
+	@$(PYTHON) -m tools.packaging deb
+
+rpm: packages-build $(OBJECT) ## An RPM for this machine's Python, in dist/
+	@$(PYTHON) -m tools.lab.prerequisites rpm
+	@$(PYTHON) -m tools.packaging rpm
+
+install: build ## Install on this node without a package: $(PREFIX), units, policy, manual pages; DESTDIR= for a package
 	@DESTDIR='$(DESTDIR)' PREFIX='$(PREFIX)' PYTHON='$(PYTHON)' tools/install.sh dist/*.whl
 
 clean: ## Remove what was built here; downloaded kernels and packages stay
@@ -113,5 +120,5 @@ $(OBJECT): $(wildcard bpf/*.c bpf/*.h) tools/bpf.py
 	@echo "bpf: compiling $@"
 	@$(PYTHON) tools/bpf.py $@
 
-.PHONY: run unit test soak lint vm model mutants chaos bench build install clean help ready tested series root python \
+.PHONY: run unit test soak lint vm model mutants chaos bench build deb rpm install clean help ready tested series root python \
   packages-build packages-all

@@ -18,17 +18,18 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 OBJECT = "enforcer/kernel/enforcer.bpf.o"
 
 
-class ObjectHook(BuildHookInterface):  # type: ignore[misc]  # hatchling is there only while a wheel is built
+class ObjectHook(BuildHookInterface):  # type: ignore[type-arg]  # their number differs between versions of hatchling
     """Compiles bpf/ unless the installation is an editable one."""
 
     PLUGIN_NAME = "custom"
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Called before a wheel is put together. Raises CalledProcessError; the compiler's words are on stderr."""
+        """Called before a wheel is put together. If that cannot be, it ends the build; the reason is on stderr."""
         if version == "editable":
             return
         root = Path(self.root)
         # a process of its own: in the build environment tools/ is no package that could be imported
-        subprocess.run([sys.executable, str(root / "tools/bpf.py"), str(root / OBJECT)], check=True)
+        if subprocess.call([sys.executable, str(root / "tools/bpf.py"), str(root / OBJECT)]):
+            sys.exit(1)
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-linux_{os.uname().machine}"

@@ -173,6 +173,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),
     "model": model,
     "screens": pytest("tests/screens"),
+    "packages": pytest("tests/packages"),
     # These two can leave cases out, so they come last and take the time that is left.
     f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
     "labs": in_machines(MAIN, "own_lab"),
@@ -184,7 +185,7 @@ TIERS: dict[str, tuple[str, ...]] = {
     "all": (
         *("lint", "unit", "stores", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),
-        *("cluster", "cluster-other", "model", "screens"),
+        *("cluster", "cluster-other", "model", "screens", "packages"),
     ),
     "soak": tuple(name for name in SUITES if name not in IN_OTHERS and not name.startswith("story-")),
     "vm": tuple(f"vm-{series}" for series in kernels.SERIES),

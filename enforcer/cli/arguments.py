@@ -247,6 +247,7 @@ def _setup(parser: Parser) -> None:
 
 
 def _doctor(parser: Parser) -> None:
+    parser.add_argument("--strict", action="store_true", help="exit 6 if settings, policy or store are not in order")
     parser.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
     parser.add_argument("--json", action="store_true", help="one object")
 

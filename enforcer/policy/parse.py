@@ -127,7 +127,11 @@ def policy_files(places: Iterable[str | Path], problems: list[Problem], *, named
             problems.append(Problem(str(place), 0, "holds no policy file", remedy))
     if not found:
         where = ", ".join(asked) or "nowhere"
-        problems.append(Problem(where, 0, "no policy is there", "Install the shipped policy, or set policy_dirs"))
+        problems.append(
+            Problem(
+                where, 0, "no policy is there", "Install the shipped policy with enforcer setup, or set policy_dirs"
+            )
+        )
     return [chosen[name] for name in sorted(chosen)]
 
 

@@ -36,6 +36,7 @@ MAY = {
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {"", "model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage", "workflow"},
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
+    "install": {"model", "settings", "lost", "kernel", "keeper"},
     "revoker": {"", "model", "settings", "lost"},
     "cli": {
         "",
@@ -46,6 +47,7 @@ MAY = {
         "lost",
         "audit",
         "history",
+        "install",
         "kernel",
         "cluster",
         "storage",

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from enforcer.kernel import abi
 from tools.lab import pace, variants, ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
@@ -75,3 +76,26 @@ def test_the_programs_of_the_released_version_are_taken_over(
         cluster.stop_daemon(node, "KILL")
         cluster.ready(node, 300, daemon=cluster.start_daemon(node))
     pace.until(30, lambda: not cluster.ask(two, "status")["other_versions"], "status still shows an older node")
+
+
+SET_ABI = """
+import sys
+sys.path.insert(0, checkout)
+from pathlib import Path
+from enforcer.kernel.tables import open_pinned
+tables = open_pinned(Path("/sys/fs/bpf/enforcer"))
+tables.configure(abi=number)
+del tables
+"""
+
+
+def test_a_gate_that_has_lost_a_link_is_replaced_unless_its_tables_are_newer(cluster: Cluster, node: Node) -> None:
+    link = "/sys/fs/bpf/enforcer/links/check_remount"
+    cluster.stop_daemon(node)
+    node.run(f"rm {link}", check=True)
+    node.py(SET_ABI, checkout=str(CHECKOUT), number=abi.ABI + 1)
+    assert cluster.start_daemon(node).wait(120) == 5
+    assert "newer version" in node.run("cat /run/enforcerd.log").out
+    node.py(SET_ABI, checkout=str(CHECKOUT), number=abi.ABI)
+    cluster.ready(node, daemon=cluster.start_daemon(node))
+    assert node.run(f"test -e {link}").ok

@@ -275,15 +275,18 @@ def machine_in(lab: Lab, installed: Path, networks: tuple[Network, ...] = ()) ->
         lab.stop()
 
 
-def clone(node: Debian) -> None:
+def packed_checkout() -> bytes:
     """The checkout as it would be committed now, without anything that was built in it."""
     files = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--deduplicate"]
     listed = subprocess.run(files, cwd=CHECKOUT, check=True, capture_output=True).stdout.split(b"\0")
     there = b"\0".join(name for name in listed if name and (CHECKOUT / name.decode()).exists())
     pack = ["tar", "--create", "--gzip", "--null", "--files-from=-"]
-    node.put(
-        "/root/clone.tar.gz", subprocess.run(pack, cwd=CHECKOUT, check=True, input=there, capture_output=True).stdout
-    )
+    return subprocess.run(pack, cwd=CHECKOUT, check=True, input=there, capture_output=True).stdout
+
+
+def clone(node: Debian) -> None:
+    """Put the checkout at ``CLONE``."""
+    node.put("/root/clone.tar.gz", packed_checkout())
     node.run(f"mkdir {CLONE} && tar -xzf /root/clone.tar.gz --no-same-owner -C {CLONE}", check=True)
 
 

@@ -24,7 +24,7 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -135,19 +135,21 @@ def say(text: str) -> None:
 class Apt:
     """apt-get and apt-cache over a state of their own."""
 
-    def __init__(self, state: Path) -> None:
+    def __init__(self, state: Path, suites: Sequence[str] = SUITES, machine: str = "amd64") -> None:
         for name in ("lists/partial", "parts", "cache/archives/partial"):
             (state / name).mkdir(parents=True, exist_ok=True)
         keyring = "/usr/share/keyrings/debian-archive-keyring.gpg"
         (state / "parts/kernels.sources").write_text(
-            f"Types: deb\nURIs: {mirror()}\nSuites: {' '.join(SUITES)}\n"
-            f"Components: main\nArchitectures: amd64\nSigned-By: {keyring}\n"
+            f"Types: deb\nURIs: {mirror()}\nSuites: {' '.join(suites)}\n"
+            f"Components: main\nArchitectures: {machine}\nSigned-By: {keyring}\n"
         )
         self.options = [
             f"-oDir::State::Lists={state}/lists",
             "-oDir::Etc::SourceList=/dev/null",
             f"-oDir::Etc::SourceParts={state}/parts",
             f"-oDir::Cache={state}/cache",
+            f"-oAPT::Architecture={machine}",
+            f"-oAPT::Architectures={machine}",
             "-oAPT::Sandbox::User=root",
             "-oAcquire::Languages=none",
             "-oAcquire::Retries=2",
@@ -161,6 +163,16 @@ class Apt:
     def names(self) -> list[str]:
         command = ["apt-cache", *self.options, "pkgnames", "linux-"]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+
+    def download(self, packages: Sequence[str], status: Path, into: Path) -> list[Path]:
+        """All that a machine with this /var/lib/dpkg/status needs to install them. Raises KernelError."""
+        (into / "partial").mkdir(parents=True, exist_ok=True)
+        where = (f"-oDir::State::status={status}", f"-oDir::Cache::Archives={into}", "-oDebug::NoLocking=1")
+        command = ["apt-get", *self.options, *where, "-qqy", "--download-only", "--no-install-recommends", "install"]
+        done = subprocess.run([*command, *packages], capture_output=True, text=True)
+        if done.returncode:
+            raise KernelError(f"{' '.join(packages)} cannot be downloaded: {done.stderr.strip()[-300:]}")
+        return sorted(into.glob("*.deb"))
 
     def unpack(self, package: str, into: Path) -> None:
         with tempfile.TemporaryDirectory(dir=into) as place:

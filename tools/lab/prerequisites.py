@@ -88,7 +88,16 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "systemd",
 )
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
-SETS = {"build": BUILD, "story": STORY, "stores": STORES, "clusters": CLUSTERS, "screens": SCREENS}
+PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
+SETS = {
+    "build": BUILD,
+    "story": STORY,
+    "stores": STORES,
+    "clusters": CLUSTERS,
+    "screens": SCREENS,
+    "packaging": PACKAGING,
+    "rpm": ("rpm",),
+}
 PACKAGES = tuple(sorted({name for packages in SETS.values() for name in packages}))
 BASIC = {f"{name}.service" for name in ("dbus", "kmod", "procps", "udev")}  # what other services stand on
 DEBIAN_12 = {"fence-agents-ipmilan": "fence-agents"}  # all agents are one package there

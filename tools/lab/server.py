@@ -8,14 +8,15 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 from tools.lab import debian, iscsi
 from tools.lab.debian import Debian
 from tools.lab.etcd import EtcdServer
-from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
 
 PACKAGES = (
@@ -24,6 +25,7 @@ PACKAGES = (
     *("lvm2", "open-iscsi", "postgresql", "python3-venv"),
 )
 NOT_AT_BOOT = "libvirtd.service libvirt-guests.service podman.service podman-restart.service podman-auto-update.service"
+MAKE_INSTALL = {"PREFIX": "/opt/mount-enforcer", "PYTHON": "/usr/bin/python3", "PIP_COMPILE": "false"}
 NETWORK = "[Match]\nMACAddress={mac}\n[Network]\nAddress={address}\nLinkLocalAddressing=no\n"
 SETTINGS = """
 [node]
@@ -61,30 +63,44 @@ def server(release: str = "trixie", kernel: str = "6.12") -> Iterator[Server]:
     with debian.machine_in(lab, installed, networks) as node:
         assert lab.etcd is not None
         iscsi.export(lab.nodes[0])
-        for network in networks:
-            node.put(
-                f"/etc/systemd/network/{network.name}.network", NETWORK.format(mac=network.mac, address=network.address)
-            )
-        for path, text in PATIENT.items():
-            node.put(path, text)
+        connect(node)
         node.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.2026-11.lab:node1\n")
         node.put("/etc/enforcer/enforcer.toml", SETTINGS.format(endpoints=json.dumps(lab.etcd_urls)))
-        node.run(
-            f"systemctl --no-reload disable {NOT_AT_BOOT}; systemctl enable --now systemd-networkd", 300, check=True
-        )
+        node.run(f"systemctl --no-reload disable {NOT_AT_BOOT}", 300, check=True)
         _install(node)
         node.run(f"iscsiadm -m discovery -t sendtargets -p {iscsi.PORTAL}", 120, check=True)
         yield Server(node, lab.etcd)
 
 
+def connect(node: Debian) -> None:
+    """Bring up its networks, now and at each boot. Raises CommandFailed."""
+    for network in node.networks:
+        node.put(
+            f"/etc/systemd/network/{network.name}.network", NETWORK.format(mac=network.mac, address=network.address)
+        )
+    for path, text in PATIENT.items():
+        node.put(path, text)
+    node.run("systemctl enable --now systemd-networkd", 300, check=True)
+
+
+def bring_wheel(node: Debian, sources: Path) -> str:
+    """Build a wheel here, where that takes seconds. Returns its path in the guest."""
+    with tempfile.TemporaryDirectory() as place:
+        subprocess.run([sys.executable, "-m", "pip", "-q", "wheel", sources, "--no-deps", "-w", place], check=True)
+        wheel = next(Path(place).glob("*.whl"))
+        node.put(f"/root/{wheel.name}", wheel.read_bytes())
+    return f"/root/{wheel.name}"
+
+
+def bring_own_wheel(node: Debian) -> str:
+    """The same of the checkout. A copy is built, or other labs would see a new object and boot anew."""
+    with tempfile.TemporaryDirectory() as place:
+        subprocess.run(["tar", "-xzC", place], input=debian.packed_checkout(), check=True)
+        return bring_wheel(node, Path(place))
+
+
 def _install(node: Debian) -> None:
-    """The wheel is built here, where that takes seconds."""
-    place = node.workdir
-    build = [sys.executable, "-m", "pip", "-q", "wheel", str(CHECKOUT), "--no-deps", "-w", str(place)]
-    subprocess.run(build, check=True)
-    wheel = next(place.glob("*.whl"))
-    node.put(f"/root/{wheel.name}", wheel.read_bytes())
+    wheel = bring_own_wheel(node)
     debian.clone(node)
-    where = {"PREFIX": "/opt/mount-enforcer", "PYTHON": "/usr/bin/python3", "PIP_COMPILE": "false"}
-    node.run(f"{debian.CLONE}/tools/install.sh /root/{wheel.name}", 900, check=True, env=where)
+    node.run(f"{debian.CLONE}/tools/install.sh {wheel}", 900, check=True, env=MAKE_INSTALL)
     node.run("systemctl enable enforcer-revoker enforcer-keeper enforcerd enforcer-drain", 120, check=True)

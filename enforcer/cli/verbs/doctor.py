@@ -4,7 +4,10 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from dataclasses import asdict
 
+from enforcer.cli import node_checks
+from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import Exit, PrerequisiteMissing
 
@@ -18,17 +21,24 @@ def run(options: Namespace, output: Output) -> int:
         ) from error
     found = list(check())
     ok = all(item.ok for item in found)
+    checks = node_checks.check(options.config, Client(options.socket))
+    wrong = [each for each in checks if not each.ok]
     if options.json:
         items = [{"name": item.name, "ok": item.ok, "sentence": item.sentence, "remedy": item.remedy} for item in found]
-        output.json({"schema": 1, "ok": ok, "prerequisites": items})
+        output.json({"schema": 1, "ok": ok, "prerequisites": items, "checks": [*map(asdict, checks)]})
     else:
         from enforcer.cli import render
 
         rows = [("ok" if item.ok else "MISSING", item.name, item.sentence) for item in found]
-        styles = {"ok": "green", "MISSING": "bold red"}
+        rows += [("ok" if each.ok else "WRONG", each.name, each.sentence) for each in checks]
+        styles = {"ok": "green", "WRONG": "bold red", "MISSING": "bold red"}
         output.draw(render.plain_table(("", "prerequisite", "what was found"), rows, styles))
         for item in found:
             if not item.ok and item.remedy:
                 output.draw(render.cell(f"! {item.name}: {item.remedy}", "bold yellow"))
-        output.line("this machine can enforce" if ok else "this machine cannot enforce")
-    return Exit.OK if ok else Exit.NOT_INSTALLED
+        output.draw(*(render.cell(f"! {each.name}: {each.remedy}", "bold yellow") for each in wrong))
+        but = f", once you have mended the {' and the '.join(each.name for each in wrong)}" if wrong else ""
+        output.line(f"this machine can enforce{but}" if ok else "this machine cannot enforce")
+    if not ok:
+        return Exit.NOT_INSTALLED
+    return Exit.NOT_CONFIGURED if wrong and options.strict else Exit.OK

@@ -149,11 +149,24 @@ class Tls:
         """That the (first) certificate of a file is not valid at this time, or ""."""
         if self._loaded is None or path not in self._loaded.validity:
             return ""
-        begin, end = self._loaded.validity[path]
-        now = datetime.now(UTC)
-        if now >= end:
-            return f"expired on {end:%Y-%m-%d %H:%M} UTC"
-        return f"is not valid before {begin:%Y-%m-%d %H:%M} UTC" if now < begin else ""
+        return _not_valid(*self._loaded.validity[path])
+
+
+def _not_valid(begin: datetime, end: datetime) -> str:
+    now = datetime.now(UTC)
+    if now >= end:
+        return f"expired on {end:%Y-%m-%d %H:%M} UTC"
+    return f"is not valid before {begin:%Y-%m-%d %H:%M} UTC" if now < begin else ""
+
+
+def first_end(files: TlsFiles) -> tuple[datetime, str] | None:
+    """When the first certificate ends, and its file. Raises StoreUnavailable if one cannot be used now."""
+    loaded = _load(files, None)
+    spans = loaded.validity if loaded else {}
+    for path, span in spans.items():
+        if why := _not_valid(*span):
+            raise StoreUnavailable(f"{path} {why}", hint="renew it, or set the clock right")
+    return min(((end, path) for path, (_, end) in spans.items()), default=None)
 
 
 def _load(files: TlsFiles, known: tuple[object, ...] | None) -> _Loaded | None:

@@ -21,7 +21,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, PrerequisiteMissing
 from enforcer.model.resource import DevNum
 
-_BYTES = 4 << 20
+_BYTES = 1 << 20
 _CLONE_NEWNS, _ALL_SLAVE = 0x20000, 0x4000 | 1 << 19  # as a slave it keeps no mount that the host ends meanwhile
 _PROGRAMS = "/usr/sbin:/sbin:/usr/bin:/bin"
 
@@ -43,7 +43,7 @@ class Row:
     way: str
     present: bool = True  # this kernel has the way
     judged: str = ""  # by the "daemon", or by the "kernel" from its table; "" if not by the part that should
-    refused: bool = False
+    refused: bool = False  # by the gate, and before anything was written
     recorded: bool = False
     errno: str = ""
 
@@ -59,9 +59,9 @@ def run(daemon: Daemon) -> list[Row]:
         subprocess.run([modprobe, "-qa", "loop", "ext4", "dm_mod", "md_mod"], capture_output=True)
     try:
         # Only this one thread leaves the mount namespace. At Ctrl-C it finishes its way, and so leaves nothing behind.
-        with _scratch() as subject, ThreadPoolExecutor(1) as apart:
+        with _scratch() as (subject, memory), ThreadPoolExecutor(1) as apart:
             apart.submit(_own_namespace).result()
-            return [apart.submit(_try, way, subject, daemon).result() for way in WAYS]
+            return [apart.submit(_try, way, subject, memory, daemon).result() for way in WAYS]
     except OSError as error:
         hint = "it needs loop devices and ext4; if a rule has refused it: enforcer explain last"
         raise EnforcerError(f"the scratch device cannot be set up: {error}", hint=hint) from error
@@ -73,7 +73,8 @@ def _own_namespace() -> None:
 
 
 @contextmanager
-def _scratch() -> Iterator[Subject]:
+def _scratch() -> Iterator[tuple[Subject, int]]:
+    """The device, and a descriptor of the memory that it lies on."""
     mke2fs = shutil.which("mke2fs", path=_PROGRAMS)
     if mke2fs is None:
         raise PrerequisiteMissing("the self-test needs mke2fs for its scratch device", hint="apt install e2fsprogs")
@@ -88,22 +89,22 @@ def _scratch() -> Iterator[Subject]:
             ways.attach(loop, memory)
             number = os.fstat(stack.enter_context(closed(os.open(path, os.O_RDONLY)))).st_rdev  # keeps it attached
         place = stack.enter_context(tempfile.TemporaryDirectory(prefix=f"{SCRATCH}-", dir="/run"))
-        yield Subject(path.encode(), DevNum(os.major(number), os.minor(number)), b"ext4", place.encode())
+        yield Subject(path.encode(), DevNum(os.major(number), os.minor(number)), b"ext4", place.encode()), memory
 
 
-def _try(way: Way, subject: Subject, daemon: Daemon) -> Row:
+def _try(way: Way, subject: Subject, memory: int, daemon: Daemon) -> Row:
     with ExitStack() as stack:
         if way.mounted:
             daemon.treat(subject.dev, refuse=False)
             libc("mount", subject.path, subject.place, subject.fstype, ways.MS_RDONLY, None)
             stack.callback(libc, "umount2", subject.place, ways.MNT_DETACH)
         daemon.treat(subject.dev, refuse=True)
-        since_ns = boot_ns()
+        since_ns, before = boot_ns(), os.pread(memory, _BYTES, 0)
         try:
             number = way.tried(subject)
         except Absent:
             return Row(way.name, present=False)
     by = "daemon" if way.errno in BY_DAEMON.values() else "kernel"
-    refused = number in (way.errno, BY_TABLE, *BY_DAEMON.values())
+    refused = number in (way.errno, BY_TABLE, *BY_DAEMON.values()) and os.pread(memory, _BYTES, 0) == before
     recorded = refused and daemon.recorded(subject.dev, since_ns)
     return Row(way.name, True, by if number == way.errno else "", refused, recorded, errno.errorcode.get(number, ""))

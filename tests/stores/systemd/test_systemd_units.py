@@ -21,7 +21,7 @@ def test_units(tmp_path: Path) -> None:
     for unit in UNITS:
         text = (ROOT / "tools/systemd" / unit).read_text()
         # paths that are there on every machine; the interpreter is what it will be
-        text = text.replace("@PREFIX@/bin/python", "/usr/bin/python3").replace("@PREFIX@", "/usr")
+        text = text.replace("@PREFIX@", "/usr")
         (tmp_path / unit).write_text(text)
     (tmp_path / "enforcerd.service.d").mkdir()
     shutil.copy(ROOT / "tools/systemd/enforcerd-early.conf", tmp_path / "enforcerd.service.d/10-early.conf")

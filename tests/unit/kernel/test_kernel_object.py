@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The compiled object, read by a program that shares no code with libbpf: all that is attached stands here by name."""
+"""The compiled object, read by a program that shares no code with libbpf."""
 
 from __future__ import annotations
 
@@ -8,35 +8,11 @@ from pathlib import Path
 import pytest
 from elftools.elf.elffile import ELFFile
 
-from enforcer.kernel import prerequisites, program
+from enforcer.kernel import hooks, program
 from tools import bpf
 
 pytestmark = pytest.mark.thorough
 
-PROGRAMS = {
-    "cgroup/dev": "guard_device",
-    "fentry/bdev_add": "forget_at_birth",
-    "fentry/bdev_file_open_by_dev": "mark_open_by_dev",
-    "fentry/put_fs_context": "forget_params",
-    "fentry/vfs_get_tree": "note_get_tree",
-    "fexit/bdev_file_open_by_dev": "unmark_open_by_dev",
-    "fexit/lookup_bdev": "note_lookup",
-    "fexit/vfs_get_tree": "note_got_tree",
-    "lsm.s/file_ioctl": "gate_file_ioctl",
-    "lsm.s/file_open": "gate_file_open",
-    "lsm.s/sb_alloc_security": "gate_sb_alloc",
-    "lsm.s/sb_kern_mount": "check_kern_mount",
-    "lsm.s/sb_mount": "gate_sb_mount",
-    "lsm.s/sb_remount": "check_remount",
-    "lsm.s/sb_umount": "note_umount",
-    "lsm/file_free_security": "uncount_file",
-    "lsm/file_ioctl_compat": "gate_file_ioctl_compat",
-    "lsm/fs_context_parse_param": "note_param",
-    "lsm/move_mount": "check_move_mount",
-    "lsm/sb_free_security": "note_super_gone",
-    "lsm/sb_statfs": "keep_to_root",
-    "lsm/task_free": "note_task_gone",
-}
 TABLES = {
     "asks",
     "closes",
@@ -58,6 +34,8 @@ MAPS = TABLES | {
     "blank_task",
     "events",
     "marked",
+    "parts",
+    "unlocked",
     "short_types",
 }
 
@@ -84,12 +62,16 @@ def test_machine_and_license(elf: ELFFile) -> None:
     assert elf.get_section_by_name("license").data() == b"GPL\0"
 
 
-def test_programs(elf: ELFFile) -> None:
+def test_each_program_is_at_the_hook_that_the_plan_takes_it_to_be_at(elf: ELFFile) -> None:
     sections = [s.name for s in elf.iter_sections() if s["sh_flags"] & 4 and s["sh_size"] and s.name != ".text"]
-    assert sorted(sections) == sorted(PROGRAMS)
-    for section, name in PROGRAMS.items():
-        assert symbols(elf, section) == {name}
-    assert set(program.MARKS) | {program._GUARD_PROGRAM} <= set(PROGRAMS.values())
+    before = {"lsm": hooks.LSM, "lsm.s": hooks.LSM, "fentry": "", "fexit": ""}
+    found = {}
+    for section in sections:
+        kind, _, place = section.partition("/")
+        assert kind in (*before, "cgroup", "syscall"), "only LSM programs may sleep"
+        found |= dict.fromkeys(symbols(elf, section), before[kind] + place if kind in before else "")
+    assert found == {hook.program: hook.function for hook in hooks.HOOKS} | dict.fromkeys(hooks.RUN_BY_US, "")
+    assert set(program.MARKS) <= set(found)
 
 
 def test_maps(elf: ELFFile) -> None:
@@ -97,9 +79,7 @@ def test_maps(elf: ELFFile) -> None:
 
 
 def test_kernel_functions_are_those_that_are_checked_for(elf: ELFFile) -> None:
-    assert symbols(elf, "SHN_UNDEF") == set(prerequisites._KFUNCS)
-    traced = {name.partition("/")[2] for name in PROGRAMS if name.startswith(("fentry/", "fexit/"))}
-    assert traced == set(prerequisites._TRACED)
+    assert symbols(elf, "SHN_UNDEF") == set(hooks.KFUNCS)
 
 
 def test_types_are_kept_and_nothing_else(elf: ELFFile) -> None:
@@ -114,10 +94,3 @@ def test_two_places_give_the_same_bytes(object_file: Path, tmp_path: Path) -> No
     again = tmp_path / "enforcer.bpf.o"
     bpf.compile_object(again, tmp_path)
     assert again.read_bytes() == object_file.read_bytes()
-
-
-def test_what_never_sleeps_may_not_sleep() -> None:
-    """Tracing programs and the guard are not sleepable: a second task on their CPU would go unseen."""
-    for section in PROGRAMS:
-        if not section.startswith("lsm"):
-            assert ".s/" not in section

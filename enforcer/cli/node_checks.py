@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What ``enforcer doctor`` tries beside the kernel: settings, policy, certificates and the lease store."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.audit.loose import mapping, text
+from enforcer.cli.client import Client
+from enforcer.model.errors import EnforcerError, NotRunning
+from enforcer.policy import parse
+from enforcer.settings import Settings, Store, StoreKind
+
+ANSWER_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """What was tried, what was found, and what to do if that is not in order."""
+
+    name: str
+    ok: bool
+    sentence: str
+    remedy: str = ""
+
+
+def check(config: Path | None, client: Client) -> list[Check]:
+    """All that the settings call for."""
+    try:
+        chosen = settings.load(config)
+    except EnforcerError as error:
+        return [Check("settings", False, str(error).splitlines()[0], "enforcer config check")]
+    found = [Check("settings", True, f"{chosen.file} is in order" if chosen.file else "there is no file: the defaults")]
+    found.append(_tried("policy", lambda: _policy(chosen), "enforcer policy check"))
+    if chosen.store.ca:
+        found.append(_tried("certificates", lambda: _certificates(chosen.store), "enforcer config check"))
+    found.append(_tried("lease store", lambda: _store(chosen, client), "see [store] in enforcer.toml(5)"))
+    return found
+
+
+def _tried(name: str, attempt: Callable[[], str], remedy: str) -> Check:
+    try:
+        return Check(name, True, attempt())
+    except (EnforcerError, OSError) as error:
+        return Check(name, False, str(error).partition("\n")[0], getattr(error, "hint", "") or remedy)
+
+
+def _policy(chosen: Settings) -> str:
+    count = len(parse.load(chosen.paths.policy_dirs).rules)
+    return f"it is in order, and has {count} rule{'' if count == 1 else 's'}"
+
+
+def _certificates(store: Store) -> str:
+    from enforcer.cluster.etcd.tls import TlsFiles, first_end
+
+    first = first_end(TlsFiles(store.ca, store.cert, store.key, store.server_name))
+    return f"{first[1]} ends first, on {first[0]:%Y-%m-%d}" if first else "they can be read"
+
+
+def _store(chosen: Settings, client: Client) -> str:
+    """The other stores cannot be asked without joining them, so the daemon speaks for them if it runs."""
+    store = chosen.store
+    if store.kind is StoreKind.ETCD:
+        return asyncio.run(_etcd(store))
+    try:
+        said = mapping(client.ask("status"), "store")
+    except NotRunning:
+        said = {}
+    if text(said, "kind") == store.kind:
+        if said.get("reachable") is not True:
+            raise EnforcerError(f"enforcerd does not reach it: {text(said, 'detail', 1024)}", hint="enforcer status")
+        return f"{store.kind} answers enforcerd"
+    if store.kind is StoreKind.SANLOCK:
+        return asyncio.run(_sanlock(store))
+    if store.kind is StoreKind.SQLITE:
+        return "a file on this node, which knows no other node"
+    if store.command and not os.access(store.command[0], os.X_OK):
+        raise EnforcerError(f"{store.command[0]} is no program")
+    if store.socket and not Path(store.socket).is_socket():
+        raise EnforcerError(f"{store.socket} is no socket")
+    return "it is there; only enforcerd can ask it"
+
+
+async def _etcd(store: Store) -> str:
+    from enforcer.cluster.etcd import api
+    from enforcer.cluster.etcd.access import EtcdAccess
+    from enforcer.cluster.etcd.records import Layout
+
+    access = EtcdAccess(store)
+    try:
+        await api.Etcd(access).read([api.get(Layout(store.cluster).nodes)], budget_s=ANSWER_S)
+    finally:
+        await access.close()
+    return f"etcd has a quorum, and this node may read the keys of {store.cluster}"
+
+
+async def _sanlock(store: Store) -> str:
+    from enforcer.cluster.sanlock.client import SanlockDaemon, Space
+
+    Path(store.device).stat()
+    space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
+    await SanlockDaemon().joined(space, budget_s=ANSWER_S)
+    return f"sanlock answers, and {store.device} is there"

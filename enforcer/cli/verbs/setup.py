@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup``: after ``pip install``, put units, policy and manual pages in place."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import sysconfig
+from argparse import Namespace
+from pathlib import Path
+
+from enforcer.cli import completions
+from enforcer.cli.output import Output
+from enforcer.install import layout
+from enforcer.install.node import Root
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.model.escape import for_terminal
+
+_VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
+_NEXT = """Nothing was started. Edit /etc/enforcer/enforcer.toml, write a policy, and then:
+  enforcer doctor --strict
+  systemctl enable --now enforcer-revoker enforcer-keeper enforcerd enforcer-drain
+After an upgrade:
+  for unit in enforcer-revoker enforcer-keeper enforcerd; do systemctl try-restart $unit; done"""
+
+
+def run(options: Namespace, output: Output) -> int:
+    if options.prefix and not options.root:
+        raise UsageError("--prefix needs --root", hint="leave it out: this node runs the Python that runs this command")
+    prefix, root = options.prefix or Path(sys.prefix), Root((options.root or Path("/")).resolve())
+    if not re.fullmatch(r"/[\w./+-]*", str(prefix)):
+        raise UsageError(
+            f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV
+        )
+    if not options.root:
+        _check_node(prefix)
+    if root.at("/usr/sbin/enforcer").exists() and not root.at("/usr/sbin/enforcer").is_symlink():
+        raise EnforcerError("the package mount-enforcer has put everything in place", hint="remove it first to use pip")
+    mask = os.umask(0o022)
+    try:
+        root.put(layout.shipped(prefix))
+        root.put({path: layout.File(text) for path, text in completions.scripts().items()})
+        root.link_programs(prefix / "bin" if options.prefix else Path(sysconfig.get_path("scripts")))
+        if root.at(f"{prefix}/pyvenv.cfg").exists():
+            root.outlive_python(str(prefix))
+        root.configure(prefix)
+    except OSError as error:
+        raise EnforcerError(f"{error.filename}: {error.strerror}", hint="mend that, and run it again") from error
+    finally:
+        os.umask(mask)
+    if options.json:
+        output.json({"schema": 1, "done": [{"did": word, "what": what} for word, what in root.done]})
+        return Exit.OK
+    for word, what in root.done:
+        output.line(f"{word:<7}{for_terminal(what, 1024)}")
+    if not options.root:
+        output.line(_NEXT)
+    return Exit.OK
+
+
+def _check_node(prefix: Path) -> None:
+    """The units run Python as root and isolated, so it sees no package of a user."""
+    if os.geteuid():
+        raise PermissionRefused("only root may write units and settings", hint="sudo enforcer setup")
+    if prefix.stat().st_uid:
+        raise EnforcerError(f"{prefix} belongs to a user, who could change what root runs", hint=_VENV)
+    if subprocess.run([prefix / "bin/python3", "-I", "-c", "import enforcer"], capture_output=True).returncode:
+        raise EnforcerError(f"{prefix}/bin/python3 -I does not find the package, so no unit would start", hint=_VENV)

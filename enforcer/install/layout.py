@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The files of an installation besides the Python package, by their path on the node."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer import settings
+
+PROGRAMS = {"enforcer": "cli", "enforcerd": "daemon", "enforcer-keeper": "keeper", "enforcer-revoker": "revoker"}
+UNITS = "/usr/lib/systemd/system"
+EARLY = f"{UNITS}/enforcerd.service.d/10-early.conf"
+SETTINGS, POLICY = "/etc/enforcer/enforcer.toml", "/etc/enforcer/policy.d"
+LOGROTATE = "/etc/logrotate.d/mount-enforcer"
+_PACKAGE = Path(__file__).resolve().parents[1]
+_IN_WHEEL = _PACKAGE / "install/data"
+_SOURCES = _IN_WHEEL if _IN_WHEEL.is_dir() else _PACKAGE.parent
+_POLICY = _PACKAGE / "policy/shipped" if _IN_WHEEL.is_dir() else _SOURCES / "policy"
+_BESIDE_UNITS = {
+    "upcall-mount.conf": f"{UNITS}/run-enforcer-upcall-served.mount.d/10-enforcer.conf",
+    "sysusers.conf": "/usr/lib/sysusers.d/mount-enforcer.conf",
+    "tmpfiles.conf": "/usr/lib/tmpfiles.d/mount-enforcer.conf",
+    "logrotate.conf": LOGROTATE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """The text of a file, and its permissions."""
+
+    text: str
+    mode: int = 0o644
+
+
+def shipped(prefix: Path) -> dict[str, File]:
+    """What is the same on every node whose programs run on ``prefix/bin/python3``. Raises OSError."""
+
+    def filled(source: Path, mode: int = 0o644) -> File:
+        return File(source.read_text(encoding="utf-8").replace("@PREFIX@", str(prefix)), mode)
+
+    systemd = sorted((_SOURCES / "tools/systemd").iterdir())
+    pages = sorted((_SOURCES / "docs/man").iterdir())
+    return {
+        "/usr/lib/enforcer/policy.d/90-default.toml": filled(_POLICY / "90-default.toml"),
+        **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix != ".conf"},
+        **{_BESIDE_UNITS[each.name]: filled(each) for each in systemd if each.name in _BESIDE_UNITS},
+        "/usr/lib/ocf/resource.d/enforcer/lease": filled(_SOURCES / "tools/ocf/lease", 0o755),
+        **{f"/usr/share/man/man{page.suffix[1:]}/{page.name}": filled(page) for page in pages},
+    }
+
+
+def early() -> File:
+    """Starts the daemon before the local filesystems. Raises OSError."""
+    return File((_SOURCES / "tools/systemd/enforcerd-early.conf").read_text(encoding="utf-8"))
+
+
+def first_settings() -> File:
+    """Every setting with its default."""
+    return File(settings.listing())

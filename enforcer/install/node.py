@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Writes an installation into a root directory. It starts nothing, and replaces nothing in /etc."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+from enforcer.install import layout
+from enforcer.install.layout import File
+from enforcer.model.errors import EnforcerError
+
+LATER_PYTHONS = 12  # minor versions
+_NEEDED_AT_START = ("/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer")
+
+
+class Root:
+    """``done`` lists what was done, as a word and a path or command. All methods raise OSError."""
+
+    def __init__(self, top: Path) -> None:
+        self._top = top
+        self.done: list[tuple[str, str]] = []
+
+    def at(self, path: str) -> Path:
+        """Where a path of the node is now."""
+        return self._top / path.lstrip("/")
+
+    def put(self, files: Mapping[str, File]) -> None:
+        """Each file is replaced in one step."""
+        for path, file in files.items():
+            target, data = self.at(path), file.text.encode()
+            same = target.is_file() and target.read_bytes() == data
+            if same or (path.startswith("/etc/") and os.path.lexists(target)):
+                self.done.append(("kept", path))
+                continue
+            draft = _draft(target)
+            draft.write_bytes(data)
+            draft.chmod(file.mode)
+            draft.replace(target)
+            self.done.append(("wrote", path))
+
+    def link_programs(self, directory: Path) -> None:
+        """Bring the programs of that directory into root's $PATH."""
+        for name in layout.PROGRAMS:
+            target = self.at(f"/usr/sbin/{name}")
+            draft = _draft(target)
+            draft.symlink_to(directory / name)
+            draft.replace(target)
+            self.done.append(("linked", f"/usr/sbin/{name}"))
+
+    def outlive_python(self, environment: str) -> None:
+        """A virtual environment looks for its packages under the version of Python. Let later versions find them."""
+        library, minor = self.at(environment) / "lib", sys.version_info.minor
+        for later in range(minor + 1, minor + 1 + LATER_PYTHONS):
+            if not os.path.lexists(link := library / f"python3.{later}"):
+                link.symlink_to(f"python3.{minor}")
+        self.done.append(("linked", f"{environment}/lib/python3.*"))
+
+    def configure(self, prefix: Path) -> None:
+        """What differs from node to node. Raises EnforcerError too."""
+        live = self._top == Path("/")
+        self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
+        self.put({layout.SETTINGS: layout.first_settings()})
+        if apart := [path for path in (str(prefix), *_NEEDED_AT_START) if live and _on_own_filesystem(Path(path))]:
+            self.at(layout.EARLY).unlink(missing_ok=True)
+            self.done.append(
+                ("note", f"{apart[0]} is not on the root filesystem, so enforcerd starts after local ones")
+            )
+        else:
+            self.put({layout.EARLY: layout.early()})
+        if live:
+            self._run("systemd-sysusers", "mount-enforcer.conf")
+            self._run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
+        if live and Path("/run/systemd/system").is_dir():
+            self._run("systemctl", "daemon-reload")
+
+    def _run(self, *command: str) -> None:
+        if shutil.which(command[0]):
+            done = subprocess.run(command, capture_output=True, text=True)
+            if done.returncode:
+                raise EnforcerError(
+                    f"{' '.join(command)} failed: {done.stderr.strip()}", hint="mend that, and try again"
+                )
+            self.done.append(("ran", " ".join(command)))
+
+
+def _draft(target: Path) -> Path:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    draft = target.with_name(f".{target.name}.new")
+    draft.unlink(missing_ok=True)
+    return draft
+
+
+def _on_own_filesystem(path: Path) -> bool:
+    """By the table of mounts: a bind mount has the device number of the root."""
+    mounts = {line.split()[4] for line in Path("/proc/self/mountinfo").read_bytes().splitlines()} - {b"/"}
+    return any(bytes(each) in mounts for each in (path.resolve(), *path.resolve().parents))

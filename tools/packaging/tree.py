@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The files of a package, below a directory."""
+
+from __future__ import annotations
+
+import gzip
+import os
+import shutil
+import subprocess
+import tomllib
+from pathlib import Path
+
+from enforcer.cli import completions
+from enforcer.install import layout
+from enforcer.install.layout import File
+from enforcer.install.node import Root
+from tools.bpf import ROOT
+
+DOCS = "usr/share/doc/mount-enforcer"
+_PROGRAM = "#!/usr/bin/python3 -I\nimport sys\n\nfrom enforcer.{part}.main import main\n\nsys.exit(main())\n"
+
+
+def lay_out(top: Path, modules: str) -> None:
+    """``modules``: where the node's Python finds packages. The object must be compiled. Raises OSError."""
+    root = Root(top)
+    wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    for source, target in {"enforcer": "enforcer", **wheel["force-include"]}.items():
+        shutil.copytree(ROOT / source, root.at(modules) / target, ignore=shutil.ignore_patterns("__pycache__", ".*"))
+    root.put(layout.shipped(Path("/usr")))
+    root.put({path: File(text) for path, text in completions.scripts().items()})
+    root.put({f"/usr/sbin/{name}": File(_PROGRAM.format(part=part)) for name, part in layout.PROGRAMS.items()})
+    root.at(layout.POLICY).mkdir(parents=True)
+    subprocess.run([ROOT / "tools/install-docs.sh"], env={**os.environ, "DESTDIR": str(top)}, check=True)
+    for page in list(top.glob("usr/share/man/*/*")):
+        write_packed(page.with_name(page.name + ".gz"), page.read_bytes())
+        page.unlink()
+    for path in (top, *top.rglob("*")):
+        if not path.is_symlink():
+            path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
+
+
+def write_packed(path: Path, data: bytes) -> None:
+    """As ``gzip -9n`` does."""
+    path.write_bytes(gzip.compress(data, mtime=0))
