@@ -78,7 +78,7 @@ class Gate:
         gone = partial(lost, "the upcall connection was ended from outside")
         await self._upcall.start(answers.asked, answers.interrupted, gone)
         await self._point_at_anchor()
-        self._events.start(handle)
+        await self._events.start(handle)
 
     async def enforce(self, policy: Policy) -> None:
         """From now on refusals count. Raises EnforcerError if the gate does not answer as it is told."""
@@ -108,16 +108,20 @@ class Gate:
                 "misses": sum(self._attached.misses().values()),
                 "drops": int(stats.events_lost),
                 "strict": bool(config.strict),
-                "pinned": self._attached.pinned is not None,
+                "pinned": self._attached.pinned is not None and self._attached.pinned.exists(),
                 **self._protection.status(),
             },
         }
 
     async def watch(self) -> None:
         """For ever: start the anchor anew if it is gone."""
+        pins = self._attached.pinned
         while True:
             await asyncio.sleep(WATCH_S)
             self._introduce_revoker()
+            if pins is not None and not pins.exists():
+                log.critical("%s is gone; mount bpffs again, and restart enforcerd", pins)
+                pins = None
             try:  # not stat(2): it may ask the server of that file, which is this very loop
                 Path(f"/proc/{self._upcall.anchor_pid}/exe").readlink()
             except OSError:
@@ -141,6 +145,8 @@ async def in_force(pins: Path | None, run_dir: Path, *, protect: bool) -> AsyncI
     attached = await asyncio.to_thread(program.load, program.object_path(), pins)
     with contextlib.ExitStack() as stack:
         stack.callback(_let_go, attached)
+        if pins is not None:  # an umount that propagates, or one of /sys, passes no hook and would take all pins along
+            stack.callback(os.close, os.open(pins, os.O_PATH | os.O_CLOEXEC))
         upcall = UpcallServer(run_dir / abi.UPCALL)
         stack.callback(upcall.close)
         events = EventStream(attached.maps["events"])

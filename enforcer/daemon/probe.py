@@ -41,12 +41,13 @@ def _holes() -> list[str]:
 
 
 async def drive(programs: Collection[str]) -> None:
-    """``programs``: those in force. Raises PrerequisiteMissing for a hole, EnforcerError without an answer, OSError."""
+    """``programs``: those in force. Raises EnforcerError for a hole or without an answer, and OSError."""
     try:
         async with asyncio.timeout(WITHIN_S):
             holes = await asyncio.to_thread(_holes)
     except TimeoutError as late:
         raise EnforcerError(f"the self-test got no answer within {WITHIN_S} s", hint=_HINT) from late
-    holes += [f"{hook.program} is not attached" for hook in hooks.plan().attach if hook.program not in programs]
-    if holes:
-        raise PrerequisiteMissing(f"the self-test has found a hole: {'; '.join(holes)}", hint=_HINT)
+    detached = [f"{hook.program} is not attached" for hook in hooks.plan().attach if hook.program not in programs]
+    if holes or detached:
+        kind = PrerequisiteMissing if detached else EnforcerError  # with all programs, another start may go better
+        raise kind(f"the self-test has found a hole: {'; '.join(holes + detached)}", hint=_HINT)

@@ -43,8 +43,9 @@ def shipped(prefix: Path) -> dict[str, File]:
     pages = sorted((_SOURCES / "docs/man").iterdir())
     return {
         "/usr/lib/enforcer/policy.d/90-default.toml": filled(_POLICY / "90-default.toml"),
-        **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix != ".conf"},
+        **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix in (".service", ".timer")},
         **{_BESIDE_UNITS[each.name]: filled(each) for each in systemd if each.name in _BESIDE_UNITS},
+        "/usr/lib/enforcer/start": filled(_SOURCES / "tools/systemd/start", 0o755),
         "/usr/lib/ocf/resource.d/enforcer/lease": filled(_SOURCES / "tools/ocf/lease", 0o755),
         **{f"/usr/share/man/man{page.suffix[1:]}/{page.name}": filled(page) for page in pages},
     }

@@ -14,8 +14,10 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.install import layout
 from enforcer.install.node import Root
+from enforcer.install.units import NOT_REQUIRES, has_systemd, requiring
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.kernel import program
+from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
 
@@ -25,11 +27,6 @@ _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
 
 def _say(text: str) -> None:
     print(f"mount-enforcer: {text}", file=sys.stderr)
-
-
-def _has_systemd() -> bool:
-    """False in a chroot: the gate in the kernel is then another system's."""
-    return Path("/run/systemd/system").is_dir() and subprocess.call(["systemd-detect-virt", "-q", "--chroot"]) != 0
 
 
 def configure() -> None:
@@ -42,45 +39,47 @@ def configure() -> None:
     for page in (path for path in layout.shipped(Path("/usr")) if path.startswith("/usr/share/man/")):
         if Path(f"{page}.gz").exists():
             Path(page).unlink(missing_ok=True)  # "make install" has left it, and man(1) would show it
-    if _OF_MAKE_INSTALL.is_dir():
-        _say(f"the services do not use {_OF_MAKE_INSTALL} any more; remove it unless a program of yours does")
     if ("wrote", layout.SETTINGS) in root.done:
         _say("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
-    if _has_systemd():
-        _restart()
+    # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
+    restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)] if has_systemd() else []
+    if _OF_MAKE_INSTALL.is_dir():
+        when = "now" if all(restarted) else "once all services are restarted"
+        _say(f"you can remove {_OF_MAKE_INSTALL} {when}, unless a program of yours uses it")
 
 
-def _restart() -> None:
-    """One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing."""
-    invoke = shutil.which("deb-systemd-invoke") or "systemctl"  # the first obeys policy-rc.d
-    for unit in (f"{name}.service" for name in reversed(DAEMONS)):
-        if spreads_to := _requiring(unit):
-            _say(f"{unit} was not restarted, because systemd would restart {', '.join(spreads_to)} with it")
-            _say("require enforcer-prepare@ instead (docs/installing.md), run systemctl daemon-reload, and restart it")
-        elif subprocess.call([invoke, "try-restart", unit]):
-            _say(f"{unit} did not start; journalctl -u {unit} says why")
+def _restart(unit: str) -> bool:
+    if spreads_to := requiring(unit):
+        _say(f"{unit} was not restarted, because systemd would restart {', '.join(spreads_to)} with it")
+        _say(f"{NOT_REQUIRES}; then restart it")
+        return False
+    if subprocess.call([shutil.which("deb-systemd-invoke") or "systemctl", "try-restart", unit]):  # for policy-rc.d
+        _say(f"{unit} did not start; journalctl -u {unit} says why")
+        return False
+    return True
 
 
-def _requiring(unit: str) -> list[str]:
-    """Active units that a restart of this one spreads to. Version 0.1.0 told people to write such fstab entries."""
-    shown = subprocess.run(
-        ["systemctl", "show", "--value", "-p", "RequiredBy,BoundBy", unit], capture_output=True, text=True
-    )
-    return [name for name in shown.stdout.split() if not subprocess.call(["systemctl", "-q", "is-active", "--", name])]
+def _end_enforcement() -> None:
+    """Without the keeper, a node that holds leases would cut itself off from its disks, or reset itself."""
+    paths = settings.Paths()
+    with contextlib.suppress(EnforcerError):  # a mistake in the settings must not keep the package for ever
+        paths = settings.load(None, fencing=False).paths
+    pins, run_dir = Path(paths.bpffs), Path(paths.run_dir)
+    if spreads_to := [name for unit in DAEMONS for name in requiring(unit)]:
+        hint = "take out their dependency on it, and run systemctl daemon-reload"
+        raise EnforcerError(f"systemd would stop {', '.join(spreads_to)} together with mount-enforcer", hint=hint)
+    for units in (DAEMONS[:1], (*DAEMONS[1:], "enforcer-metrics.timer")):  # a use may begin until enforcerd has ended
+        if Sight(pins, run_dir).in_use() or read_named(run_dir) or read_promises(run_dir):
+            hint = "systemctl start enforcerd && enforcer drain; or boot with enforcer=off"
+            raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
+        subprocess.call(["systemctl", "stop", *units])
+    program.remove_pins(pins)
 
 
 def remove() -> None:
     """Before the files go. Raises EnforcerError while the node has leases, and OSError."""
-    if _has_systemd():
-        paths = settings.Paths()
-        with contextlib.suppress(EnforcerError):  # a mistake in the settings must not keep the package for ever
-            paths = settings.load(None, fencing=False).paths
-        pins, run_dir = Path(paths.bpffs), Path(paths.run_dir)
-        if pins.exists() and (Sight(pins, run_dir).in_use() or read_named(run_dir)):
-            hint = "enforcer drain; or to remove it all the same: systemctl stop enforcerd && enforcerd --detach"
-            raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
-        subprocess.call(["systemctl", "stop", "enforcer-metrics.timer", *DAEMONS])
-        program.remove_pins(pins)
+    if has_systemd():
+        _end_enforcement()
     with contextlib.suppress(FileNotFoundError):
         subprocess.call(
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]

@@ -15,6 +15,9 @@ from enforcer.kernel import abi
 from enforcer.kernel.libbpf import library, on_ring_record
 from enforcer.model.resource import DevNum
 
+AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
+RING_BYTES = 1 << 20  # bpf/maps.h
+
 
 @dataclass(frozen=True, slots=True)
 class KernelEvent:
@@ -83,30 +86,37 @@ class EventStream:
 
     def __init__(self, descriptor: int) -> None:
         """Raises KernelError."""
-        self.unknown = 0
+        self.unknown = self._left = 0
         self._handle: Callable[[KernelEvent], None] | None = None
         self._callback = on_ring_record(self._receive)  # must outlive the ring buffer
         self._ring = library().pointer("ring_buffer__new", descriptor, self._callback, None, None, what="ring buffer")
         self._epoll = library().check("ring_buffer__epoll_fd", self._ring, what="ring buffer")
 
-    def start(self, handle: Callable[[KernelEvent], None]) -> None:
+    async def start(self, handle: Callable[[KernelEvent], None]) -> None:
         """Hand each event to ``handle``, on the running loop; what happened before is delivered first."""
         self._handle = handle
         asyncio.get_running_loop().add_reader(self._epoll, self.drain)
-        self.drain()
+        for _ in range(RING_BYTES // C.sizeof(abi.Event) // AT_ONCE):
+            if self.drain():
+                break
+            await asyncio.sleep(0)
 
-    def drain(self) -> None:
-        """Deliver everything that is there."""
+    def drain(self) -> bool:
+        """Deliver some events. True if there are no more."""
+        self._left = AT_ONCE
         library().call("ring_buffer__consume", self._ring)
+        return self._left > 0
 
     def close(self) -> None:
         """Detach from the loop and free the ring buffer."""
         asyncio.get_running_loop().remove_reader(self._epoll)
         library().call("ring_buffer__free", self._ring)
 
-    def _receive(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> bool:
+        self._left -= 1
         event = decode(data)
         if event is None:
             self.unknown += 1
         elif self._handle is not None:
             self._handle(event)
+        return self._left > 0

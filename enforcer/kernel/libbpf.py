@@ -175,12 +175,15 @@ def run_program(descriptor: int, argument: C.Structure | C.c_uint32) -> int:
     return int(options.retval)
 
 
-def on_ring_record(handle: Callable[[bytes], None]) -> Any:
-    """Wrap ``handle`` as a ring buffer callback: the record is copied, and no exception crosses into C."""
+def on_ring_record(handle: Callable[[bytes], bool]) -> Any:
+    """Wrap ``handle`` as a ring buffer callback: the record is copied, and no exception crosses into C.
+
+    If it returns False, ``ring_buffer__consume`` ends after this record.
+    """
 
     def receive(_context: int, data: int, size: int) -> int:
         try:
-            handle(C.string_at(data, size))
+            return 0 if handle(C.string_at(data, size)) else -1
         except Exception as error:  # an exception must not leave a C callback; the caller's handler logs its own
             import logging
 

@@ -45,6 +45,7 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
     Raises KernelError.
     """
     uses, ledger = Table(old["uses"], abi.Use, "uses", 8), Table(old["ledger"], abi.Ledger, "ledger")
+    opening = {dev: ledger.get(dev) for dev in ledger.each_key()}  # first, because an open in flight becomes a file
     files = {key: use for key in uses.each_key() if (use := uses.get(key)) is not None}
     time.sleep(_SETTLE_S)  # a refused open is counted for a moment, and its address is soon another file's
 
@@ -62,8 +63,8 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
     for key in filter(is_open, files):
         add(key, 1, files[key])
         taken.append(key)
-    for dev in set(ledger.each_key()):
-        if (counts := ledger.get(dev)) is not None and counts.inflight > 0:
+    for dev, counts in opening.items():
+        if counts is not None and counts.inflight > 0:
             add(b"", counts.inflight, abi.Use(dev=int.from_bytes(dev, "little")))
     for key in taken:
         if not is_open(key):

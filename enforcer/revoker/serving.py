@@ -43,6 +43,7 @@ def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the other daemons reload; here is nothing to read again
     while not stop.wait(revoker.pause_s()) or not may_end():
         try:
             revoker.turn()

@@ -59,7 +59,7 @@ def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources
             assert (site / file.relative_to(CHECKOUT)).read_bytes() == file.read_bytes(), file
     said = run(venv / "bin/enforcer", "setup", "--root", root)
     assert "wrote  /usr/lib/systemd/system/enforcerd.service" in said
-    assert f"ExecStart={venv}/bin/python3 " in (root / "usr/lib/systemd/system/enforcerd.service").read_text()
+    assert f"{venv}/bin/python3" in (root / "usr/lib/enforcer/start").read_text()
     run(root / "usr/sbin/enforcer", "policy", "check", root / "usr/lib/enforcer/policy.d")
     run(root / "usr/sbin/enforcer", "config", "check", root / "etc/enforcer/enforcer.toml")
 

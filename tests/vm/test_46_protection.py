@@ -63,10 +63,17 @@ def test_it_is_refused_and_recorded(cluster: Cluster, node: Node, slip: str) -> 
     pace.until(10, lambda: len(notes(cluster, node, "protected")) > before, "no record")
 
 
+def test_an_umount_that_would_propagate_to_the_pins_fails(node: Node) -> None:
+    node.run("mount --make-rshared /sys && mkdir /run/sys && mount --rbind /sys /run/sys", check=True)
+    assert "busy" in node.run("umount /run/sys/fs/bpf").err
+    node.run(f"mount --make-rslave /run/sys && umount -R /run/sys && test -e {PINS}", check=True)
+
+
 def test_what_is_not_ours_is_left_alone(node: Node) -> None:
     node.run("mkdir /sys/fs/bpf/a && mv /sys/fs/bpf/a /sys/fs/bpf/b && rmdir /sys/fs/bpf/b", check=True)
     node.run("unshare -m umount -l /sys/fs/bpf /run/enforcer/upcall/served", check=True)
     node.run("sysctl kernel.ftrace_enabled=1 vm.swappiness=0", check=True)
+    node.run("p=$(pgrep -f '[e]nforcer.revoker.main') && kill -HUP $p && sleep 1 && test -e /proc/$p/exe", check=True)
     node.run(f"kill -HUP {DAEMON} && ls -l /proc/{DAEMON}/exe", check=True)
 
 

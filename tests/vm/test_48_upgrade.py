@@ -40,9 +40,9 @@ def in_use_and_probed(cluster: Cluster, node: Node) -> Iterator[None]:
     yield
     prober.kill("TERM")
     assert prober.wait(60) == 0
-    tries, opened, seconds = map(float, prober.output().split())
-    print(f"{tries:.0f} opens in {seconds:.0f} s")
-    assert opened == 0 and tries > 1000
+    refused, opened, seconds, most = map(float, prober.output().split())
+    print(f"{refused:.0f} opens refused in {seconds:.0f} s, up to {most:.0f} a second")  # fewer while a daemon is asked
+    assert opened == 0 and refused > 1000
     after = cluster.state_of(node, own)
     assert (after["state"], after["token"], after["uses"]) == ("live", before["token"], 1)
     assert cluster.state_of(node, node.device(cluster.ext4))["uses"] == 0

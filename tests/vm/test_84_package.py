@@ -96,9 +96,9 @@ def test_with_a_mistake_in_the_policy_the_node_boots_and_the_daemon_says_so_once
 
 def test_without_its_modules_it_says_so_once_and_stays_down(site: Site) -> None:
     modules = "/usr/lib/python3/dist-packages/enforcer"
-    site.sh(f"mv {modules} {modules}-away && systemctl start enforcerd")
+    site.sh(f"mv {modules} {modules}-away && ! systemctl start enforcerd")
     time.sleep(5)
-    assert shown(site, "enforcerd", "ActiveState") == "inactive"
+    assert shown(site, "enforcerd", "ActiveState") == "failed"
     assert site.sh("journalctl -b -u enforcerd").count("No module named") == 1
     site.sh(f"mv {modules}-away {modules} && systemctl start enforcerd")
 

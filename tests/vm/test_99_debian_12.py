@@ -30,10 +30,12 @@ def test_the_package_takes_over_from_make_install_while_a_filesystem_is_mounted(
     site.node.put("/etc/fstab", FSTAB.replace("enforcer-prepare@srv-db", "enforcerd"))  # as the manual of 0.1.0 has it
     site.sh(f"systemctl enable --now {UNITS} && test -b /dev/disk/by-id/wwn-{OWN:#x}")
     pace.until(120, lambda: site.node.run("systemctl start /srv/db", 120).ok, "it is not mounted", every_s=3)
+    site.sh("systemd-mount -t tmpfs -p Requires=enforcerd.service tmpfs /srv/a-b")
     before = site.leases()
     said = site.install()
     assert "/opt/mount-enforcer" in said and "srv-db.mount" in said and "enforcer-prepare@" in said
     assert site.leases() == before, "a restart of the daemon would have unmounted it"
+    assert "srv-a\\x2db.mount" in said
     site.node.put("/etc/fstab", FSTAB)
     site.sh("systemctl daemon-reload && systemctl restart enforcerd")
     assert "have taken over" in site.sh("journalctl -b -u enforcerd")

@@ -284,6 +284,13 @@ except OSError:
             found = {"error": reply.get("error"), "hint": reply.get("hint"), "exit": reply.get("exit")}
         return found
 
+    def selftest(self, node: Node) -> tuple[int, dict[str, Any]]:
+        """Exit status and JSON of ``enforcer selftest``. Raises CommandFailed if it could not run."""
+        done = node.run(self.cli("selftest --json"), 180)
+        if not done.out:
+            raise CommandFailed(f"{node.name}: {done}")
+        return done.rc, json.loads(done.out)
+
     def records(self, node: Node) -> list[dict[str, Any]]:
         """The audit log of a node as it is now."""
         return [json.loads(line) for line in node.get("/var/log/enforcer/audit.jsonl").decode().splitlines()]

@@ -74,7 +74,7 @@ class Site:
     def refuses(self) -> bool:
         """Whether a mount of the foreign LUN is refused."""
         said = self.sh(f"mount -t ext4 /dev/disk/by-id/wwn-{FOREIGN:#x} /mnt && umount /mnt; true")
-        assert not said or "busy" in said, said
+        assert not said or "busy" in said or "Can't open blockdev" in said, said  # Debian 12, Debian 13
         return bool(said)
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import time
 from argparse import Namespace
 from dataclasses import asdict
@@ -59,6 +60,8 @@ def run(options: Namespace, output: Output) -> int:
     client = Client(options.socket, timeout=30)
     status = client.ask("status")
     daemon = _Daemon(client, text(status, "boot_id"))
+    for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C, after which nothing is left behind
+        signal.signal(number, signal.default_int_handler)
     rows = full.run(daemon)
     detached = program.lacking(daemon.pins) if mapping(status, "kernel").get("pinned") else []
     ok, kernel = not detached and all(row.ok for row in rows), os.uname().release

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from enforcer.cli import completions
 from enforcer.cli.output import Output
-from enforcer.install import layout
+from enforcer.install import layout, units
 from enforcer.install.node import Root
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
@@ -29,14 +29,14 @@ After an upgrade:
 def run(options: Namespace, output: Output) -> int:
     if options.prefix and not options.root:
         raise UsageError("--prefix needs --root", hint="leave it out: this node runs the Python that runs this command")
-    prefix, root = options.prefix or Path(sys.prefix), Root((options.root or Path("/")).resolve())
+    prefix, root = options.prefix or Path(sys.prefix), Root(Path(os.path.realpath(options.root or "/")))
     if not re.fullmatch(r"/[\w./+-]*", str(prefix)):
         raise UsageError(
             f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV
         )
     if not options.root:
         _check_node(prefix)
-    if root.at("/usr/sbin/enforcer").exists() and not root.at("/usr/sbin/enforcer").is_symlink():
+    if os.path.lexists(root.at("/usr/sbin/enforcer")) and not root.at("/usr/sbin/enforcer").is_symlink():
         raise EnforcerError("the package mount-enforcer has put everything in place", hint="remove it first to use pip")
     mask = os.umask(0o022)
     try:
@@ -57,6 +57,8 @@ def run(options: Namespace, output: Output) -> int:
         output.line(f"{word:<7}{for_terminal(what, 1024)}")
     if not options.root:
         output.line(_NEXT)
+        for name in units.requiring("enforcerd") if units.has_systemd() else ():
+            output.line(f"But that would restart {for_terminal(name)} too. First {units.NOT_REQUIRES}.")
     return Exit.OK
 
 

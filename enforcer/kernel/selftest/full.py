@@ -56,7 +56,7 @@ class Row:
 def run(daemon: Daemon) -> list[Row]:
     """Try every way. Raises EnforcerError."""
     if modprobe := shutil.which("modprobe", path=_PROGRAMS):  # a module that is not there is a way that is not there
-        subprocess.run([modprobe, "-qa", "loop", "ext4", "dm_mod", "md_mod"], capture_output=True)
+        subprocess.run([modprobe, "-qab", "loop", "ext4", "dm_mod", "md_mod"], capture_output=True)
     try:
         # Only this one thread leaves the mount namespace. At Ctrl-C it finishes its way, and so leaves nothing behind.
         with _scratch() as (subject, memory), ThreadPoolExecutor(1) as apart:

@@ -67,6 +67,7 @@ class Way:
                 number = error.errno or errno.EIO
             if number == self.errno:
                 break
+            time.sleep(0.2)
         return number
 
 

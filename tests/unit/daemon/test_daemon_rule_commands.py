@@ -108,8 +108,9 @@ def test_a_command_without_end_is_killed_with_what_it_started(site: Site) -> Non
         pass_s(0)
         site.daemon("sleep 177 & echo $! >new; mv new told; wait").hear(MOUNTED, DB)
         await until(site.lines)
-        pass_s(LONG_S)
-        await until(lambda: site.failures)
+        while not site.failures:  # the command may have written before the daemon began to count its time
+            pass_s(LONG_S)
+            await asyncio.sleep(0.05)
         assert "did not end within 30 s" in site.failures[0]
         await until(lambda: _ended(site.lines()[0]))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from enforcer.kernel import prerequisites, program
+from enforcer.kernel import hooks, prerequisites, program
 from enforcer.kernel.prerequisites import Prerequisite, check, require
 from enforcer.model.errors import Exit, PermissionRefused, PrerequisiteMissing
 
@@ -20,7 +20,7 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.missing: tuple[list[str], list[str]] = ([], [])
+        self.functions = dict.fromkeys([*hooks.KFUNCS, *(each.function for each in hooks.HOOKS)], hooks.Function(1, 1))
         self.loads = True
         self.asked = 0
         self.write("/proc/self/status", "Name:\tx\nCapEff:\t000001ffffffffff\n")
@@ -48,8 +48,8 @@ class Machine:
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     made = Machine(tmp_path)
     monkeypatch.setattr(prerequisites, "Path", lambda path: made.path(str(path)))
-    monkeypatch.setattr(prerequisites, "_BTF", made.path("/sys/kernel/btf/vmlinux"))
-    monkeypatch.setattr(prerequisites, "_btf_functions", lambda: made.missing)
+    monkeypatch.setattr(hooks, "BTF", made.path("/sys/kernel/btf/vmlinux"))
+    monkeypatch.setattr(hooks, "functions", lambda *_: made.functions)
     monkeypatch.setattr(prerequisites, "_can_load", made.can_load)
     monkeypatch.setattr(program, "CGROUP_ROOT", made.path("/sys/fs/cgroup"))
     monkeypatch.setattr(program, "object_path", lambda: made.path("/enforcer.bpf.o"))
@@ -59,15 +59,17 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 def test_all_is_there(machine: Machine) -> None:
     found = check()
     assert [item.name for item in found if not item.ok] == []
-    assert len(found) == 11 and len({item.name for item in found}) == 11
+    assert len(found) == len({item.name for item in found}) == 13
     require()
 
 
 BREAKS: list[tuple[str, Callable[[Machine], object], str, str]] = [
     ("privileges", lambda m: m.write("/proc/self/status", "CapEff:\t0\n"), "lacks CAP_SYS_ADMIN", "root"),
     ("BTF", lambda m: m.path("/sys/kernel/btf/vmlinux").unlink(), "is not there", "CONFIG_DEBUG_INFO_BTF"),
-    ("kfuncs", lambda m: m.missing[0].append("bpf_put_file"), "lacks bpf_put_file", "6.12"),
-    ("traced functions", lambda m: m.missing[1].append("bdev_add"), "lacks bdev_add", "6.12"),
+    ("kfuncs", lambda m: m.functions.pop("bpf_put_file"), "lacks bpf_put_file", "6.12"),
+    ("traced functions", lambda m: m.functions.pop("bdev_add"), "lacks bdev_add", "6.12"),
+    ("hooks", lambda m: m.functions.pop("bpf_lsm_sb_remount"), "lacks sb_remount (for remounts)", "upgrade"),
+    ("ftrace", lambda m: m.write("/proc/sys/kernel/ftrace_enabled", "0\n"), "switched off", "sysctl"),
     (LOADING, lambda m: setattr(m, "loads", False), "the kernel's word", "another kernel"),
     (
         "bpf in the LSM list",
@@ -100,8 +102,8 @@ def test_what_is_missing(
     machine: Machine, name: str, spoil: Callable[[Machine], object], sentence: str, remedy: str
 ) -> None:
     spoil(machine)
-    (bad,) = [item for item in check() if not item.ok]
-    assert bad.name == name
+    bad, *more = [item for item in check() if not item.ok]
+    assert bad.name == name and [item.name for item in more] == (["hooks"] if name == "traced functions" else [])
     assert sentence in bad.sentence and remedy in bad.remedy and "\n" not in bad.sentence + bad.remedy
     expected = PermissionRefused if name == "privileges" else PrerequisiteMissing
     with pytest.raises(expected) as caught:
@@ -121,7 +123,7 @@ def test_the_kernel_is_asked_although_something_can_be_mended(machine: Machine) 
     machine.path("/dev/fuse").unlink()
     machine.write("/proc/self/mounts", "")
     names = [item.name for item in check()]
-    assert names.index("traced functions") + 1 == names.index(LOADING)
+    assert names.index("hooks") + 1 == names.index(LOADING)
     assert [item.name for item in check() if not item.ok] == [LOADING, "fuse", "bpffs"]
 
 

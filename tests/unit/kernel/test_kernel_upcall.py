@@ -73,7 +73,8 @@ async def scenario():
     server = upcall.UpcallServer(Path({{where!r}}, "upcall"))
     await server.start(lambda tid, unique: None, lambda unique: None, lambda: None)
     await asyncio.to_thread(server.identity)
-    watching = asyncio.create_task(gate.Gate(None, None, server, None).watch())
+    attached = gate.Attached(dict(parts=-1, unlocked=-1), dict(), None, False)
+    watching = asyncio.create_task(gate.Gate(attached, None, server, None, Path({{where!r}}), protect=False).watch())
     for _ in range(100):
         await asyncio.sleep(0)
     print("goes on", flush=True)

@@ -152,8 +152,8 @@ def test_what_there_may_be_no_time_for_comes_last_and_begins_with_another_file_e
     around = {**os.environ, runner.UNTIL: "3", "PYTEST_ADDOPTS": "-m 'not own_lab and not debian'"}
     said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
     files = list(dict.fromkeys(re.findall(r"^tests/vm/test_(\d\d\w+)", said.stdout, re.MULTILINE)))
-    assert [name[:2] for name in files[:4]] == ["10", "20", "50", "60"] and files[-2:] == ["90_story", "95_watch"]
-    between = files[4:-2]
+    assert [name[:2] for name in files[:5]] == ["10", "12", "20", "50", "60"] and files[-2:] == ["90_story", "95_watch"]
+    between = files[5:-2]
     in_order = sorted(between)
     begins = in_order.index(between[0])
     assert begins > 0 and between == in_order[begins:] + in_order[:begins]
@@ -340,6 +340,8 @@ def test_make_help_names_every_target() -> None:
         "chaos",
         "bench",
         "build",
+        "deb",
+        "rpm",
         "install",
         "clean",
         "help",

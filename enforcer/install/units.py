@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What an installation has to know of the running systemd."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+from pathlib import Path
+
+NOT_REQUIRES = "require enforcer-prepare@ instead (docs/installing.md), and run systemctl daemon-reload"
+
+
+def has_systemd() -> bool:
+    """False in a chroot: the gate in the kernel is then another system's."""
+    return Path("/run/systemd/system").is_dir() and subprocess.call(["systemd-detect-virt", "-q", "--chroot"]) != 0
+
+
+def requiring(unit: str) -> list[str]:
+    """Active units that a stop or restart of this one spreads to. The manual of 0.1.0 asked for such fstab entries."""
+    command = ["systemctl", "show", "--value", "-p", "RequiredBy,BoundBy", unit]
+    names = shlex.split(subprocess.run(command, capture_output=True, text=True).stdout)  # it quotes as a shell does
+    return [name for name in names if not subprocess.call(["systemctl", "-q", "is-active", "--", name])]
