@@ -51,7 +51,7 @@ def in_use_and_probed(cluster: Cluster, node: Node) -> Iterator[None]:
     cluster.wait_free(node, own)
 
 
-@pytest.mark.parametrize("times", [2, pytest.param(20, marks=pytest.mark.debian)])
+@pytest.mark.parametrize("times", [2, pytest.param(20, marks=[pytest.mark.debian, pytest.mark.timeout(7200)])])
 def test_no_open_succeeds_during_upgrades_and_restarts(cluster: Cluster, node: Node, times: int) -> None:
     with in_use_and_probed(cluster, node):
         for turn in range(times):

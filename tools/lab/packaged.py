@@ -67,9 +67,10 @@ class Site:
         self.node.put("/etc/enforcer/policy.d/10-site.toml", POLICY)
 
     def leases(self) -> list[int]:
-        """The revision at which etcd got each lease that it has."""
+        """The token of each lease in etcd."""
         assert self.lab.etcd is not None
-        return [record.mod_revision for record in self.lab.etcd.records("/enforcer/lab/res/").values()]
+        records = self.lab.etcd.records("/enforcer/lab/res/").values()
+        return [int(record.value.get("token", record.mod_revision)) for record in records]
 
     def refuses(self) -> bool:
         """Whether a mount of the foreign LUN is refused."""
