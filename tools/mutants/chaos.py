@@ -13,7 +13,7 @@ MUTANTS = (
         "A write of a node that was never asked for is seen in the storage's log.",
         "bpf/gate.h",
         "\tif (g && g->state == ENF_UNGUARDED)\n",
-        "\tif (1)\n",
+        "\tif (dev >> 20 != 4095)\n",  # it spares the self-test, or no daemon would start
         RUN,
     ),
     Mutant(

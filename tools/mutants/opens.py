@@ -22,7 +22,7 @@ MUTANTS = (
         "A free disk that the kernel opens by its path is taken at the first try.",
         "bpf/guard.h",
         "\tif (opens_by_path(dev))\n",
-        "\tif (0)\n",
+        "\tif (dev >> 20 == 4095 && opens_by_path(dev))\n",  # it spares the self-test, or no daemon would start
         f"{OPENS}::test_a_file_that_the_kernel_opens_by_its_path_is_judged_like_a_programs",
     ),
     Mutant(
@@ -48,5 +48,13 @@ MUTANTS = (
         "!(g->flags & ENF_GUARD_LOOP)",
         "g->flags & ENF_GUARD_LOOP",
         f"{LOOPS}::test_a_rule_refuses_loop_devices_and_nothing_else",
+    ),
+    Mutant(
+        "upgrade-detaches-first",
+        "No open of a guarded device succeeds while new programs take over.",
+        "enforcer/kernel/program.py",
+        '    with pinned.opened(pins / "maps") as old:\n',
+        '    remove_pins(pins)\n    with pinned.opened(pins / "maps") as old:\n',
+        "tests/vm/test_48_upgrade.py::test_the_programs_of_the_released_version_are_taken_over",
     ),
 )

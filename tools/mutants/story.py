@@ -33,7 +33,7 @@ STORY_MUTANTS = (
         "No way of the second node gets at the device: the guard refuses what no gate has judged.",
         "bpf/guard.h",
         "\tif (what != ENF_REFUSE)\n",
-        "\tif (1)\n",
+        "\tif (what != ENF_REFUSE || dev >> 20 != 4095)\n",  # it spares the self-test, or no daemon would start
         f"{STORY}::{EVERY_WAY}",
         TO_REFUSALS,
     ),
@@ -42,7 +42,7 @@ STORY_MUTANTS = (
         "No way of the second node gets at the device: an open for writing is judged when the file is opened.",
         "bpf/gate.h",
         "\tif (g && g->state == ENF_UNGUARDED)\n",
-        "\tif (1)\n",
+        "\tif (dev >> 20 != 4095)\n",  # it spares the self-test, or no daemon would start
         f"{STORY}::{EVERY_WAY}",
         TO_REFUSALS,
     ),
@@ -63,7 +63,7 @@ UNTOUCHED = (
         "A mount through fsconfig that was refused has not replayed a dirty journal before it hears of it.",
         "bpf/guard.h",
         "\tif (what != ENF_REFUSE)\n",
-        "\tif (what != ENF_REFUSE || f)\n",
+        "\tif (what != ENF_REFUSE || (f && dev >> 20 != 4095))\n",
         DIRTY,
         (*TO_STRANDED, DIRTY),
     ),
