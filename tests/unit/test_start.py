@@ -140,6 +140,7 @@ print(*sys.modules)
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", STORES)
 def test_the_daemon_loads_the_store_that_is_set_and_no_other(kind: str, tmp_path: Path) -> None:
     text = f'[store]\n{STORES[kind]}\n[paths]\nstate_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n'
@@ -182,6 +183,7 @@ def test_what_is_locked_into_memory_is_small_when_it_serves(code: str, mib: int,
     assert (without | never) & {*modules} == set()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("program", "arguments"),
     [

@@ -7,7 +7,7 @@ from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.vm import Node
 
-LEFT = "losetup -a; ls -d /sys/block/md_enf* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
+LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 
 
 def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster, one: Node) -> None:

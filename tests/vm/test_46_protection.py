@@ -33,7 +33,6 @@ SLIPS = {
     "kill the daemon": f"kill -KILL {DAEMON}",
     "kill the anchor": f"kill -KILL $(pgrep -P {DAEMON})",
     "stop the keeper": "kill -STOP $(pgrep -f '[e]nforcer.keeper.main')",
-    "stop the revoker": "kill -STOP $(pgrep -f '[e]nforcer.revoker.main')",
     "a debugger": python(f"c.ptrace(16, {DAEMON}, 0, 0)"),
     "the tracing switch": "/bin/echo 0 > /proc/sys/kernel/ftrace_enabled",
 }
@@ -44,7 +43,6 @@ MOVE_AND_BACK = f"mv {PINS}/programs/note_param /sys/fs/bpf/x && mv /sys/fs/bpf/
 def node(cluster: Cluster) -> Iterator[Node]:
     one = cluster.nodes[0]
     one.run("sed -i /^protect/d /etc/enforcer/enforcer.toml", check=True)
-    one.spawn("exec /bin/bash /run/start-revoker")
     cluster.stop_daemon(one)
     cluster.ready(one, daemon=cluster.start_daemon(one))
     yield one
@@ -63,6 +61,14 @@ def test_it_is_refused_and_recorded(cluster: Cluster, node: Node, slip: str) -> 
     pace.until(10, lambda: len(notes(cluster, node, "protected")) > before, "no record")
 
 
+def test_the_revoker_is_protected_once_it_runs_and_outlives_sighup(node: Node) -> None:
+    revoker = node.spawn("exec /bin/bash /run/start-revoker")
+    signal = "kill -WINCH $(pgrep -f '[e]nforcer.revoker.main')"  # it does no harm while it still gets through
+    pace.until(60, lambda: "not permitted" in node.run(signal).err, lambda: node.run("tail /run/*.log").out, every_s=1)
+    revoker.kill("HUP")
+    assert revoker.wait(1) != 128 + 1
+
+
 def test_an_umount_that_would_propagate_to_the_pins_fails(node: Node) -> None:
     node.run("mount --make-rshared /sys && mkdir /run/sys && mount --rbind /sys /run/sys", check=True)
     assert "busy" in node.run("umount /run/sys/fs/bpf").err
@@ -73,7 +79,6 @@ def test_what_is_not_ours_is_left_alone(node: Node) -> None:
     node.run("mkdir /sys/fs/bpf/a && mv /sys/fs/bpf/a /sys/fs/bpf/b && rmdir /sys/fs/bpf/b", check=True)
     node.run("unshare -m umount -l /sys/fs/bpf /run/enforcer/upcall/served", check=True)
     node.run("sysctl kernel.ftrace_enabled=1 vm.swappiness=0", check=True)
-    node.run("p=$(pgrep -f '[e]nforcer.revoker.main') && kill -HUP $p && sleep 1 && test -e /proc/$p/exe", check=True)
     node.run(f"kill -HUP {DAEMON} && ls -l /proc/{DAEMON}/exe", check=True)
 
 

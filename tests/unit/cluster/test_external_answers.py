@@ -314,6 +314,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.thorough
 @given(st.dictionaries(st.sampled_from([*grant("a"), *STATE, "reason", "remedy"]), JSON))
 def test_readers_raise_nonsense_and_nothing_else(body: Json) -> None:
     for read in (protocol.read_grant, protocol.read_state, protocol.read_leases, protocol.read_why, protocol.answer):
