@@ -10,7 +10,6 @@ import ctypes as C
 import errno
 import fcntl
 import os
-import stat
 import struct
 import time
 from collections.abc import Callable, Iterator
@@ -20,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.kernel.abi import Op
-from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, PHANTOM_PATH, SCRATCH, calls
+from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, calls
 from enforcer.kernel.selftest.calls import AT_FDCWD, closed, libc
 from enforcer.model.resource import DevNum
 
@@ -29,7 +28,7 @@ _SET_FLAG, _SET_STRING, _CREATE, _RECONFIGURE, _CREATE_EXCL = 0, 1, 6, 7, 8
 _FSMOUNT_NAMESPACE, _OPEN_TREE_CLONE, _F_EMPTY_PATH = 2, 1, 4
 _LOOP_SET_FD, _LOOP_CLR_FD, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _AUTOCLEAR = 0x4C00, 0x4C01, 0x4C0A, 0x4C82, 4
 _DM_CREATE, _DM_REMOVE, _DM_LOAD, _DM_HEAD = 0xC138FD03, 0xC138FD04, 0xC138FD09, 312
-_MD_MAJOR, _FIRST_MD, _MD_NAME = 9, 700_000, "md_enforcer_selftest"  # far from the numbers that mdadm chooses
+_FIRST_MD = 700_000  # far from the numbers that mdadm chooses
 _BLKPG, _RESIZE = 0x1269, 3
 _OPEN_32, _MOUNT_32, _IOCTL_32 = 5, 21, 54
 TRIES = 3  # the kernel may skip a tracing program, and then one try is refused by another part of the gate
@@ -170,27 +169,14 @@ def _map(it: Subject) -> None:
 
 def _array(it: Subject) -> None:
     """Documentation/admin-guide/md.rst. The kernel opens the member itself, where it cannot ask."""
-    name = _empty_array()
+    # By number: Linux 6.18 and 7.3 keep an array that was made by name. If the number is taken, this fails.
+    name = next(f"md{each}" for each in range(_FIRST_MD, 1 << 20) if not Path(f"/sys/block/md{each}").exists())
+    with _absent_on(errno.ENOENT):
+        Path("/sys/module/md_mod/parameters/new_array").write_text(name)
     try:
         Path(f"/sys/block/{name}/md/new_dev").write_text(str(it.dev))
     finally:
         _when_idle(partial(Path(f"/sys/block/{name}/md/array_state").write_text, "clear"))
-
-
-def _empty_array() -> str:
-    """Make an array, and return its name. Newer kernels keep one that was made by name, so an open is tried first."""
-    minor = next(each for each in range(_FIRST_MD, 1 << 20) if not Path(f"/sys/dev/block/{_MD_MAJOR}:{each}").exists())
-    node = Path(f"{PHANTOM_PATH}-{os.getpid()}")
-    os.mknod(node, stat.S_IFBLK | 0o600, os.makedev(_MD_MAJOR, minor))
-    try:
-        os.close(os.open(node, os.O_RDONLY))
-        return f"md{minor}"
-    except OSError:  # md_mod.create_on_open is off
-        with _absent_on(errno.ENOENT), suppress(FileExistsError):
-            Path("/sys/module/md_mod/parameters/new_array").write_text(_MD_NAME)
-        return _MD_NAME
-    finally:
-        node.unlink()
 
 
 def _when_idle(remove: Callable[[], object]) -> None:
