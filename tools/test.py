@@ -326,6 +326,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         more = ["-m", "not thorough"]  # somebody waits for it after each change
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background jobs begin with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
+    if names == list(TIERS["quick"]):  # not in ``more``, which would replace the story's own choice
+        os.environ["PYTEST_ADDOPTS"] = f"-m 'not thorough' {os.environ.get('PYTEST_ADDOPTS', '')}"
     if names == list(TIERS["all"]):
         os.environ.setdefault(EXAMPLES, "all")
         os.environ.setdefault(UNTIL, str(time.time() + time_for_full(min(pace.slower_here() for _ in range(3)))))

@@ -31,9 +31,10 @@ from tools.lab.etcd import EtcdServer as Members
 from tools.lab.process import prefer
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """The servers keep times of their own (sanlock gives a disk one second), so they get a CPU before others."""
     prefer(os.getpid())
+    config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
 
 
 @pytest.fixture(autouse=True)

@@ -49,6 +49,7 @@ def test_the_same_run_goes_on_with_its_session(etcd_cluster: Cluster) -> None:
     play(etcd_cluster, scenario)
 
 
+@pytest.mark.thorough
 def test_an_older_session_is_waited_for_and_a_living_one_refuses_the_name(
     etcd_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

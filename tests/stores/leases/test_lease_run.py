@@ -43,6 +43,7 @@ def named(faults: Faults) -> str:
     return "-".join(f"{program}-{number.name[3:].lower()}" for program, number in faults)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "faults",
     [
@@ -56,6 +57,7 @@ def test_the_command_is_dead_before_another_node_begins(boot: Boot, faults: Faul
     befalls(*both(boot), faults)
 
 
+@pytest.mark.thorough
 @pytest.mark.timeout(0)  # what hangs has limits of its own
 def test_and_so_it_is_every_time(boot: Boot, pytestconfig: pytest.Config) -> None:
     """Each node takes over from the one before. ``pytest --lease-runs 100`` is the long run."""

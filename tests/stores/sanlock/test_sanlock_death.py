@@ -24,6 +24,7 @@ async def take(store: SanlockStore, lun: str, *, budget_s: float = 30.0) -> tupl
     return answer, time.monotonic() - began
 
 
+@pytest.mark.thorough
 @pytest.mark.timeout(300)
 def test_nobody_gets_anything_until_it_is_dead_and_nothing_of_its_own_before_it_is_fenced(
     sanlock_hosts: SanlockHosts, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -18,6 +18,7 @@ from enforcer.model.resource import ResourceId
 SIZE = Geometry(HOSTS, BODY_BYTES, 0, "").end + (8 << 20)
 
 
+@pytest.mark.thorough
 def test_a_blank_disk_becomes_a_store_and_one_in_use_or_with_anything_on_it_is_refused(
     sanlock_hosts: SanlockHosts, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
