@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import signal
@@ -164,23 +165,28 @@ class Keeper:
                 tiers = self._tiers
                 write_deadline(self._run_dir, deadline_ns, cut_s=tiers.cut_s, watchdog_s=tiers.watchdog_s)
                 self._told_ns = deadline_ns
-            inode = self._gate_inode()
-            if not inode:
-                self._tables, self._pinned_as = None, 0
-                return
-            if self._tables is None or inode != self._pinned_as:
-                self._tables, self._pinned_as = open_pinned(self._pins), inode
-                self._tables.introduce(abi.KEEPER, os.getpid())
-            if deadline_ns is not None:
+            self._meet_gate()
+            if self._tables is not None and deadline_ns is not None:
                 self._tables.deadline.put(0, abi.Deadline(deadline_ns=deadline_ns, renewed_ns=boot_ns()))
         except (EnforcerError, OSError) as error:
             log.error("the kernel's deadline could not be written: %s", error)
             self._tables, self._pinned_as = None, 0
 
+    def _meet_gate(self) -> None:
+        """Open the tables of the gate that is in force, and make it know us. Raises EnforcerError, OSError."""
+        inode = self._gate_inode()
+        if not inode:
+            self._tables, self._pinned_as = None, 0
+        elif self._tables is None or inode != self._pinned_as:
+            tables = open_pinned(self._pins)
+            tables.introduce(abi.KEEPER, os.getpid())
+            self._tables, self._pinned_as = tables, inode
+
     async def _watch_daemon(self) -> None:
         while True:
             await asyncio.sleep(1.0)
-            self._write_deadline(None)  # the gate must know us with any store, or it keeps us from ending the daemon
+            with contextlib.suppress(EnforcerError, OSError):  # it is being replaced: the next turn finds the new one
+                self._meet_gate()  # with any store, or it would keep us from ending the daemon
             if not await asyncio.to_thread(self._progress.check):
                 await asyncio.to_thread(self._progress.rescue)
 

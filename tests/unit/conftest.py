@@ -21,7 +21,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "thorough: takes its time, so `make unit` leaves it to `make test`")
+    config.addinivalue_line("markers", "thorough: takes its time, so `make unit` and `make test` leave it to CI")
 
 
 gc.disable()  # there is no garbage while thousands of tests are collected

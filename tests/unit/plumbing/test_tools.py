@@ -224,7 +224,7 @@ def test_ctrl_c_ends_what_runs_and_begins_nothing_more(tmp_path: Path) -> None:
         "        return test.Counts(terminal.run([place + '/child.py', place + '/' + name]), ())\n"
         "    return begun\n"
         "test.SUITES = test.SIDE_BY_SIDE = {name: suite(name) for name in 'abc'}\n"
-        "test.TIERS = {'all': ('a', 'b', 'c')}\n"
+        "test.TIERS['all'] = ('a', 'b', 'c')\n"
         "raise SystemExit(test.main([]))"
     )
     parent = subprocess.Popen([sys.executable, "-c", code], cwd=ROOT, stderr=subprocess.PIPE, text=True)
