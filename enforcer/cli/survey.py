@@ -1,22 +1,29 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What this node does with its disks, for ``enforcer policy generate``: fstab, mounts, LVM, multipath, Pacemaker."""
+"""What this node does with its disks, for ``policy generate``: fstab, mounts, LVM, multipath, Pacemaker, Proxmox."""
 
 from __future__ import annotations
 
 import os
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from enforcer.cli import proxmox_storage
 from enforcer.cli.find_device import find
 from enforcer.cli.this_node import ThisNode
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import GIVE_A_NAME, Device
 from enforcer.policy.generate import Group
 
+if TYPE_CHECKING:
+    from enforcer.storage.disk_access import DiskAccess
+
 _VOLUME = re.compile(r"/dev/(?!disk/|mapper/|md/)([\w+.-]+)/[\w+.-]+|/dev/mapper/((?:[\w+.]|--)+)-(?!part\d)\w.*", re.A)
 _GROUP = re.compile(r"[\w+.-]+", re.A)  # lvm(8), "valid names"
 _WITHIN_S = 30.0
+_READ_WITHIN_S = 5.0  # for one label, and for storage.cfg, which is on FUSE
 
 
 def cluster_configuration() -> bytes:
@@ -30,10 +37,17 @@ def cluster_configuration() -> bytes:
 class Survey:
     """``groups`` get a rule each. ``left_out`` says what gets none."""
 
-    def __init__(self, node: ThisNode, configuration: Callable[[], bytes] = cluster_configuration) -> None:
+    def __init__(
+        self,
+        node: ThisNode,
+        configuration: Callable[[], bytes] = cluster_configuration,
+        disks: DiskAccess | None = None,
+    ) -> None:
         self._node, self._root = node, node.root
         self._by_name: dict[str, Group] = {}  # by LUN, and by "vg:NAME"
         self.left_out: list[str] = []
+        self._own = {resource.lun for device in node.devices if device.system for resource in device.resources}
+        self._proxmox(disks)  # first: it joins LUNs that would otherwise get a rule each
         self._disks()
         for source, target in self._fstab():
             self._use(source, f"in fstab for {target}", target)
@@ -43,15 +57,18 @@ class Survey:
 
     def _disks(self) -> None:
         devices = self._node.devices
-        own = {resource.lun for device in devices if device.system for resource in device.resources}
         for device in sorted(devices, key=lambda each: not _alias(each, "vg:")):  # volumes first: they join LUNs
             luns = sorted({resource.lun for resource in device.resources})
-            why = device.problem or (device.unidentified and f"{device.unidentified}; {GIVE_A_NAME}")
-            why = "the system itself lives on it" if own.intersection(luns) else why
+            why = self._why_no_rule(device)
             if why and not device.below:
                 self.left_out.append(f"{device.name}: {why}")
             elif luns and not why:
                 self._group([*filter(None, [_alias(device, "vg:")]), *luns]).notes += self._facts(device, luns)
+
+    def _why_no_rule(self, device: Device) -> str:
+        if any(resource.lun in self._own for resource in device.resources):
+            return "the system itself lives on it"
+        return device.problem or (device.unidentified and f"{device.unidentified}; {GIVE_A_NAME}")
 
     def _group(self, names: list[str]) -> Group:
         found = next((self._by_name[name] for name in names if name in self._by_name), None) or Group(names[0])
@@ -131,6 +148,79 @@ class Survey:
                 self._use(path, note, resource.id)
             for name in resource.volume_groups:
                 self._use_of_group(name, note)
+
+    def _proxmox(self, disks: DiskAccess | None) -> None:
+        storages = list(self._proxmox_storages())
+        members = self._members(disks) if storages else {}
+        for storage in storages:
+            where, mask = f"{proxmox_storage.FILE}:{storage.line}", f"vg:{storage.group}"
+            devices = members.get(mask, [])
+            luns = {resource.lun for each in devices if not self._why_no_rule(each) for resource in each.resources}
+            if devices and not luns:
+                why = self._why_no_rule(devices[0])
+                self.left_out.append(f"{where}: storage {storage.name} is on {devices[0].name}: {why}")
+                continue
+            notes = self._group([mask, *sorted(luns)]).notes
+            notes.append(f"shared storage {storage.name} of Proxmox ({where})")
+            if not luns:
+                notes.append(f"no LUN of {storage.group} was found here; add its LUNs, {mask} alone is not enough")
+
+    def _proxmox_storages(self) -> Iterator[proxmox_storage.Storage]:
+        from enforcer.storage.in_time import InTime
+
+        file = self._root / proxmox_storage.FILE.lstrip("/")
+        try:
+            data = InTime(_READ_WITHIN_S).ask(file, file.read_bytes)
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            self.left_out.append(f"{proxmox_storage.FILE}: {_reason(error)}")
+            return
+        for each in proxmox_storage.parse(data):
+            if isinstance(each, proxmox_storage.LeftOut):
+                self.left_out.append(f"{proxmox_storage.FILE}:{each.line}: {each.why}")
+            else:
+                yield each
+
+    def _members(self, disks: DiskAccess | None) -> dict[str, list[Device]]:
+        """The physical and the active logical volumes of each "vg:NAME". Active volumes may not reach all its LUNs."""
+        from enforcer.storage.disk_access import DiskAccess
+        from enforcer.storage.in_time import InTime
+
+        disks, in_time = disks or DiskAccess(root=self._root), InTime(_READ_WITHIN_S)
+        devices = [each for each in self._node.devices if each.resources and each.size_bytes]
+        # A standby path cannot be read, so its multipath map is read instead.
+        paths = {dev for each in devices if each.carrier and not _alias(each, "vg:") for dev in each.below}
+        found: dict[str, list[Device]] = {}
+        for device in devices:
+            if device.dev in paths:
+                continue
+            try:
+                # A label inside a logical volume is a guest's, and is not read.
+                mask = _alias(device, "vg:") or in_time.ask(device.dev, partial(_group_in_label, disks, device))
+            except (OSError, EnforcerError) as error:
+                self.left_out.append(
+                    f"a volume group on {device.name}, if any: its label is unreadable: {_reason(error)}"
+                )
+            else:
+                found.setdefault(mask, []).append(device)
+        return found
+
+
+def _group_in_label(disks: DiskAccess, device: Device) -> str:
+    """The mask "vg:NAME" for a physical volume, else "". Raises OSError and Damaged."""
+    from enforcer.storage.vetoes.look import HEAD_BYTES
+    from enforcer.storage.vetoes.lvm import volume_group
+
+    with disks.opened(device.dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        name = volume_group(disk.read(0, HEAD_BYTES), disk.read)
+    return name and f"vg:{name}"
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    return (isinstance(error, OSError) and error.strerror) or str(error)
 
 
 def _alias(device: Device, prefix: str) -> str:
