@@ -4,7 +4,7 @@
 #ifndef ENFORCER_H
 #define ENFORCER_H
 
-#define ENF_ABI 10
+#define ENF_ABI 11
 
 #define ENF_PATH_BYTES 1024 /* a longer source or target is flagged, not guessed: PATH_MAX would cost 8 KiB a task */
 #define ENF_FSTYPE_BYTES 32 /* longest name in /proc/filesystems is under 16 */
@@ -39,7 +39,7 @@ enum enf_state { /* of one dev_t in the guard table */
 enum enf_guard_flag {
 	ENF_GUARD_AUDIT = 1,    /* report what would have been refused, refuse nothing */
 	ENF_GUARD_DEADLINE = 2, /* LIVE only while the node's deadline has not passed */
-	ENF_GUARD_CLUSTER = 4,  /* LIVE for a cluster filesystem alone, which other nodes may have mounted too */
+	ENF_GUARD_CLUSTER = 4,  /* LIVE only for whom the daemon names: a cluster filesystem, LVM, a guest that moves */
 	ENF_GUARD_MAP = 8,      /* a map of device-mapper: its table can change while it is open */
 	ENF_GUARD_LOOP = 16,    /* a rule is against some loop device on it: a gate must ask */
 	ENF_GUARD_LOOP_REFUSE = 32, /* and does not only watch: without an answer it is refused */
@@ -58,6 +58,7 @@ enum enf_ask_flag {
 	ENF_ASK_EXCLUSIVE = 8, /* open with O_EXCL */
 	ENF_ASK_OPTIONS_CUT = 32, /* so did not the options */
 	ENF_ASK_OPENED = 16,   /* the type opened devices before it could ask (btrfs before 7.x) */
+	ENF_ASK_REFUSED_BEFORE = 64, /* open: the gate has refused an open of this thread before */
 };
 
 enum enf_event_kind {
@@ -112,7 +113,7 @@ struct enf_reply { /* value of the extended attribute that answers an ask */
 
 enum enf_reply_flag {
 	ENF_REPLY_CARRIER = 1, /* table load: its opens of lower devices need no lease and are no use */
-	ENF_REPLY_CLUSTER = 2, /* permitted as the mount of a cluster filesystem, or as its heartbeat */
+	ENF_REPLY_CLUSTER = 2, /* permitted also where the guard has ENF_GUARD_CLUSTER */
 };
 
 struct enf_ask {

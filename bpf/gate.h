@@ -263,6 +263,24 @@ static __always_inline bool ends_use(struct file *file)
 	       (file->f_inode->i_rdev >> 20 == MD_MAJOR && (file->f_flags & O_ACCMODE) == O_RDONLY);
 }
 
+/* LVM reads a group's metadata after it has opened the disks for writing.  If that open is refused, it goes on, opens
+ * them again, and writes without reading anew.  So the daemon must know of the first refusal, also if it was dead then. */
+static __always_inline void remember_refusal(void)
+{
+	__u32 tid = bpf_get_current_pid_tgid();
+	__u64 start_ns = task_start_ns();
+
+	bpf_map_update_elem(&refused, &tid, &start_ns, BPF_ANY);
+}
+
+static __always_inline bool refused_before(void)
+{
+	__u32 tid = bpf_get_current_pid_tgid();
+	__u64 *start_ns = bpf_map_lookup_elem(&refused, &tid);
+
+	return start_ns && *start_ns == task_start_ns();
+}
+
 /* The verdict about a program's open that claims a device: 0 or -errno.  "counted": it is in the ledger. */
 static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool write, bool exclusive, bool counted)
 {
@@ -289,6 +307,7 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 		return audit ? 0 : -EBUSY; /* no room to ask for a guarded device */
 	a->dev = dev;
 	a->flags = (write ? 0 : ENF_ASK_READ_ONLY) | (exclusive ? ENF_ASK_EXCLUSIVE : 0);
+	a->flags |= refused_before() ? ENF_ASK_REFUSED_BEFORE : 0;
 	answer = put_ask(a);
 	error = errno_of(a, answer, silence);
 	if (answer == ANSWERED && !error) {
@@ -324,6 +343,8 @@ int BPF_PROG(gate_file_open, struct file *file, int ret)
 	 * other; a refused file is uncounted when it is freed */
 	counted = count_file(file, dev, write ? BLK_OPEN_WRITE : 0, exclusive, ENF_USE_BY_PROGRAM | ENF_USE_UNPERMITTED);
 	error = ends_use(file) ? 0 : judge_open(c, dev, write, exclusive, counted); /* the end of a use is never refused */
+	if (error && error != -ERESTARTSYS)
+		remember_refusal();
 	if (error)
 		return bounded(error); /* argued in judge_open() */
 	permit_file(file, dev);

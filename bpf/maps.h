@@ -35,6 +35,7 @@ TABLE(tasks, BPF_MAP_TYPE_HASH, 8192, __u32, struct enf_task);		/* by TID: cgrou
 TABLE(marked, BPF_MAP_TYPE_ARRAY, MARKED, __u32, __u32);		/* how many elements of tasks may be there, by the end of their TID */
 TABLE(asks, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_ask);		/* by TID */
 TABLE(params, BPF_MAP_TYPE_LRU_HASH, 1024, __u64, struct enf_params);	/* by struct fs_context * */
+TABLE(refused, BPF_MAP_TYPE_LRU_HASH, 16384, __u32, __u64);		/* by TID: start of a thread whose open was refused */
 TABLE(parts, BPF_MAP_TYPE_HASH, 256, struct enf_part, __u32);		/* what is protected; the value says nothing */
 TABLE(unlocked, BPF_MAP_TYPE_ARRAY, 1, __u32, __u64);			/* until when nothing is protected, boot clock */
 TABLE(blank_params, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_params);

@@ -112,10 +112,18 @@ def _explain(parser: Parser) -> None:
 
 
 def _who(parser: Parser) -> None:
-    parser.add_argument("name", nargs="?", metavar="DEVICE|NAME", help="a device, LUN, alias or node")
+    parser.add_argument(
+        "name", nargs="?", metavar="DEVICE|NAME", help="a device, LUN, alias or node; vg:NAME for a group"
+    )
     parser.add_argument(
         "--cluster", action="store_true", help="what every node has mounted: where, since when, by whom"
     )
+    parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _handover(parser: Parser) -> None:
+    parser.add_argument("volume", metavar="GROUP/VOLUME", help="which one process has open here")
+    parser.add_argument("--to", required=True, metavar="NODE", help="where the same program may open it, too")
     parser.add_argument("--json", action="store_true", help="one object")
 
 
@@ -292,6 +300,11 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         "say whether this node enforces, under which policy, and what troubles it",
         "enforcer status --json",
         _status,
+    ),
+    "handover": (
+        "let a running guest take a logical volume to another node",
+        "enforcer handover vg/vm-1 --to node-2",
+        _handover,
     ),
     "drain": (
         "unmount what is guarded here, and wait until its leases are given back",

@@ -14,6 +14,9 @@ can: the node may come back and prolong its deadline while its table still says 
 over by time must compare that the session is still gone, and it leaves a fencing fact behind
 (``Ruling.silenced``): that boot gets no session any more. A holder that is merely gone from sight is stranded,
 and stays in the way.
+
+Partitions and volumes with different names also exclude each other, in any mode, if their leases name a common sector.
+The only two exclusive leases of one resource that stand side by side are those of a hand-over.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
+from enforcer.model import extents
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
@@ -36,6 +40,7 @@ from enforcer.model.lease import (
     Standing,
 )
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import around, is_volume
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +124,18 @@ class Ruling:
     blocking: tuple[HeldLease, ...]
     taken_over: tuple[HeldLease, ...]  # to be deleted in the very transaction that grants
     mine: Mapping[ResourceId, Lease]  # records of this node and boot on wanted resources, of any session
+    claims: Mapping[ResourceId, Claim] = field(default_factory=dict)  # ``wanted``, with extents and hand-overs
+
+    def leases(self, token: int, since: str, guarantee: Guarantee, facts: Mapping[str, str]) -> tuple[Lease, ...]:
+        """The records of a grant. A lease that only gets other extents is still for the use that began back then."""
+        found = []
+        for resource, claim in self.claims.items():
+            lease = Lease(resource, claim.mode, self.me, token, since, guarantee, facts, claim.extents, claim.handover)
+            before = self.mine.get(resource)
+            if before is not None and before.mode is claim.mode and before.extents != claim.extents:
+                lease = replace(lease, since=before.since, facts=before.facts)
+            found.append(lease)
+        return tuple(found)
 
     @property
     def held_token(self) -> int | None:
@@ -127,6 +144,9 @@ class Ruling:
         for resource, mode in self.wanted.items():
             lease = self.mine.get(resource)
             if lease is None or lease.holder != self.me or lease.mode is not mode:
+                return None
+            claim = self.claims.get(resource, lease)
+            if (lease.extents, lease.handover) != (claim.extents, claim.handover):
                 return None
             tokens.add(lease.token)
         return tokens.pop() if len(tokens) == 1 and not self.blocking else None
@@ -185,20 +205,29 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
     """
     records = sorted(held, key=lambda h: (h.lease.resource, h.lease.holder.node, h.lease.holder.boot_id))
     ours = {h.lease.resource: h.lease for h in records if _same_boot(h.lease.holder, me)}
-    wanted: dict[ResourceId, Mode] = {}
-    for claim in sorted(claims, key=lambda c: c.resource):
-        wanted[claim.resource] = join(wanted.get(claim.resource, claim.mode), claim.mode)
-    for resource, mode in wanted.items():
+    wanted = by_resource(claims)
+    for resource, claim in wanted.items():
         if resource in ours:
-            wanted[resource] = join(ours[resource].mode, mode)
+            wanted[resource] = replace(claim, mode=join(ours[resource].mode, claim.mode))
     blocking: list[HeldLease] = []
     taken_over: list[HeldLease] = []
     for record in records:
-        if not _same_boot(record.lease.holder, me) and _in_the_way(record.lease, me, wanted):
+        if not _same_boot(record.lease.holder, me) and _in_the_way(record, me, wanted, ours):
             preempted = preempts and record.liveness is Liveness.PREEMPTIBLE and record.lease.resource in wanted
             (taken_over if preempted or may_take_over(record) else blocking).append(record)
     mine = {r: ours[r] for r in wanted if r in ours}
-    return Ruling(me, wanted, tuple(blocking), tuple(taken_over), mine)
+    return Ruling(me, {r: claim.mode for r, claim in wanted.items()}, tuple(blocking), tuple(taken_over), mine, wanted)
+
+
+def by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:
+    """In name order. Of several claims of one resource, one is made that covers all."""
+    found: dict[ResourceId, Claim] = {}
+    for claim in sorted(claims, key=lambda c: c.resource):
+        other = found.setdefault(claim.resource, claim)
+        if other is not claim:
+            both = extents.union(claim.extents, other.extents)
+            found[claim.resource] = Claim(claim.resource, join(claim.mode, other.mode), both)
+    return found
 
 
 def under_token(ours: Mapping[ResourceId, Lease], resources: Iterable[ResourceId], token: int) -> list[ResourceId]:
@@ -250,10 +279,36 @@ def _same_boot(one: Holder, other: Holder) -> bool:
     return one.node == other.node and one.boot_id == other.boot_id
 
 
-def _in_the_way(lease: Lease, me: Holder, wanted: Mapping[ResourceId, Mode]) -> bool:
+def _in_the_way(
+    held: HeldLease, me: Holder, wanted: Mapping[ResourceId, Claim], ours: Mapping[ResourceId, Lease]
+) -> bool:
+    lease = held.lease
     if lease.holder.node == me.node and lease.resource in wanted:
         return True  # an earlier boot of ours: stores keep one record per resource and node, so it has to go
-    return any(lease.resource.meets(r) and not lease.mode.compatible(mode) for r, mode in wanted.items())
+    return any(excludes(lease, claim) and not _handed_over(held, me, claim, ours.get(r)) for r, claim in wanted.items())
+
+
+def excludes(lease: Lease, claim: Claim) -> bool:
+    """The rule for what may lie side by side on two nodes: False if these two may."""
+    one, other = lease.resource, claim.resource
+    if one.meets(other):
+        return not lease.mode.compatible(claim.mode)
+    if one.lun != other.lun or not (lease.extents or claim.extents):
+        return False
+    if lease.extents and claim.extents:
+        return extents.overlap(lease.extents, claim.extents)
+    unknown, known = (other, one) if lease.extents else (one, other)
+    return is_volume(unknown) and around(unknown).meets(known)  # it may lie anywhere on its disk
+
+
+def _handed_over(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) -> bool:
+    """True if the lease and the claim are the two sides of one hand-over. None begins with a node that is gone."""
+    handover = claim.handover
+    if handover is None or (held.lease.resource, held.lease.handover) != (claim.resource, handover):
+        return False
+    if mine is not None:
+        return mine.handover == handover
+    return handover.goes_to(me) and held.liveness is Liveness.LIVE
 
 
 def _others(blocking: tuple[HeldLease, ...]) -> str:

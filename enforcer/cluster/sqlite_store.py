@@ -25,6 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+from enforcer.cluster import terms
 from enforcer.cluster.claims import Witness, check_fence, judge, refusal
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
@@ -152,10 +153,7 @@ class SqliteStore:
             db.execute("update counter set token = token + 1")
             (token,) = db.execute("select token from counter").fetchone()
             since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-            leases = tuple(
-                Lease(resource, mode, self.holder, token, since, Guarantee.NONE, dict(facts))
-                for resource, mode in ruling.wanted.items()
-            )
+            leases = ruling.leases(token, since, Guarantee.NONE, dict(facts))
             for gone in ruling.taken_over:
                 _delete(db, gone.lease)
             for lease in leases:
@@ -344,7 +342,7 @@ class SqliteStore:
 def _lease(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Lease:
     """Raises ValueError, TypeError for a row that this version did not write."""
     lun, path, node, boot_id, session, mode, token, since, guarantee, facts = row
-    return Lease(
+    lease = Lease(
         ResourceId(lun, tuple(path.split("/")) if path else ()),
         Mode(mode),
         Holder(node, boot_id, session),
@@ -353,6 +351,7 @@ def _lease(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Leas
         Guarantee(guarantee),
         dict(json.loads(facts)),
     )
+    return terms.out_of_facts(lease)
 
 
 def _insert(db: sqlite3.Connection, lease: Lease) -> None:
@@ -366,7 +365,7 @@ def _insert(db: sqlite3.Connection, lease: Lease) -> None:
         lease.mode.value,
         lease.token,
     )
-    facts = json.dumps(dict(lease.facts))
+    facts = json.dumps(terms.among_facts(lease))
     db.execute(
         "insert or replace into lease values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         (*values, lease.since, lease.guarantee.value, facts),

@@ -11,7 +11,8 @@ The promises, which one conformance suite proves against every real engine:
   is proven silent.
 
 **The token rule.** A holder that wants only what it holds already, all of it under one token and in modes
-that cover the wanted ones, gets that token again and nothing is written. In every other case all records of
+that cover the wanted ones, with the same extents and hand-over, gets that token again and nothing is written.
+In every other case all records of
 the set are written anew under one new token, the kept ones too: the token by which the caller knew them is
 then over, and ``Granted.leases`` tells the new one.
 

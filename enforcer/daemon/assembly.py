@@ -56,12 +56,14 @@ from enforcer.daemon.rule_commands import RuleCommands
 from enforcer.daemon.selftest_verb import SelftestVerb
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
+from enforcer.daemon.volumes import Volumes
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import Holder
 from enforcer.settings import Paths, Settings, StoreKind
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
+from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.system import system_devices
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.cut_recovery import WayBack
@@ -85,6 +87,7 @@ from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.preparing.commands import Commands
 from enforcer.workflow.preparing.runs import Runs
+from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.clearing import Clearing
 from enforcer.workflow.requests.consent import Consent
@@ -131,6 +134,12 @@ class _Base:
     disks: DiskAccess
     news: News
     lease_news: LeaseNews
+    reserved: ReservedLuns
+
+    @property
+    def volume_maps(self) -> VolumeMaps:
+        whole = self.settings.lvm.whole_groups if self.settings.store.knows_extents else ("*",)
+        return VolumeMaps(self.disks, whole, self.reserved.named)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +152,7 @@ class _Leasing:
     store_state: StoreState
     uncounted: UncountedUses
     client: LeaseClient
+    volumes: Volumes
 
 
 async def put_together(
@@ -170,8 +180,8 @@ async def put_together(
     consent, fencings = Consent(view, leases), ManagerFencings(view, store, me.node, recorder.notice)
     names = _make_names(base, leasing, InTheWay(fencings, fences), guarantees)
     stack.push_async_callback(names.close)
-    lease_stage = LeaseStage(me.node, devices, leases, consent, fencings, fences)
-    judge = await stack.enter_async_context(_judging(base, devices, leases, kernel.tables, consent, lease_stage))
+    agreement = Agreement(consent, LeaseStage(me.node, devices, leases, consent, fencings, fences))
+    judge = await stack.enter_async_context(_judging(base, devices, leasing, kernel.tables, agreement))
     reactions = Reactions(devices, leases, policy, recorder, store.name, hotplug.look_soon)
     mounts = _make_mounts(base, devices, kernel.tables, leasing.store_state, start.root)
     requests = PendingRequests(kernel.tables, judge, leases, recorder, kernel.answer)
@@ -207,17 +217,19 @@ async def put_together(
         "who": Who(me, own, store, view, conflicts).answer,
         "layers": LayersVerb(own, store, view, conflicts, looking).answer,
         "cluster-mounts": mounts.answer,
+        "group": leasing.volumes.verbs.group,
     }
     acting = {
         **fencing.verbs,
         **PrepareVerbs(judge.preparation).verbs(),
         "policy-reload": reload.answer,
         "selftest": selftest.answer,
+        "handover": leasing.volumes.verbs.handover,
     }
     await _start(_make_control(base, reading, acting, LeaseVerbs(me, store, names)), stack)
 
     back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
-    tasks.start(leases.run(), reconciler.run(), leasing.promises.run(), names.run(), back.run())
+    tasks.start(leases.run(), reconciler.run(), leasing.promises.run(), names.run(), back.run(), leasing.volumes.run())
     tasks.start(fencings.run(), mounts.run(), kernel.watch(), base.lease_news.run(leasing.client.session.live))
     _say_begun(base, adopted=kernel.adopted)
     return Parts(devices, policy, session, reload)
@@ -238,7 +250,9 @@ def _make_base(start: Start, configuration: Configuration, guarantees: Guarantee
     recorder = stack.enter_context(recording(settings, me, pinned=start.pinned))
     disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
     news = News(me.node)
-    return _Base(settings, me, policy, store, recorder, disks, news, LeaseNews(news))
+    patterns = settings.lost.reservation if settings.store.renews else ()
+    reserved = ReservedLuns(patterns, Path(settings.paths.run_dir), me.boot_id)
+    return _Base(settings, me, policy, store, recorder, disks, news, LeaseNews(news), reserved)
 
 
 def _make_names(base: _Base, leasing: _Leasing, in_the_way: InTheWay, guarantees: Guarantees) -> NamedLeases:
@@ -286,7 +300,7 @@ async def _find_devices(base: _Base, kernel: Gate) -> tuple[Devices, DiskNaming]
     if store.device:
         own.append(store.device)  # sanlock writes to it on every node
     names = find_names(base.settings.disks.names, base.disks, base.me.node)
-    identities = Identities(base.disks.root, node=base.me.node, given=names)
+    identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps)
     devices = Devices(
         kernel.tables,
         identities,
@@ -309,8 +323,7 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     settings, store, me, disks = base.settings, base.store, base.me, base.disks
     run_dir, host = Path(settings.paths.run_dir), os.uname().nodename
     session, state, uses = OwnSession(settings, tables), StoreState(), Uses(tables, disks)
-    reserved = ReservedLuns(settings.lost.reservation if settings.store.renews else (), run_dir, me.boot_id)
-    reservations = Reservations(devices, store, me, disks, reserved, uses.of)
+    reservations = Reservations(devices, store, me, disks, base.reserved, uses.of)
     promises = Promises(devices, run_dir, store=state, reserved=reservations.promised)
     client = LeaseClient(
         store,
@@ -323,7 +336,8 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     )
     tell = to_all(promises.tell, base.lease_news.hear, LeaseRecords(base.recorder.notice).hear)
     leases = Leases(client, devices, uses, disks, reservations, tell)
-    return _Leasing(leases, promises, session, state, UncountedUses(devices, uses, disks), client)
+    volumes = Volumes(client, devices, leases, base.volume_maps, base.recorder.notice)
+    return _Leasing(leases, promises, session, state, UncountedUses(devices, uses, disks), client, volumes)
 
 
 def _make_mounts(base: _Base, devices: Devices, tables: Tables, state: StoreState, root: Path) -> ClusterMounts:
@@ -336,10 +350,10 @@ def _make_mounts(base: _Base, devices: Devices, tables: Tables, state: StoreStat
 
 @asynccontextmanager
 async def _judging(
-    base: _Base, devices: Devices, leases: Leases, tables: Tables, consent: Consent, lease_stage: LeaseStage
+    base: _Base, devices: Devices, leasing: _Leasing, tables: Tables, agreement: Agreement
 ) -> AsyncIterator[AnswerInTime]:
     """What judges requests, and has mounts prepared before. At its end runs of steps are ended, too."""
-    commands = Commands()
+    commands, leases = Commands(), leasing.leases
     runs = Runs(Path(base.settings.paths.run_dir), base.recorder.notice, leases.uses.mounted_or_open, commands)
     runs.take_up()
     resolver = Resolver(devices, leases, tables, base.disks)
@@ -348,8 +362,8 @@ async def _judging(
         PartitionStage(leases, base.disks),
         PolicyStage(base.policy, devices),
         LeaseMode(tables, base.disks),
-        consent,
-        lease_stage,
+        agreement,
+        leasing.volumes.stages(base.settings.lvm.programs, agreement),
     )
     try:
         clearing = Clearing(base.policy, devices, commands, base.recorder.tell)
@@ -377,5 +391,6 @@ def _make_reconciler(
         cache=_seen(base),
     )
     reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, leasing.store_state)
-    reconciler.told = NodeNews(base.news, base.store).hear
+    neighbours.old_maps = lambda: leasing.volumes.old_maps.names
+    reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear]
     return reconciler

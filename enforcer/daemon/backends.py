@@ -81,7 +81,9 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guaran
     if store.kind is StoreKind.EXTERNAL:
         from enforcer.cluster.external.store import ExternalStore
 
-        return ExternalStore(me, store.cluster, state_dir, command=store.command, path=store.socket)
+        return ExternalStore(
+            me, store.cluster, state_dir, command=store.command, path=store.socket, schema=store.schema
+        )
     if store.kind is StoreKind.SANLOCK:
         from enforcer.cluster.sanlock.client import Space
         from enforcer.cluster.sanlock.store import SanlockStore

@@ -52,7 +52,7 @@ class CoveredUses:
             if self._leases.covered(known.device):
                 if uncounted and not uses.permitted(dev):
                     self._leases.mark_uncounted(known.device)
-            elif uncounted or uses.seems_used(dev):
+            elif uncounted or (uses.seems_used(dev) and not self._devices.table.of_metadata(known.device)):
                 suspects.add(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.used(dev)):
                     continue  # perhaps it just ends: looked at again in the next round

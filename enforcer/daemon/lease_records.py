@@ -30,6 +30,11 @@ class LeaseRecords:
             if now is None or now.life.phase is Phase.TAKEN_OVER:
                 self._gone(resource)
             elif now.life.live:
+                before = self._held.get(resource)
+                if now.lease.handover and (before is None or before.token != now.lease.token):
+                    heir = now.lease.handover
+                    said = f"{now.lease.facts.get('volume', resource)} is handed over to {heir.node} for {heir.guest}"
+                    self._notice("handover", said, {"resource": str(resource), "token": now.lease.token})
                 self._held[resource] = now.lease
                 self._closed.pop(resource, None)
             else:

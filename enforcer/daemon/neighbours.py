@@ -48,6 +48,7 @@ class Neighbours:
         self._published: tuple[object, ...] | None = None
         self._heard: tuple[object, ...] | None = None  # from what the others were learnt last
         self._to_remember = False
+        self.old_maps: Callable[[], frozenset[str]] = frozenset  # of logical volumes, for people on other nodes
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -56,10 +57,11 @@ class Neighbours:
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await asyncio.to_thread(self._devices.published), self._policy.now.digest
-        wanted = (mine, digest, self._session())  # the record hangs on the session
+        old = self.old_maps()
+        wanted = (mine, old, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
-        await self._store.publish(replace(mine, version=__version__).entries(), digest)
+        await self._store.publish(replace(mine, version=__version__, old_maps=old).entries(), digest)
         self._published = wanted
         return True
 

@@ -13,6 +13,7 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.daemon.news import News
 from enforcer.model.events import NODE_FENCED, TAKEN_OVER
 from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.volumes import WISHES
 
 Boot = tuple[str, str]  # node, boot id
 
@@ -55,6 +56,7 @@ def _moved(before: Iterable[HeldLease], now: Collection[HeldLease]) -> list[tupl
         (old, new)
         for old in before
         if (new := holding.get(old.lease.resource)) is not None
+        and old.lease.resource.lun != WISHES
         and (old.lease.resource, _boot(old)) not in kept
         and new.lease.holder.node != old.lease.holder.node
         and new.lease.token > old.lease.token

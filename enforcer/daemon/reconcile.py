@@ -42,7 +42,7 @@ class Reconciler:
         """``state`` is written here."""
         self._devices, self._leases, self._neighbours = devices, leases, neighbours
         self._uncounted, self._covered, self._state = uncounted, covered, state
-        self.told: Callable[[tuple[HeldLease, ...]], Awaitable[None]] | None = None  # hears of all leases of the store
+        self.told: list[Callable[[tuple[HeldLease, ...]], Awaitable[None]]] = []  # hear of all leases of the store
         self._others: list[Callable[[Telling], Awaitable[None]]] = []
 
     def also(self, compare: Callable[[Telling], Awaitable[None]]) -> None:
@@ -97,5 +97,5 @@ class Reconciler:
         await self._covered.settle(now)
         self._neighbours.remember()
         await self._neighbours.tell_uses(self._covered.used)
-        if self.told is not None:
-            await self.told(leases)
+        for hear in self.told:
+            await hear(leases)

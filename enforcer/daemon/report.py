@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from pathlib import Path
 
+from enforcer.cluster import terms
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.identity import read_tiers
 from enforcer.kernel.abi import GuardState
@@ -37,6 +38,7 @@ def lease(held: HeldLease) -> dict[str, object]:
         "liveness": str(held.liveness),
         "facts": {for_terminal(k): for_terminal(v) for k, v in own.facts.items()},
         "holder": {"node": own.holder.node, "boot_id": own.holder.boot_id, "session": own.holder.session},
+        **terms.written(own),
     }
 
 

@@ -15,6 +15,7 @@ from enforcer.daemon import report
 from enforcer.daemon.own_devices import OwnDevices, by_lun
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.lease import Holder
+from enforcer.model.volumes import WISHES
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.fencing import Fences
@@ -49,6 +50,7 @@ class Who:
         own, trouble = self._own, ""
         try:
             stored, nodes = await self._store.leases(), await self._store.nodes()
+            stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node)
             said += report.conflicts(self._conflicts.known)
             said += own.devices.others.disagreements
@@ -93,7 +95,7 @@ class FenceVerbs:
         over = [
             str(h.lease.resource)
             for h in await self._store.leases()
-            if h.lease.holder.node == node and h.lease.holder.boot_id == boot_id
+            if h.lease.holder.node == node and h.lease.holder.boot_id == boot_id and h.lease.resource.lun != WISHES
         ]
         self._notice("fence-confirm", f"boot {boot_id} of {node} was confirmed as fenced", {"resources": over})
         return {"node": node, "boot_id": boot_id, "resources": over}

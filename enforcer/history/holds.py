@@ -57,7 +57,7 @@ def holds(seen: Sightings, keys: Iterable[Key], boots: Boots, ahead: dict[tuple[
             hold = found.get(name := (resource, node, boot_id, token))
             if hold is None:
                 hold = found[name] = Hold(resource, node, boot_id, int(token))
-            hold.mode = mode
+            hold.mode = "CW" if (boot_id, hold.token) in seen.handed_over else mode
             if from_s < hold.begin_s - (0 if how == PERMITTED else BLUR_S):
                 hold.begin_s = from_s
             if how in (GIVEN_BACK, LOST):

@@ -53,6 +53,7 @@ class Sightings:
         self.fenced: dict[str, Note] = {}  # by boot id
         self.cut: defaultdict[str, array[float]] = defaultdict(numbers)  # by boot id: when it has cut itself off
         self.stranded = set[tuple[str, int]]()  # (boot id, token)
+        self.handed_over = set[tuple[str, int]]()  # the same, of leases that two nodes may have at once
         self.gaps: list[tuple[str, float, float, str]] = []  # node, from, to, why
         self.boots: dict[tuple[str, str], float] = {}  # (node, boot id) -> its first record
         self.first_s, self.last_s = math.inf, 0.0  # the files of one node may come in any order
@@ -119,6 +120,8 @@ class Sightings:
         elif kind == "adopt":
             for resource in line.resources:
                 self.spans[resource, node, line.boot_id, ANY_MODE, node].extend((token, PERMITTED, at_s, at_s))
+        elif kind == "handover":
+            self.handed_over.add((line.boot_id, token))
         elif kind == "cut":
             self.cut[line.boot_id].append(at_s)
         elif kind in ("conflict", "conflict-over") and (found := _CONFLICT.match(line.reason)):

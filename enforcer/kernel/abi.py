@@ -11,7 +11,7 @@ from typing import Any
 
 from enforcer.kernel.libbpf import library
 
-ABI = 10
+ABI = 11
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
 UNLOCK_S = 86400
@@ -55,6 +55,11 @@ class ReplyFlag(IntFlag):
     CLUSTER = 2
 
 
+class UseFlag(IntFlag):
+    BY_PROGRAM = 1
+    UNPERMITTED = 2
+
+
 class FsHandling(IntEnum):
     PASS = 1
     ASK = 2
@@ -68,6 +73,7 @@ class AskFlag(IntFlag):
     EXCLUSIVE = 8
     OPENED = 16
     OPTIONS_CUT = 32
+    REFUSED_BEFORE = 64
 
 
 class EventKind(IntEnum):

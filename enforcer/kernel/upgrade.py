@@ -18,10 +18,9 @@ from enforcer.kernel.tables import Table
 
 OLDEST_ABI = 8  # from this one on, the shared tables have had the same layout
 SHARED = (
-    *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked"),
+    *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked", "refused"),
     *("events", "stats", "supers", "closes", "params"),  # no record is lost, and no event gets the number of another
 )
-_UNPERMITTED = 2  # enum enf_use_flag
 _SETTLE_S = 0.2
 
 
@@ -54,7 +53,7 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
         return now is not None and now.since_ns == files[key].since_ns
 
     def add(key: bytes, n: int, use: abi.Use) -> None:
-        use.flags &= ~_UNPERMITTED  # the new gate will not hear of its permit
+        use.flags &= ~int(abi.UseFlag.UNPERMITTED)  # the new gate will not hear of its permit
         error = run_program(program, abi.Handover(int.from_bytes(key, "little"), n, use))
         if error not in (0, errno.EEXIST):
             raise KernelError("a count of the old programs could not be taken over", errno=error)

@@ -13,6 +13,7 @@ entry                             means
 ``about-version:VERSION``         the version of its daemon; without the entry it is 0.1.0
 ``about-former:NAME``             the entry NAME is only there for nodes that may know a disk of this node by it
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
+``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
 ================================  ====================================================================================
 
 A node with very many LUNs describes only some of them: the records of all nodes must fit into a megabyte, which is the
@@ -28,6 +29,7 @@ NAMING = 2  # goes up whenever a disk may get another name than before
 MOST_BYTES = 8192  # of descriptions, from one node
 MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
+_OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 FIRST_VERSION = "0.1.0"
 
 
@@ -48,6 +50,7 @@ class Published:
     disks: Mapping[str, DiskFacts] = field(default_factory=dict)  # LUN -> what is known of it
     naming: int = NAMING  # 1: the first version, which does not say
     version: str = ""  # of its daemon, if it says
+    old_maps: frozenset[str] = field(default=frozenset(), compare=False)  # only for people
 
     @property
     def older(self) -> bool:
@@ -59,6 +62,7 @@ class Published:
         former = self.former - self.luns
         said = [f"{_NAMES}{self.naming}", *(f"{_FORMER}{name}" for name in former)]
         said += [f"{_VERSION}{self.version}"] if self.version else []
+        said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -76,7 +80,8 @@ class Published:
 def read(entries: Collection[str]) -> Published:
     """What a node of any version has published. An entry that cannot be read says nothing."""
     naming, former, disks = 1, set[str](), dict[str, DiskFacts]()
-    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION))}
+    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP))}
+    old = frozenset(entry.removeprefix(_OLD_MAP) for entry in entries if entry.startswith(_OLD_MAP))
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     for entry in entries:
         said = entry.partition(":")[2]
@@ -88,4 +93,4 @@ def read(entries: Collection[str]) -> Published:
             size, model, lun = said.split(":", 2)
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
-    return Published(frozenset(names - former), frozenset(former), disks, naming, version)
+    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old)

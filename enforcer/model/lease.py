@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from enforcer.model.extents import Extents
 from enforcer.model.resource import Mode, ResourceId
 
 
@@ -42,11 +43,26 @@ class Holder:
 
 
 @dataclass(frozen=True, slots=True)
+class Handover:
+    """A running guest moves to the *heir*. Meanwhile both nodes have a lease of its volume, and both say this."""
+
+    node: str  # the heir
+    boot_id: str
+    guest: str  # the only one who may write on the heir: "qemu:ID", or "program:NAME"
+
+    def goes_to(self, holder: Holder) -> bool:
+        """True if this boot of this node is the heir."""
+        return (self.node, self.boot_id) == (holder.node, holder.boot_id)
+
+
+@dataclass(frozen=True, slots=True)
 class Claim:
-    """One resource wanted in one mode."""
+    """One resource wanted in one mode. Extents and hand-over replace those of a lease that the claimant has."""
 
     resource: ResourceId
     mode: Mode = Mode.EX
+    extents: Extents = ()
+    handover: Handover | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +76,8 @@ class Lease:
     since: str  # RFC 3339, UTC, for people only
     guarantee: Guarantee = Guarantee.NONE
     facts: Mapping[str, str] = field(default_factory=dict)  # for people: fstype, target, comm
+    extents: Extents = ()  # of a partition or a volume; leases of version 0.1.0 have none
+    handover: Handover | None = None
 
 
 class Liveness(StrEnum):

@@ -9,9 +9,12 @@ reads the whole subtree of a LUN and writes only if nothing in it has changed si
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
+
+from enforcer.model.extents import Extents
 
 #: What helps if nothing but the hardware's constants names a disk.
 GIVE_A_NAME = "give it a name in [disks] of enforcer.toml"
@@ -65,6 +68,22 @@ class ResourceId:
         shorter = min(len(self.path), len(other.path))
         return self.path[:shorter] == other.path[:shorter]
 
+    def wholes(self) -> list[ResourceId]:
+        """All that it lies in: the LUN first, itself last."""
+        return [*(ResourceId(self.lun, self.path[:length]) for length in range(len(self.path))), self]
+
+
+class Resources:
+    """Some resources. To ask whether one meets any of them costs no more if they are many."""
+
+    def __init__(self, resources: Iterable[ResourceId] = ()) -> None:
+        self.all = frozenset(resources)
+        self._wholes = {whole for each in self.all for whole in each.wholes()}
+
+    def meet(self, resource: ResourceId) -> bool:
+        """True if it meets one of them."""
+        return bool(self.all) and (resource in self._wholes or not self.all.isdisjoint(resource.wholes()))
+
 
 class Mode(StrEnum):
     """How a resource is used, in the words of the DLM (Documentation/filesystems/gfs2-glocks.rst)."""
@@ -113,3 +132,7 @@ class Device:
     backing: tuple[
         tuple[str, str], ...
     ] = ()  # a LUN, and one that it is made of (DRBD): who names the first means both
+    start: int | None = (
+        None  # its first sector on its LUN, if it is one piece of it: a disk, a map of paths, a partition
+    )
+    extents: tuple[tuple[ResourceId, Extents], ...] = ()  # of those resources that are partitions or volumes

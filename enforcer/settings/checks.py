@@ -84,6 +84,8 @@ def _check_access(store: Store, document: Document) -> None:
 
 
 def _check_external(store: Store, document: Document) -> None:
+    if store.schema not in (1, 2):
+        document.problem(("store", "schema"), f"there is no schema {store.schema}", "Set 1, or 2 if the peer speaks it")
     if bool(store.command) == bool(store.socket):
         what = "the external store has " + ("both command and socket" if store.command else "no peer")
         document.problem(("store", "kind"), what, 'Give either command = ["/path/of/program"] or socket = "/path"')

@@ -60,6 +60,14 @@ def _read_strings(table: Fields, setting: Setting) -> tuple[str, ...]:
     return values
 
 
+def _read_groups(table: Fields, setting: Setting) -> tuple[str, ...]:
+    values = tuple(re.sub(r"(?i)^vg:", "", value) for value in table.strings(setting.key, one=False))
+    for index, value in enumerate(values):
+        if not re.fullmatch(r"[\w+.*?-]+", value, re.ASCII):
+            table.problem((setting.key, index), f"{value!r} is no name of a volume group", "Write it as vgs shows it")
+    return values
+
+
 def _read_word(table: Fields, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and (not value.strip() or not value.isprintable()):
@@ -109,6 +117,7 @@ READERS: dict[str, Callable[[Fields, Setting], object]] = {
     "path": _read_path,
     "paths": _read_paths,
     "strings": _read_strings,
+    "groups": _read_groups,
     "number": _read_number,
     "boolean": _read_boolean,
     "duration": _read_duration,

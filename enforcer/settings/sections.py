@@ -79,6 +79,12 @@ class Store:
     io_timeout_s: float = _setting(10.0, "sanlock's; the same on all nodes", key="io_timeout", kind="duration")
     ttl_s: float = _setting(30.0, "How long this node's session lives without renewal", key="ttl", kind="duration")
     renew_s: float = _setting(5.0, "How often the session is renewed", key="renew", kind="duration")
+    schema: int = _setting(1, "Of the external store's protocol: 1, or 2 for leases of single volumes", kind="number")
+
+    @property
+    def knows_extents(self) -> bool:
+        """Whether it keeps leases over the same sectors apart."""
+        return self.kind is not StoreKind.EXTERNAL or self.schema > 1
 
     @property
     def renews(self) -> bool:
@@ -104,6 +110,20 @@ class Cluster:
     )
     power_agents: tuple[str, ...] = _setting(
         (), "Further fence agents of Pacemaker that switch a node off, such as your own", kind="strings"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Lvm:
+    """[lvm]"""
+
+    programs: tuple[str, ...] = _setting(
+        ("/usr/sbin/lvm", "/sbin/lvm"),
+        "Programs that are trusted to write only metadata to a group's disks",
+        kind="paths",
+    )
+    whole_groups: tuple[str, ...] = _setting(
+        (), "Volume groups that only one node at a time may activate; * and ? are wild", kind="groups"
     )
 
 
@@ -164,6 +184,7 @@ class Settings:
     fencing: Fencing = field(default_factory=Fencing)
     file: str = ""  # where they came from; empty for the defaults
     disks: Disks = field(default_factory=Disks)
+    lvm: Lvm = field(default_factory=Lvm)
 
     def deadlines(self) -> Deadlines:
         """The arithmetic of this node's session, with all that [lost] wants done before its end."""
@@ -203,6 +224,7 @@ SECTIONS: dict[str, type] = {
     "node": Node,
     "store": Store,
     "cluster": Cluster,
+    "lvm": Lvm,
     "paths": Paths,
     "daemon": Daemon,
     "keeper": Keeper,

@@ -15,6 +15,7 @@ import re
 import struct
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import unquote_to_bytes
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import DevNum
@@ -28,6 +29,7 @@ DM_TABLE_LOAD = 0xC138FD09
 DM_DEV_STATUS = 0xC138FD07
 #: _IOWR(0xfd, 12, struct dm_ioctl): the live table, with DM_STATUS_TABLE_FLAG as text of its parameters.
 DM_TABLE_STATUS, _STATUS_TABLE = 0xC138FD0C, 1 << 4
+_BUFFER_FULL, _QUERY_INACTIVE = 1 << 8, 1 << 12
 
 #: Longest table and most targets that are looked at. A longer table is an error, so it is refused, not passed
 #: over.
@@ -126,12 +128,16 @@ def parse(data: bytes) -> DmTable:
             raise DmTableError(f"the parameters of target {len(targets)} do not end")
         params = data[at + _SPEC.size : end]
         targets.append(DmTarget(start, length, escape(type_.partition(b"\0")[0]), params))
+    return _table(name, uuid, dev, tuple(targets))
+
+
+def _table(name: bytes, uuid: bytes, dev: int, targets: tuple[DmTarget, ...]) -> DmTable:
     return DmTable(
         escape(name.partition(b"\0")[0]),
         escape(uuid.partition(b"\0")[0]),
         # new_encode_dev, include/linux/kdev_t.h
         DevNum(dev >> 8 & 0xFFF, dev & 0xFF | dev >> 12 & 0xFFF00) if dev else None,
-        tuple(targets),
+        targets,
     )
 
 
@@ -141,16 +147,23 @@ def uuid_of(disks: DiskAccess, table: DmTable) -> str:
     The ioctl is asked and not sysfs: a map is not there before its first table (dm_setup_md_queue in drivers/md/dm.c),
     and a load names it by number or by name as often as by uuid. Raises OSError if there is no such map.
     """
-    if table.uuid:
-        return table.uuid
-    number = 0 if table.dev is None else table.dev.minor & 0xFF | table.dev.major << 8 | (table.dev.minor & ~0xFF) << 12
-    name = b"" if number else table.name.encode()
-    request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, name, b""))
+    return table.uuid or named(disks, table).uuid
+
+
+def named(disks: DiskAccess, table: DmTable) -> DmTable:
+    """The table with name, uuid and number of its map. Raises OSError if there is no such map."""
+    number = 0 if table.dev is None else _number(table.dev)
+    name, uuid = (b"", b"") if number else (unquote_to_bytes(table.name), unquote_to_bytes(table.uuid))
+    request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, name, uuid))
     request += bytes(_DM_IOCTL_BYTES - len(request))
     with disks.device_mapper() as mapper:
         mapper.ioctl(DM_DEV_STATUS, request)
-    uuid: bytes = _HEADER.unpack_from(request)[12]
-    return escape(uuid.partition(b"\0")[0])
+    number, name, uuid = _HEADER.unpack_from(request)[10:]
+    return _table(name, uuid, number, table.targets)
+
+
+def _number(dev: DevNum) -> int:
+    return dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
 
 
 def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
@@ -158,23 +171,34 @@ def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
 
     Raises OSError if there is no such map.
     """
-    number = dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
-    size = _DM_IOCTL_BYTES + 4096
-    request = bytearray(
-        _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, _STATUS_TABLE, 0, 0, number, b"", b"").ljust(size, b"\0")
-    )
+    return place(targets_of(disks, dev))
+
+
+def targets_of(disks: DiskAccess, dev: DevNum, *, loaded: bool = False) -> tuple[DmTarget, ...]:
+    """The live table of a map, or the ``loaded`` one that is not live yet. Raises OSError without such a map."""
+    number = _number(dev)
+    flags, size = _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0), 4096
     with disks.device_mapper() as mapper:
-        mapper.ioctl(DM_TABLE_STATUS, request)
-    if _HEADER.unpack_from(request)[5] != 1:
-        return None
-    start, length, _status, _next, kind = _SPEC.unpack_from(request, _DM_IOCTL_BYTES)
-    params = bytes(request[_DM_IOCTL_BYTES + _SPEC.size :]).partition(b"\0")[0]
-    return place((DmTarget(start, length, escape(kind.partition(b"\0")[0]), params),))
+        while True:
+            header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, flags, 0, 0, number, b"", b"")
+            answer = bytearray(header.ljust(size, b"\0"))
+            mapper.ioctl(DM_TABLE_STATUS, answer)
+            fields = _HEADER.unpack_from(answer)
+            if not fields[7] & _BUFFER_FULL:
+                break
+            size *= 8
+    targets, at = list[DmTarget](), _DM_IOCTL_BYTES
+    for _ in range(fields[5]):
+        start, length, _status, following, kind = _SPEC.unpack_from(answer, at)
+        params = bytes(answer[at + _SPEC.size : answer.index(0, at + _SPEC.size)])
+        targets.append(DmTarget(start, length, escape(kind.partition(b"\0")[0]), params))
+        at = _DM_IOCTL_BYTES + following  # in an answer it counts from the first: retrieve_status, dm-ioctl.c
+    return tuple(targets)
 
 
 def open_count(disks: DiskAccess, dev: DevNum) -> int:
     """How many times a map is open, by whomever. Raises OSError if there is no such map."""
-    number = dev.minor & 0xFF | dev.major << 8 | (dev.minor & ~0xFF) << 12
+    number = _number(dev)
     request = bytearray(_HEADER.pack(4, 0, 0, _DM_IOCTL_BYTES, _DM_IOCTL_BYTES, 0, 0, 0, 0, 0, number, b"", b""))
     request += bytes(_DM_IOCTL_BYTES - len(request))
     with disks.device_mapper() as mapper:

@@ -18,6 +18,8 @@ encrypted volume inherits all that lies below, and so does a thin volume of its 
 metadata and must meet. Layers that LVM puts under a volume later (``-real`` of a snapshot) keep the volume's
 own name, so that it does not change under a live mount.
 
+Partitions and volumes also have *extents*: the sectors of the LUN that they lead to. What stands on them has the same.
+
 A loop over an image on a network or cluster filesystem, which two nodes could attach at once, is *not*
 covered: the image has no name here. Nor is the cache device of a bcache set, which the kernel does not link
 in ``slaves``.
@@ -29,13 +31,17 @@ all disks call themselves is, but only to find two of one name.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from enforcer.model.extents import Extents, union
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.storage import hardware, names, sysfs
+from enforcer.model.volumes import is_volume
+from enforcer.storage import dmtable, hardware, names, sysfs
 from enforcer.storage.disk_names import DiskNames
-from enforcer.storage.stack import Kind, Layer, held_by_carriers, is_multipath_path, made_by_open, read_layer
+from enforcer.storage.lvm import tables
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.stack import Kind, Layer, carries_paths, holders, is_multipath_path, made_by_open, read_layer
 
 #: Kinds that name a LUN, so that a partition of theirs is a part of it.
 _WHOLE = (Kind.DISK, Kind.MULTIPATH, Kind.REMOTE, Kind.UNKNOWN)
@@ -63,6 +69,9 @@ class _Found:
     twins: tuple[tuple[str, str], ...] = ()  # LUN, and its hardware's name where an administrator gave it another
     renamed: tuple[tuple[str, str], ...] = ()  # LUN, and a name that other nodes may have for it
     backing: tuple[tuple[str, str], ...] = ()  # LUN, and one that it is made of
+    start: int | None = None  # as in ``Device``
+    extents: Mapping[ResourceId, Extents] = field(default_factory=dict)  # of ``resources`` and ``former``
+    writes: bool = False  # by itself, right on a disk
 
 
 @dataclass(slots=True)
@@ -83,12 +92,14 @@ class Identities:
         node: str = "",
         system: Mapping[DevNum, str] | None = None,
         given: hardware.GivenNames | None = None,
+        volumes: VolumeMaps | None = None,
     ) -> None:
         """``node`` is this node's name in the cluster, for disks without identity; default: the host name.
 
-        ``given`` tells the names that an administrator gave, which come before all that the hardware says.
+        ``given`` tells the names that an administrator gave, which come before all that the hardware says. Without
+        ``volumes``, no extents are looked for.
         """
-        self.root = root
+        self.root, self.volumes = root, volumes
         self.node = node or sysfs.read_text(root / "proc/sys/kernel/hostname") or "unnamed"
         self.system: Mapping[DevNum, str] = system or {}
         self._names, self._learns = DiskNames(root, self.node, given), given is not None
@@ -125,13 +136,23 @@ class Identities:
         """All devices that ``dev`` stands on, nearest first, as far as they can be seen."""
         return self._resolve(dev, _Walk(lambda _: hardware.Hardware("")), ()).below
 
-    def carries(self, dev: DevNum) -> bool:
-        """True for a path with its multipath map, and for a map with pieces: being held from above is no use of it."""
+    def carries(self, dev: DevNum, *, if_unheld: bool = False) -> bool:
+        """True if only carriers hold the device: multipath maps, their pieces, volumes with leases of their own.
+
+        ``if_unheld``: the answer if nothing holds it.
+        """
         try:
             directory = sysfs.device_dir(self.root, dev)
-            return directory is not None and held_by_carriers(directory)
+            above = list(holders(directory)) if directory is not None else []
         except sysfs.Unreadable:
             return False
+        others = [(name, uuid) for name, uuid in above if not carries_paths(uuid)]
+        if not others:
+            return bool(above) or if_unheld
+        disk = self.resolve(dev)
+        if self.volumes is None or disk.start is None:
+            return False
+        return all(self.volumes.leased_alone(name, uuid, (*disk.resources, *disk.former)) for name, uuid in others)
 
     def is_multipath(self, dev: DevNum) -> bool:
         """True for a multipath map, with paths or without. What cannot be told may be one."""
@@ -195,6 +216,9 @@ class Identities:
             model=model,
             renamed=found.renamed,
             backing=found.backing,
+            in_use="being copied" if found.writes else "",
+            start=found.start,
+            extents=_extents_by_all_names(found),
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -213,8 +237,57 @@ class Identities:
             lower = [self._resolve(each, walk, (*above, dev)) for each in layer.below]
             named = layer.kind in (Kind.DISK, Kind.REPLICA, Kind.REMOTE, Kind.UNKNOWN)
             found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
+            if self.volumes is not None and found.resources:
+                try:
+                    found = _placed(found, layer, lower, self.volumes)
+                except (OSError, sysfs.Unreadable) as error:
+                    found = replace(found, problem=found.problem or f"it cannot be told where it lies: {error}")
         walk.found[dev] = found
         return found
+
+
+def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) -> _Found:
+    """With its start and its extents. Raises OSError, Unreadable."""
+    if layer.kind in _WHOLE:
+        return replace(found, start=0)
+    if layer.kind in (Kind.PARTITION, Kind.PIECE) and all(each.start == 0 for each in lower):
+        piece = dmtable.linear(maps.disks, layer.dev) if layer.kind is Kind.PIECE else None
+        start, size = piece or (sysfs.read_int(layer.directory / "start") or 0, _sectors(layer))
+        own = dict.fromkeys(found.resources | found.former, ((start, size),))
+        return replace(found, start=start, extents=own) if start and size else found
+    below = [pair for each in lower for pair in each.extents.items() if layer.kind is not Kind.LV or is_volume(pair[0])]
+    disks = [each for each in lower if each.start is not None]
+    everywhere = (*found.resources, *found.former, *_by_hardware(found))
+    targets: tuple[dmtable.DmTarget, ...] = ()
+    if disks and maps.leased_alone(layer.dm_name, layer.dm_uuid, everywhere):
+        targets = maps.targets(layer.dev, {disk.layer.dev for disk in disks if disk.layer})
+        table = tables.stretches(targets)
+        for disk in disks:
+            assert disk.layer is not None and disk.start is not None
+            there = tables.extents_on(table, disk.layer.dev, (disk.start, _sectors(disk.layer) if table is None else 0))
+            below += [(resource, there) for resource in disk.resources | disk.former]
+    extents: dict[ResourceId, Extents] = {}
+    for resource, there in below:
+        (part,) = _part(layer.kind, layer.partition, layer.dm_uuid, lower, frozenset({resource}))
+        extents[part] = union(extents.get(part, ()), there)
+    unused = {resource for resource, there in extents.items() if not there}  # it is just getting or losing this disk
+    return replace(
+        found,
+        resources=found.resources - unused or found.resources,
+        extents={resource: there for resource, there in extents.items() if there},
+        writes=tables.writes_by_itself(targets),
+        problem=found.problem or ("" if found.resources - unused else "it is just getting its table"),
+    )
+
+
+def _sectors(layer: Layer) -> int:
+    return sysfs.read_int(layer.directory / "size") or 0
+
+
+def _extents_by_all_names(found: _Found) -> tuple[tuple[ResourceId, Extents], ...]:
+    twins = dict(found.twins)
+    more = {ResourceId(twins[r.lun], r.path): there for r, there in found.extents.items() if r.lun in twins}
+    return tuple(sorted({**found.extents, **more}.items()))
 
 
 def _of_stack(layer: Layer, lower: list[_Found]) -> _Found:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
@@ -111,10 +112,11 @@ def made_by_open(root: Path, dev: DevNum) -> Layer | None:
 
 def is_multipath_path(layer: Layer) -> bool:
     """True if a multipath map holds this device. Raises Unreadable."""
-    return any(
-        names.is_multipath(read_text(layer.directory / "holders" / name / "dm/uuid") or "")
-        for name, _ in linked_devices(layer.directory / "holders")
-    )
+    for name in children(layer.directory / "holders"):
+        uuid = read_text(layer.directory / "holders" / name / "dm/uuid") or ""
+        if names.is_multipath(uuid) or names.lvm_uuid(uuid):  # a disk of a group may have hundreds of holders
+            return names.is_multipath(uuid)
+    return False
 
 
 def multipath_maps(directory: Path) -> set[str]:
@@ -123,16 +125,22 @@ def multipath_maps(directory: Path) -> set[str]:
     return {name for name in children(holders) if names.is_multipath(read_text(holders / name / "dm/uuid") or "")}
 
 
-def held_by_carriers(directory: Path) -> bool:
-    """True if all that holds a device is multipath maps and pieces of one (by their uuids). Raises Unreadable."""
-    uuids = [
-        read_text(directory / "holders" / name / "dm/uuid") or "" for name, _ in linked_devices(directory / "holders")
-    ]
-    parts = [names.kpartx_part(uuid) for uuid in uuids]
-    return bool(uuids) and all(
-        names.is_multipath(uuid) or (part is not None and names.is_multipath(part[1]))
-        for uuid, part in zip(uuids, parts, strict=True)
-    )
+def holders(directory: Path) -> Iterator[tuple[str, str]]:
+    """Name and uuid of each map that holds a device; both are empty for another holder. Raises Unreadable."""
+    for each in children(directory / "holders"):
+        holder = directory / "holders" / each
+        try:
+            name, uuid = read_text(holder / "dm/name"), read_text(holder / "dm/uuid")
+        except Unreadable:
+            continue  # EINVAL: the map is being removed (dm_attr_show, drivers/md/dm-sysfs.c)
+        if uuid is not None or not each.startswith("dm-"):
+            yield name or "", uuid or ""
+
+
+def carries_paths(uuid: str) -> bool:
+    """True for the uuid of a multipath map, or of a piece of one."""
+    part = names.kpartx_part(uuid)
+    return names.is_multipath(part[1] if part else uuid)
 
 
 def _dm_layer(dev: DevNum, directory: Path, below: tuple[DevNum, ...]) -> Layer:

@@ -69,7 +69,8 @@ FOLDERS = {
         "inspection": set(),
         "leasing": {"disks"},
         "preparing": set(),
-        "requests": {"disks", "leasing", "preparing"},
+        "requests": {"disks", "leasing", "preparing", "volumes"},
+        "volumes": {"disks", "leasing"},
     },
 }
 SMALL = {

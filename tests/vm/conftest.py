@@ -27,6 +27,7 @@ from tools.lab.cluster import PATIENCE, Cluster, NotFree
 from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
+from tools.lab.volumes import Group, volume_group
 from tools.test import STARVED, UNTIL
 
 PAIR = pytest.StashKey[Cluster]()
@@ -46,6 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "full: runs in the whole suite of a kernel only")
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
+    config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
 
 
@@ -127,6 +129,13 @@ def one(cluster: Cluster) -> Node:
 @pytest.fixture
 def two(cluster: Cluster) -> Node:
     return cluster.nodes[1]
+
+
+@pytest.fixture
+def vg(cluster: Cluster) -> Iterator[Group]:
+    """An empty volume group on two LUNs."""
+    with volume_group(cluster) as group:
+        yield group
 
 
 @pytest.fixture

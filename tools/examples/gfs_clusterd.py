@@ -29,7 +29,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-SCHEMA = 1
+SCHEMAS = (1, 2)
+TERMS = ("extents", "handover")  # of claims and leases, in schema 2
 LINE_BYTES = 1 << 20
 NAME = "gfs_clusterd example 1"
 Json = dict[str, Any]
@@ -101,8 +102,8 @@ class Directory:
 class Node:
     """What one connection may ask, after its hello. Each call is one step on the shared directory."""
 
-    def __init__(self, directory: Directory, me: Json) -> None:
-        self.directory, self.me = directory, me
+    def __init__(self, directory: Directory, me: Json, schema: int) -> None:
+        self.directory, self.me, self.schema = directory, me, schema
 
     def answer(self, call: str, body: Json) -> Json:
         calls: dict[str, Callable[[Json, Json], Json]] = {
@@ -124,31 +125,35 @@ class Node:
             return calls[call](state, body)
 
     def authorise(self, state: Json, body: Json) -> Json:
-        wanted = {claim["resource"]: claim["mode"] for claim in body["claims"]}
+        wanted = {claim["resource"]: claim for claim in body["claims"]}
         mine = {lease["resource"]: lease for lease in state["leases"] if self.same_boot(lease["holder"])}
         mine = {resource: mine[resource] for resource in wanted if resource in mine}
         if body["holding"] != {resource: lease["token"] for resource, lease in mine.items()}:
             return {"answer": "changed", "leases": self.shown(state, mine.values())}
         for resource, lease in mine.items():
-            if lease["mode"] != wanted[resource]:
-                wanted[resource] = "EX"
+            if lease["mode"] != wanted[resource]["mode"]:
+                wanted[resource]["mode"] = "EX"
         blocking: list[Json] = []
         silent: list[Json] = []
         for lease in state["leases"]:
-            if not self.same_boot(lease["holder"]) and self.in_the_way(lease, wanted):
+            if not self.same_boot(lease["holder"]) and self.in_the_way(state, lease, wanted, mine):
                 proven = self.liveness(state, lease["holder"]) in ("fenced", "rebooted")
                 (silent if proven else blocking).append(lease)
         if blocking:
             return {"answer": "blocked", "leases": self.shown(state, blocking)}
         luns = {resource.split("/")[0] for resource in wanted}
         tokens = {lease["token"] for lease in mine.values()}
-        as_wanted = all(mine[r]["mode"] == m and mine[r]["holder"] == self.me for r, m in wanted.items() if r in mine)
+        as_wanted = all(
+            x["holder"] == self.me and x.get(key) == wanted[r].get(key)
+            for r, x in mine.items()
+            for key in ("mode", *TERMS)
+        )
         if body["keep"] and mine.keys() == wanted.keys() and len(tokens) == 1 and as_wanted:
             return self.granted(state, tokens.pop(), list(mine.values()), [], luns, kept=True)
         taken_over = self.shown(state, silent)
         state["token"] += 1
         common = {"holder": self.me, "token": state["token"], "since": utc_now(), "guarantee": "none"}
-        leases = [{**common, "resource": r, "mode": wanted[r], "facts": body["facts"]} for r in sorted(wanted)]
+        leases = [{**common, **wanted[r], "facts": body["facts"]} for r in sorted(wanted)]
         over = [*silent, *mine.values()]
         state["leases"] = [lease for lease in state["leases"] if lease not in over] + leases
         state["last"].update({lun: {"node": self.me["node"], "token": state["token"]} for lun in luns})
@@ -205,13 +210,21 @@ class Node:
 
     # -- who is in whose way -------------------------------------------------------------------------------------
 
-    def in_the_way(self, lease: Json, wanted: Json) -> bool:
+    def in_the_way(self, state: Json, lease: Json, wanted: Json, mine: Json) -> bool:
         if lease["holder"]["node"] == self.me["node"] and lease["resource"] in wanted:
             return True  # of an earlier boot of ours
         return any(
-            meet(lease["resource"], resource) and not (lease["mode"] == mode != "EX")
-            for resource, mode in wanted.items()
+            excludes(lease, claim) and not self.handed_over(state, lease, claim, mine.get(resource))
+            for resource, claim in wanted.items()
         )
+
+    def handed_over(self, state: Json, lease: Json, claim: Json, mine: Json | None) -> bool:
+        handover = claim.get("handover")
+        if not handover or (lease["resource"], lease.get("handover")) != (claim["resource"], handover):
+            return False
+        if mine is not None:
+            return bool(mine.get("handover") == handover)
+        return self.same_boot(handover) and self.liveness(state, lease["holder"]) == "live"
 
     def liveness(self, state: Json, holder: Json) -> str:
         known = state["nodes"].get(holder["node"])
@@ -231,7 +244,8 @@ class Node:
         ]
 
     def shown(self, state: Json, leases: Any) -> list[Json]:
-        return [{**lease, "liveness": self.liveness(state, lease["holder"])} for lease in leases]
+        known = ({key: x[key] for key in x if self.schema > 1 or key not in TERMS} for x in leases)
+        return [{**lease, "liveness": self.liveness(state, lease["holder"])} for lease in known]
 
     def same_boot(self, holder: Json) -> bool:
         return (holder["node"], holder["boot_id"]) == (self.me["node"], self.me["boot_id"])
@@ -248,6 +262,24 @@ def utc_now() -> str:
 def meet(one: str, other: str) -> bool:
     """True if one lies in the other: ``disk`` and ``disk/p1``, but not ``disk/p1`` and ``disk/p10``."""
     return f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/")
+
+
+def sectors(terms: Json) -> list[range]:
+    pairs = (map(int, word.split("+")) for word in terms.get("extents", "").split())
+    return [range(start, start + length) for start, length in pairs]
+
+
+def excludes(lease: Json, claim: Json) -> bool:
+    one, other, held, wanted = lease["resource"], claim["resource"], sectors(lease), sectors(claim)
+    if meet(one, other):
+        return not (lease["mode"] == claim["mode"] != "EX")
+    if one.split("/")[0] != other.split("/")[0] or not (held or wanted):
+        return False
+    if held and wanted:
+        return any(a.start < b.stop and b.start < a.stop for a in held for b in wanted)
+    unknown, known = (other, one) if held else (one, other)
+    disk, _, part = unknown.rpartition("/")
+    return bool(part.startswith("lv-")) and meet(disk, known)
 
 
 class Server:
@@ -300,10 +332,10 @@ class Server:
 
     def answer(self, reading: int, line: bytes) -> Json:
         request = json.loads(line)
-        head = {"schema": SCHEMA, "id": request["id"]}
+        head = {"schema": request["schema"] if request["schema"] in SCHEMAS else SCHEMAS[0], "id": request["id"]}
         try:
-            if request["schema"] != SCHEMA:
-                raise Refusal(f"schema {request['schema']} is not spoken here, but {SCHEMA}")
+            if request["schema"] not in SCHEMAS:
+                raise Refusal(f"schema {request['schema']} is not spoken here, but 1 and 2")
             if request["call"] == "hello":
                 return {**head, **self.hello(reading, request)}
             node = self.nodes[reading]
@@ -324,7 +356,7 @@ class Server:
             state["nodes"][me["node"]] = {**known, "holder": me}
         for other in [fd for fd, node in self.nodes.items() if node is not None and fd != reading]:
             self.drop(other)
-        self.nodes[reading] = Node(self.directory, me)
+        self.nodes[reading] = Node(self.directory, me, request["schema"])
         return {"answer": "hello", "peer": NAME, "optional": ["mounted"]}
 
     def drop(self, reading: int) -> None:

@@ -11,7 +11,20 @@ from enforcer.daemon.gate import Gate
 from enforcer.kernel.tables import Tables
 from enforcer.policy.rules import Policy
 
-NAMES = ("guard", "ledger", "closes", "tasks", "params", "asks", "config", "selves", "stats", "deadline", "supers")
+NAMES = (
+    "guard",
+    "ledger",
+    "closes",
+    "tasks",
+    "params",
+    "asks",
+    "config",
+    "selves",
+    "stats",
+    "deadline",
+    "supers",
+    "uses",
+)
 
 
 class DictTable(dict[int, Any]):

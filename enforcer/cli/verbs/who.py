@@ -25,7 +25,14 @@ def run(options: Namespace, output: Output) -> int:
     data = Client(options.socket).ask("who")
     if options.name:
         data = select(data, options.name)
-        if not data["leases"] and not data["devices"] and not data["nodes"]:
+        group = _group(options, known=bool(data["devices"]))
+        if group and not options.json:
+            from enforcer.cli import group_table
+
+            output.draw(*group_table.drawn(group))
+            return Exit.OK
+        data |= {"group": group} if group else {}
+        if not group and not data["leases"] and not data["devices"] and not data["nodes"]:
             raise EnforcerError(
                 f"nothing is known of {for_terminal(options.name)}",
                 hint="enforcer who, without a name, shows everything",
@@ -45,6 +52,18 @@ def run(options: Namespace, output: Output) -> int:
 
     output.draw(*(layer_table.drawn(data) if data.get("layers") else render.who_tables(data)))
     return Exit.OK
+
+
+def _group(options: Namespace, *, known: bool) -> Mapping[str, object]:
+    """The group that is asked for, if any. If it cannot be read, devices that are ``known`` are shown instead."""
+    if not options.name.lower().startswith("vg:"):
+        return {}
+    try:
+        return Client(options.socket, timeout=WATCH_S).ask("group", {"name": options.name[3:]})
+    except EnforcerError:
+        if known:
+            return {}
+        raise
 
 
 def _cluster(options: Namespace, output: Output) -> int:

@@ -16,9 +16,9 @@ from enforcer.model.lease_names import is_name
 def grant_ops(layout: Layout, ruling: Ruling, promised: Guarantee, facts: Mapping[str, str], since: str) -> list[Json]:
     """The operations for what ``ruling`` lets its claimant have; ``since``: RFC 3339, UTC."""
     me = ruling.me
-    ours = {layout.resource(r, me.node): mode for r, mode in ruling.wanted.items()}
+    ours = {layout.resource(lease.resource, me.node): lease for lease in ruling.leases(0, since, promised, facts)}
     gone = [layout.resource(h.lease.resource, h.lease.holder.node) for h in ruling.taken_over]
-    puts = [put(key, write_lease(me, mode, since, promised, facts)) for key, mode in ours.items()]
+    puts = [put(key, write_lease(lease)) for key, lease in ours.items()]
     # a name has no blocks that could be out of date, and every job may have a new one: no trace of it is kept
     luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}
     turns = [put(layout.turn(lun), write_turn(me.node)) for lun in luns]

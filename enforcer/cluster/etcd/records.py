@@ -6,7 +6,8 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ========================================  =======  ==========================================================
 ``node/NODE``                             session  boot_id, session, started: this node is live
 ``seen/NODE``                             session  boot_id, session, luns, policy: what it sees
-``res/LUN/PATH/NODE``                     none     boot_id, session, mode, since, guarantee, facts, token?
+``res/LUN/PATH/NODE``                     none     boot_id, session, mode, since, guarantee, facts, token?,
+                                                   extents?, handover? (cluster/terms.py)
 ``turn/LUN``                              none     node: who was granted something on it last
 ``fenced/NODE/BOOT_ID``                   none     by, at, promised: proven silent
 ``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
@@ -34,6 +35,7 @@ from sys import intern
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from enforcer.cluster import terms
 from enforcer.cluster.etcd.api import KeyValue
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
@@ -105,25 +107,18 @@ class StoredLease:
     mod_revision: int
 
 
-def write_lease(
-    holder: Holder,
-    mode: Mode,
-    since: str,
-    guarantee: Guarantee,
-    facts: Mapping[str, str],
-    *,
-    token: int | None = None,
-) -> bytes:
-    """The value of a ``res/`` record; ``token`` only for one that carries on an earlier grant."""
+def write_lease(lease: Lease) -> bytes:
+    """The value of a ``res/`` record. The lease has a token only if it carries on an earlier grant, else 0."""
     value: dict[str, object] = {
-        "boot_id": holder.boot_id,
-        "session": holder.session,
-        "mode": mode.value,
-        "since": since,
-        "guarantee": guarantee.value,
-        "facts": trim_facts(facts),
+        "boot_id": lease.holder.boot_id,
+        "session": lease.holder.session,
+        "mode": lease.mode.value,
+        "since": lease.since,
+        "guarantee": lease.guarantee.value,
+        "facts": trim_facts(lease.facts),
+        **terms.written(lease),
     }
-    return _dump(value if token is None else {**value, "token": token})
+    return _dump({**value, "token": lease.token} if lease.token else value)
 
 
 def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
@@ -147,7 +142,10 @@ def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
         guarantee=guarantee,
         facts={str(name): str(fact) for name, fact in facts.items()},
     )
-    return StoredLease(lease, kv.key, kv.mod_revision)
+    try:
+        return StoredLease(terms.read(lease, value), kv.key, kv.mod_revision)
+    except ValueError:
+        raise _unreadable(kv.key) from None
 
 
 def write_node(holder: Holder) -> bytes:

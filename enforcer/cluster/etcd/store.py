@@ -40,6 +40,7 @@ import asyncio
 import itertools
 import random
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from enforcer.cluster.claims import (
     Ruling,
@@ -166,6 +167,8 @@ class EtcdStore:
                 return self._granted(ruling, token, tuple(ruling.mine[r] for r in ruling.wanted))
             unchanged = [if_unwritten_since(subtree, now.revision) for subtree in subtrees]
             since, answer = utc_now(), None
+            for resource in ruling.mine:  # carried out late, this write could take sectors out of a lease
+                self._sure.pop(resource, None)
             try:
                 answer = await self._etcd.write(
                     [*unchanged, *me, *self._still_gone(ruling)],
@@ -177,10 +180,7 @@ class EtcdStore:
             except StoreUnavailable:
                 pass  # perhaps it was written: the next snapshot tells
             if answer is not None and answer.succeeded:
-                leases = tuple(
-                    Lease(r, mode, self.holder, answer.revision, since, promised, trim_facts(facts))
-                    for r, mode in ruling.wanted.items()
-                )
+                leases = ruling.leases(answer.revision, since, promised, trim_facts(facts))
                 return self._granted(ruling, answer.revision, leases)
             await asyncio.sleep(random.uniform(0, min(0.004 * (attempt + 1), 0.05)))
         raise AssertionError("count() does not end")
@@ -313,20 +313,7 @@ class EtcdStore:
             if not others:
                 self._sure = {s.lease.resource: s.lease.token for s in ours}
                 return tuple(sorted((s.lease for s in ours), key=lambda lease: lease.resource))
-            ops = [
-                put(
-                    s.key,
-                    write_lease(
-                        self.holder,
-                        s.lease.mode,
-                        s.lease.since,
-                        s.lease.guarantee,
-                        s.lease.facts,
-                        token=s.lease.token,
-                    ),
-                )
-                for s in others
-            ]
+            ops = [put(s.key, write_lease(replace(s.lease, holder=self.holder))) for s in others]
             if await self._write_again([*me, *(if_modified_at(s.key, s.mod_revision) for s in others)], ops):
                 done.update(s.key for s in others)
 

@@ -65,7 +65,10 @@ class _Line:
 class Peer:
     """One external store. ``hello`` is the body of the first request on every line."""
 
-    def __init__(self, hello: Mapping[str, Any], *, command: Sequence[str] = (), path: str = "") -> None:
+    def __init__(
+        self, hello: Mapping[str, Any], *, command: Sequence[str] = (), path: str = "", schema: int = protocol.SCHEMA
+    ) -> None:
+        self.schema = schema
         self.where = f"the external lease store {for_terminal(' '.join(command) or path, SHOWN_CHARS)}"
         self.hint = f"look at its own log; {'enforcerd starts it again' if command else 'restart it'}"
         self._hello, self._command, self._path = hello, tuple(command), path
@@ -128,7 +131,7 @@ class Peer:
             raise self.trouble(f"owes {len(line.waiting) + len(line.owed)} answers")
         number = line.last_id = line.last_id + 1
         try:
-            data = protocol.request(number, call, body)
+            data = protocol.request(number, call, body, self.schema)
         except protocol.Nonsense as error:
             raise StoreUnavailable(str(error)) from None
         loop = asyncio.get_running_loop()
@@ -159,7 +162,7 @@ class Peer:
         self._cut(line, why)
 
     def _received(self, line: _Line, data: bytes) -> None:
-        number, body = protocol.parse_line(data)
+        number, body = protocol.parse_line(data, self.schema)
         line.quiet_since = asyncio.get_running_loop().time()
         if number in line.waiting:
             future, _ = line.waiting.pop(number)

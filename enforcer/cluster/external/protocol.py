@@ -15,11 +15,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from enforcer.cluster import terms
 from enforcer.model.escape import for_terminal, to_json
 from enforcer.model.lease import Guarantee, HeldLease, Holder, Lease, Liveness, NodeRecord
 from enforcer.model.resource import Mode, ResourceId
 
-SCHEMA = 1
+SCHEMA = 1  # unless the settings name another one
+WITH_TERMS = 2  # from this schema on, claims and leases may have extents and a hand-over
 LINE_BYTES = 1 << 20  # of one message, either way
 MOST_TOKEN = (1 << 63) - 1
 NAME_CHARS, RESOURCE_CHARS, TEXT_CHARS = 255, 1024, 300
@@ -59,9 +61,9 @@ class StoreState:
 State = StoreState  # programs import it by this name
 
 
-def request(number: int, call: str, body: Json) -> bytes:
+def request(number: int, call: str, body: Json, schema: int = SCHEMA) -> bytes:
     """One line. Raises Nonsense if it is longer than a peer has to read."""
-    line = to_json({"schema": SCHEMA, "id": number, "call": call, **body}).encode() + b"\n"
+    line = to_json({"schema": schema, "id": number, "call": call, **body}).encode() + b"\n"
     if len(line) > LINE_BYTES:
         raise Nonsense(f"the request is longer than {LINE_BYTES} bytes")
     return line
@@ -77,7 +79,7 @@ def names(resources: Iterable[ResourceId]) -> list[str]:
     return [str(resource) for resource in sorted(resources)]
 
 
-def parse_line(line: bytes) -> tuple[int, dict[str, Any]]:
+def parse_line(line: bytes, schema: int = SCHEMA) -> tuple[int, dict[str, Any]]:
     """One answer, as its id and the rest. What is wrong here cannot be laid at any request's door."""
     try:
         value = json.loads(line, object_pairs_hook=_object, parse_constant=_no_constant)
@@ -87,9 +89,9 @@ def parse_line(line: bytes) -> tuple[int, dict[str, Any]]:
         raise Nonsense(f"a line that is no JSON ({for_terminal(str(error), 80)})") from None
     if not isinstance(value, dict):
         raise Nonsense("a line that is no JSON object")
-    if type(value.get("schema")) is not int or value["schema"] != SCHEMA:
+    if type(value.get("schema")) is not int or value["schema"] != schema:
         told = for_terminal(repr(value.get("schema")), 40)
-        raise Nonsense(f"schema {told}, and this enforcer speaks {SCHEMA}")
+        raise Nonsense(f"schema {told}, and this enforcer speaks {schema}")
     number = value.get("id")
     if type(number) is not int or number < 1:
         raise Nonsense("an answer without the id of a request")
@@ -216,7 +218,7 @@ def _leases(body: Json, key: str) -> tuple[HeldLease, ...]:
 
 
 def _lease(body: Json) -> HeldLease:
-    _only(body, "resource", "mode", "holder", "token", "since", "guarantee", "facts", "liveness")
+    _only(body, "resource", "mode", "holder", "token", "since", "guarantee", "facts", "liveness", *terms.KEYS)
     facts = body.get("facts")
     if not isinstance(facts, dict) or len(facts) > 32 or not all(isinstance(v, str) for v in facts.values()):
         raise Nonsense('"facts" are not at most 32 texts')
@@ -229,6 +231,10 @@ def _lease(body: Json) -> HeldLease:
         _word(body, "guarantee", Guarantee),
         {for_terminal(key, 64): for_terminal(value, TEXT_CHARS) for key, value in facts.items()},
     )
+    try:
+        lease = terms.read(lease, body)
+    except ValueError as error:
+        raise Nonsense(str(error)) from None
     return HeldLease(lease, _word(body, "liveness", Liveness))
 
 

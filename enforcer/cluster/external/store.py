@@ -24,7 +24,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from enforcer.cluster.claims import Witness, check_fence, join, judge, refusal
+from enforcer.cluster import terms
+from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, refusal
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
 from enforcer.cluster.external.protocol import Grant, Nonsense, StoreState
@@ -41,6 +42,7 @@ GREET_S = 1.0  # that a start waits for the peer
 MOST_CHANGES = 5  # of what we hold, between an answer and the next request
 
 Body = Mapping[str, Any]
+Wanted = Mapping[ResourceId, Claim]
 
 
 class ExternalStore:
@@ -49,14 +51,21 @@ class ExternalStore:
     name = "external"
 
     def __init__(
-        self, holder: Holder, cluster: str, state_dir: Path, *, command: Sequence[str] = (), path: str = ""
+        self,
+        holder: Holder,
+        cluster: str,
+        state_dir: Path,
+        *,
+        command: Sequence[str] = (),
+        path: str = "",
+        schema: int = protocol.SCHEMA,
     ) -> None:
         self.ttl_s: float | None = None
         self.gone_after_s = GONE_AFTER_S
         self.holder = holder
         self._tokens = HighestTokens(state_dir / "external-tokens.json", cluster)
         hello = {"cluster": cluster, "holder": protocol.holder_body(holder)}
-        self._peer = Peer(hello, command=command, path=path)
+        self._peer = Peer(hello, command=command, path=path, schema=schema)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late request of ours can touch
         self._mounted: dict[ResourceId, int] = {}  # what the peer was told to be in use
@@ -91,15 +100,15 @@ class ExternalStore:
 
     async def _acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], budget_s: float) -> Granted | Denied:
         self._believe()
-        wanted: dict[ResourceId, Mode] = {}
-        for claim in claims:
-            wanted[claim.resource] = join(wanted.get(claim.resource, claim.mode), claim.mode)
+        by_name_only = self._peer.schema < protocol.WITH_TERMS
+        wanted = by_resource(Claim(claim.resource, claim.mode) if by_name_only else claim for claim in claims)
         end = asyncio.get_running_loop().time() + budget_s
         if await self._peer.wants("prepare", budget_s=budget_s):
             body = {"resources": protocol.names(wanted), "facts": dict(facts)}
             self._read(await self._call("prepare", body, end), done=protocol.read_done)
         holding = {r: self._sure[r] for r in wanted if r in self._sure}
         keep = holding.keys() == wanted.keys() and len(set(holding.values())) == 1
+        keep = keep and not any(claim.extents for claim in wanted.values())  # a late request could take sectors away
         for _ in range(MOST_CHANGES):
             answer = await self._authorise(wanted, holding, keep, facts, end)
             if not isinstance(answer, dict):
@@ -108,11 +117,11 @@ class ExternalStore:
         raise self._peer.trouble("says again and again that this node holds something else")
 
     async def _authorise(
-        self, wanted: Mapping[ResourceId, Mode], holding: Mapping[ResourceId, int], keep: bool, facts: Body, end: float
+        self, wanted: Wanted, holding: Mapping[ResourceId, int], keep: bool, facts: Body, end: float
     ) -> Granted | Denied | dict[ResourceId, int]:
         """One try; if what we hold is something else, that."""
         body = {
-            "claims": [{"resource": str(r), "mode": wanted[r].value} for r in sorted(wanted)],
+            "claims": [{"resource": str(r), "mode": c.mode.value, **terms.written(c)} for r, c in wanted.items()],
             "holding": {str(r): token for r, token in sorted(holding.items())},
             "keep": keep,
             "facts": dict(facts),
@@ -143,13 +152,15 @@ class ExternalStore:
             raise
         return self._granted(answer)
 
-    def _fault(self, grant: Grant, wanted: Mapping[ResourceId, Mode], keep: bool) -> str:
+    def _fault(self, grant: Grant, wanted: Wanted, keep: bool) -> str:
         """Why a grant is not what was asked for."""
         modes = {held.lease.resource: held.lease.mode for held in grant.leases}
         if modes.keys() != wanted.keys():
             return "a grant of something else than was asked for"
-        if any(modes[r] not in (mode, Mode.EX) for r, mode in wanted.items()):
+        if any(modes[r] not in (claim.mode, Mode.EX) for r, claim in wanted.items()):
             return "a grant in a weaker mode"
+        if any(terms.written(held.lease) != terms.written(wanted[held.lease.resource]) for held in grant.leases):
+            return "a grant with other extents, or another hand-over"
         if any(held.lease.holder != self.holder or held.lease.token != grant.token for held in grant.leases):
             return "a grant to somebody else, or under several tokens"
         for gone in grant.taken_over:
@@ -178,9 +189,9 @@ class ExternalStore:
         self._sure.update((lease.resource, grant.token) for lease in leases)
         return Granted(grant.token, leases, fresh)
 
-    def _refused(self, wanted: Mapping[ResourceId, Mode], blocking: Sequence[HeldLease]) -> Denied:
+    def _refused(self, wanted: Wanted, blocking: Sequence[HeldLease]) -> Denied:
         """The peer names who is in the way; our own rules must see them there, too."""
-        ruling = judge((Claim(r, mode) for r, mode in wanted.items()), self.holder, blocking)
+        ruling = judge(wanted.values(), self.holder, blocking)
         if not ruling.blocking:
             raise self._nonsense("it refuses, and names nobody who is in the way")
         return refusal(ruling.blocking)

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from enforcer.cluster import terms
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
@@ -49,7 +50,7 @@ class Records:
                 "token": lease.token,
                 "since": lease.since,
                 "guarantee": lease.guarantee.value,
-                "facts": dict(lease.facts),
+                "facts": terms.among_facts(lease),
             }
             for lease in sorted(self.leases, key=lambda lease: (lease.resource, lease.holder.node))
         ]
@@ -76,7 +77,7 @@ def load(document: bytes) -> Records:
             raise ValueError(f"version {body['v']}")
         entries = [_entry(raw) for raw in body["nodes"]]
         return Records(
-            tuple(_lease(raw) for raw in body["leases"]),
+            tuple(terms.out_of_facts(_lease(raw)) for raw in body["leases"]),
             {entry.holder.node: entry for entry in entries},
             {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()},
             {(str(node), str(boot)): (str(by), str(at)) for node, boot, by, at in body["fenced"]},

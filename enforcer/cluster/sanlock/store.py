@@ -126,11 +126,7 @@ class SanlockStore:
             fresh = ruling.fresh(self._told)
             if token := ruling.permit(self._sure):
                 return Granted(token, tuple(ruling.mine[r] for r in ruling.wanted), fresh), now.records
-            since = utc_now()
-            new = tuple(
-                Lease(r, mode, self.holder, now.token, since, Guarantee.NONE, trim_facts(facts))
-                for r, mode in ruling.wanted.items()
-            )
+            new = ruling.leases(now.token, utc_now(), Guarantee.NONE, trim_facts(facts))
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = tuple(lease for lease in now.records.leases if lease not in gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py

@@ -22,11 +22,13 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.disk_facts import Published
 from enforcer.model.index import Index
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import METADATA, around, is_change, lies_on_volumes
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.loops import against_loops
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.identity import Identities
+from enforcer.storage.lvm.commands import is_command
 from enforcer.storage.names import is_node_only
 from enforcer.storage.system import SystemDevices
 from enforcer.storage.usage import Usage
@@ -34,7 +36,7 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, most_specific
 from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.guarded_swap import GuardedSwap
-from enforcer.workflow.disks.known import Known
+from enforcer.workflow.disks.known import Known, widened
 from enforcer.workflow.disks.other_names import OtherNames, described
 from enforcer.workflow.portions import in_portions
 
@@ -80,7 +82,11 @@ class Devices:
         self.known: dict[DevNum, Known] = {}  # written by remember() and forget() alone
         self._on_lun = Index[str, DevNum]()  # also by names that only other nodes have for a LUN
         self._above = Index[DevNum, DevNum]()  # a device -> what stands on it
-        self._unwritten: set[str] = set()  # LUNs whose entries are out of date
+        self._inside = Index[ResourceId, DevNum]()  # a resource -> what lies in it, or is all of it
+        self._exactly = Index[ResourceId, DevNum]()
+        self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+        self.unsettled: set[DevNum] = set()  # may lie elsewhere now, and no event tells
+        self._unwritten: set[ResourceId] = set()  # the entries of all that meets them are out of date
         self._perhaps_lost: set[DevNum] = set()
         self._of_system: set[DevNum] = set()
         self.changes = 0  # of devices
@@ -212,11 +218,16 @@ class Devices:
             self._judge(dev, known.found or known.own)
 
     def _judge(self, dev: DevNum, found: Device) -> Known:
-        device = replace(found, in_use=self._adopted.get(dev, ""))
+        device = replace(found, in_use=self._adopted.get(dev, found.in_use))
         before = self.known.get(dev)
-        if before is not None and self._in_use(dev):  # what is used of it now was taken before it lost its paths
+        moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
+        if before is not None and self._in_use(dev) and not moved:
+            # what is used of it now was taken before it lost its paths
             resources = tuple(sorted({*device.resources, *before.own.resources}))
-            device = replace(device, resources=resources, aliases=device.aliases or before.device.aliases)
+            extents = tuple(sorted(dict((*before.device.extents, *device.extents)).items()))
+            aliases = device.aliases or before.device.aliases
+            device = replace(device, resources=resources, aliases=aliases, extents=extents)
+        device = widened(device, self._coming.get(dev, {}).values())
         also = self.others.also_taken(device, self.table.grips)
         device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
         facts = self.facts(device, device.problem)
@@ -227,6 +238,16 @@ class Devices:
         self._write(known)
         return known
 
+    def expect(self, request: int, coming: Device) -> None:
+        """A map may get a table that makes it so. Until :meth:`arrived`, it needs the leases for both."""
+        self._coming.setdefault(coming.dev, {})[request] = coming
+        self._judge_anew(coming.dev)
+
+    def arrived(self, request: int, dev: DevNum) -> None:
+        """The map was looked at after the kernel had taken that table, or after its caller had ended."""
+        if self._coming.get(dev, {}).pop(request, None) is not None:
+            self._judge_anew(dev)
+
     def remember(self, known: Known) -> None:
         """Take note of a device, so that it is found by its LUN."""
         device, before = known.device, self.known.get(known.device.dev)
@@ -235,6 +256,10 @@ class Devices:
             self.changes += 1
             self._on_lun.put(device.dev, (r.lun for r in (*device.resources, *device.former)))
             self._above.put(device.dev, device.below)
+            self._exactly.put(device.dev, (*device.resources, *device.former))
+            self._inside.put(device.dev, (whole for r in (*device.resources, *device.former) for whole in r.wholes()))
+            if before is not None and before.device.extents != device.extents:
+                self.unsettled.update(self._above.of(device.dev))
         (self._perhaps_lost.add if known.may_be_lost else self._perhaps_lost.discard)(device.dev)
         (self._of_system.add if device.system else self._of_system.discard)(device.dev)
 
@@ -246,7 +271,8 @@ class Devices:
         else:
             self.changes += self.known.pop(dev, None) is not None
             self._last_look.pop(dev, None)
-            for index in (self._on_lun, self._above):
+            self._coming.pop(dev, None)
+            for index in (self._on_lun, self._above, self._inside, self._exactly):
                 index.drop(dev)
             for some in (self._gone, self._loading, self._perhaps_lost, self._of_system):
                 some.discard(dev)
@@ -330,14 +356,19 @@ class Devices:
         ``held``: by this node; None for what it holds no more. ``others``: LUN -> what other nodes hold of it.
         """
         self._unwritten |= self.table.learn(held, others or {})
-        for lun in tuple(self._unwritten):
-            for dev in self._on_lun.of(lun):
+        for resource in tuple(self._unwritten):
+            for dev in self.meeting(resource):
                 known = self.known[dev]
                 if known.device.former and self.others.also_taken(known.own, self.table.grips) != known.also:
                     self._judge_anew(dev)
                 else:
                     self._write(known)
-            self._unwritten.discard(lun)
+            self._unwritten.discard(resource)
+
+    def meeting(self, resource: ResourceId) -> list[DevNum]:
+        """All devices that lie in the resource, or that it lies in."""
+        wider = (dev for whole in resource.wholes() for dev in self._exactly.of(whole))
+        return list(dict.fromkeys((*wider, *self._inside.of(resource))))
 
     def set_double(self, double: Mapping[ResourceId, str]) -> None:
         """What is in use on two nodes, and a sentence each: nothing new may begin on it, here neither."""
@@ -348,9 +379,12 @@ class Devices:
     def counted_for(self, resource: ResourceId) -> list[DevNum]:
         """Devices whose uses keep the lease of ``resource``."""
         grips = self.table.grips
+        if is_change(resource) and resource in grips:  # one command took all of them, and has some of the disks open
+            same = (r for r, grip in grips.items() if grip.token == grips[resource].token)
+            return [dev for r in same if r.path[-1:] == (METADATA,) for dev in self._exactly.of(around(r))]
         return [
             dev
-            for dev in self._on_lun.of(resource.lun)
+            for dev in self._inside.of(resource)
             if any(most_specific(grips, r) == resource for r in self.known[dev].device.resources)
         ]
 
@@ -383,6 +417,11 @@ class Devices:
         found = [self.known[dev].device for dev in self._on_lun.of(lun)]
         return sorted((d for d in found if any(r.lun == lun for r in d.resources)), key=lambda d: (len(d.below), d.dev))
 
+    def exactly(self, resource: ResourceId) -> list[Device]:
+        """All devices that are the whole of a resource, the lowest first."""
+        found = [self.known[dev].device for dev in self._exactly.of(resource)]
+        return sorted((d for d in found if resource in d.resources), key=lambda d: (len(d.below), d.dev))
+
     def of_system(self) -> list[Device]:
         """All devices that the system itself lives on."""
         return [self.known[dev].device for dev in sorted(self._of_system)]
@@ -392,7 +431,7 @@ class Devices:
         return [self.known[each].device for each in self._above.of(dev)]
 
     def carries(self, dev: DevNum) -> bool:
-        """True if all that holds a device are multipath maps, or pieces of one: that is no use of it.
+        """True if all that holds a device are carriers, such as multipath maps: that is no use of it.
 
         Looked at now, for no event of a path tells that a map took it; so not for the loop.
         """
@@ -400,7 +439,10 @@ class Devices:
 
     def use_of(self, dev: DevNum, used: Usage) -> str:
         """What a look at the whole machine has found of a device, in one clause, or "". Not for the loop either."""
-        return (replace(used, holders=()) if used.holders and self.carries(dev) else used).sentence()
+        if used.holders and self._identities.carries(dev, if_unheld=True):
+            used = replace(used, holders=())
+        # LVM has the disks open for a moment only. To lease them whole for that would look like a conflict.
+        return replace(used, writers=[each for each in used.writers if not is_command(each.comm)]).sentence()
 
     def map_of(self, table: DmTable) -> Device | None:
         """The map that a table is for, or None if it is not there before its first table. Not for the loop."""

@@ -16,7 +16,8 @@ from typing import Any
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId
-from enforcer.storage import caches
+from enforcer.model.volumes import lies_on_volumes, volume_name
+from enforcer.storage import caches, dmtable
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
@@ -42,10 +43,12 @@ class Freshness:
         ``ours``: what is live here and not stale; devices that it covers never were out of our hands. ``more`` is asked
         after the cached blocks have gone. It has no answers if the partition table has changed.
         """
+        met = {dev for resource in wanted for dev in self._devices.meeting(resource)}
         cached = [
             device
             for device in reversed(self._devices.on_lun(lun))  # the upper ones first
-            if not all(most_specific(ours, r) is not None for r in device.resources)
+            if (device.dev in met or not lies_on_volumes(device))  # a group may have hundreds
+            and not all(most_specific(ours, r) is not None for r in device.resources)
         ]
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
         tables = self._partitions.questions(lun)
@@ -84,9 +87,18 @@ class Freshness:
 
     async def _drop(self, lun: str) -> None:
         try:
-            for device in reversed(self._devices.on_lun(lun)):
+            for device in await asyncio.to_thread(self._perhaps_cached, self._devices.on_lun(lun)[::-1]):
                 if not self._uses.busy(device.dev):
                     with contextlib.suppress(OSError, EnforcerError):
                         await asyncio.to_thread(caches.drop_caches, self._disks, device.dev)
         finally:
             self._dropping.pop(lun, None)
+
+    def _perhaps_cached(self, devices: Sequence[Device]) -> list[Device]:
+        """Without volumes that nobody has open. They have no cache, and LVM cannot remove one while we have it open."""
+        found = []
+        for device in devices:
+            with contextlib.suppress(OSError):
+                if not volume_name(device) or dmtable.open_count(self._disks, device.dev):
+                    found.append(device)
+        return found

@@ -7,7 +7,9 @@ from collections.abc import Container
 from dataclasses import dataclass
 from enum import StrEnum
 
+from enforcer.model.extents import Extents, within
 from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import is_volume
 
 
 class Hold(StrEnum):
@@ -24,7 +26,22 @@ class Grip:
     hold: Hold
     token: int
     stale: bool = False  # cached blocks of it are not to be trusted yet: whoever comes must ask
-    shared: bool = False  # other nodes may have it too: it covers a cluster filesystem alone
+    shared: bool = False  # other nodes write there too, so the daemon judges every open
+    extents: Extents = ()
+    raw: bool = False  # taken for a program that has opened the device
+
+
+def reaches(held: ResourceId, grip: Grip, wanted: ResourceId, extents: Extents) -> bool:
+    """Whether a lease that covers ``wanted`` by its name is enough for these extents of it.
+
+    A disk that was only leased to be written to does not cover its volumes: nobody has compared their maps with their
+    group, and a use of one would keep all other nodes from the disk.
+    """
+    if not extents or not is_volume(wanted):
+        return True
+    if is_volume(held):
+        return not grip.extents or within(extents, grip.extents)
+    return not grip.raw
 
 
 def covers(held: ResourceId, wanted: ResourceId) -> bool:

@@ -9,11 +9,14 @@ from collections.abc import Collection, Mapping
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
-from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId, Resources
+from enforcer.model.volumes import METADATA, inside
 from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks.grips import Grip, Hold, most_specific
+from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.scratch import ENTRIES, Scratch
+
+_NOTHING = Resources()
 
 
 class GuardTable:
@@ -23,23 +26,25 @@ class GuardTable:
         self._tables, self._policy, self._deadline = tables, policy, deadline
         self.scratch = Scratch()
         self.grips: dict[ResourceId, Grip] = {}
-        self._others: dict[str, frozenset[ResourceId]] = {}  # LUN -> what other nodes hold of it
+        self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
 
-    def learn(self, held: Mapping[ResourceId, Grip | None], others: Mapping[str, Collection[ResourceId]]) -> set[str]:
-        """Take note of what has changed, as :meth:`Devices.set_grips` tells it. The LUNs whose entries it changes."""
-        changed = set[str]()
+    def learn(
+        self, held: Mapping[ResourceId, Grip | None], others: Mapping[str, Collection[ResourceId]]
+    ) -> set[ResourceId]:
+        """Take note of what has changed, as :meth:`Devices.set_grips` tells it. The resources that it concerns."""
+        changed = set[ResourceId]()
         for resource, grip in held.items():
             if self.grips.get(resource) != grip:
-                changed.add(resource.lun)
+                changed.add(resource)
             if grip is None:
                 self.grips.pop(resource, None)
             else:
                 self.grips[resource] = grip
         for lun, resources in others.items():
-            if self._others.get(lun, frozenset()) != frozenset(resources):
-                changed.add(lun)
-                self._others[lun] = frozenset(resources)
+            if differ := self._others.get(lun, _NOTHING).all.symmetric_difference(resources):
+                changed |= differ
+                self._others[lun] = Resources(resources)
             if not resources:
                 self._others.pop(lun, None)
         return changed
@@ -85,21 +90,33 @@ class GuardTable:
         flags |= known.loops
         entry = abi.Guard(flags=flags, error=-(guarding.errno or 16), generation=self._policy.now.generation)
         wanted = known.device.resources
-        held = [most_specific(self.grips, r) for r in wanted]
-        grips = [self.grips[h] for h in held if h is not None]
-        if any(mine.meets(other) for mine in wanted for other in self._others.get(mine.lun, ())):
+        grips = self.covering(known.device)
+        for_lvm = self.of_metadata(known.device) if not grips or any(g.hold is Hold.CLOSING for g in grips) else []
+        grips = for_lvm or grips
+        if not for_lvm and any(self._others.get(mine.lun, _NOTHING).meet(mine) for mine in wanted):
             entry.state = GuardState.ELSEWHERE
         elif not wanted or known.device.problem or len(grips) < len(wanted) or any(g.stale for g in grips):
             entry.state = GuardState.FREE
         elif any(grip.hold is Hold.CLOSING for grip in grips):
             entry.state = GuardState.CLOSING
-        elif self.double(known.device):
+        elif not for_lvm and self.double(known.device):
             entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
         else:
             entry.state = GuardState.LIVE
             entry.token = max(grip.token for grip in grips)
             entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
         return entry
+
+    def covering(self, device: Device) -> list[Grip]:
+        """The leases that a use of the device is under: one for each of its resources, or fewer."""
+        extents = dict(device.extents)
+        held = ((most_specific(self.grips, r), r) for r in device.resources)
+        return [self.grips[h] for h, r in held if h is not None and reaches(h, self.grips[h], r, extents.get(r, ()))]
+
+    def of_metadata(self, disk: Device) -> list[Grip]:
+        """The leases under which LVM may write the metadata of a group to this disk: all, or none."""
+        found = [self.grips.get(inside(r, METADATA)) for r in disk.resources] if disk.start is not None else []
+        return [grip for grip in found if grip] if all(found) else []
 
     def _closing(self, known: Known) -> bool:
         """A lease of it is just being given back (swap that was guarded before it was used): nothing may start."""

@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from enforcer.kernel.abi import GuardFlag
+from enforcer.model.extents import union
 from enforcer.model.resource import Device, ResourceId
 from enforcer.policy.engine import Facts, Guarding
 
@@ -38,3 +40,14 @@ class Known:
         if self.device.resources:
             return bool(self.device.problem and self.device.unidentified and not self.device.system)
         return self.guarding.guarded
+
+
+def widened(device: Device, others: Collection[Device]) -> Device:
+    """The device with the resources and extents of the others, too."""
+    if not others:
+        return device
+    extents = dict(device.extents)
+    for resource, there in (pair for each in others for pair in each.extents):
+        extents[resource] = union(extents.get(resource, ()), there)
+    resources = {resource for each in (device, *others) for resource in each.resources}
+    return replace(device, resources=tuple(sorted(resources)), extents=tuple(sorted(extents.items())))

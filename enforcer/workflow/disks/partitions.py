@@ -17,6 +17,7 @@ from typing import Any
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import volume_name
 from enforcer.storage import caches, parttable
 from enforcer.storage.caches import TableSeen
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
@@ -103,10 +104,11 @@ class PartitionTables:
 
         ``table``: ``TableSeen.whole`` of a moment ago.
         """
+        inside = {whole for resource in wanted for whole in resource.wholes()}
         parts = [
             device
             for device in self._devices.above(disk.dev)
-            if device.below[0] == disk.dev and not set(device.resources).isdisjoint(wanted)
+            if device.below[0] == disk.dev and not inside.isdisjoint(device.resources) and not volume_name(device)
         ]
         for part in parts:
             try:
@@ -145,7 +147,7 @@ class PartitionTables:
 
     def _wholes(self, lun: str) -> list[Device]:
         """What the LUN is read through: its multipath map if it has one, for a path may be a standby or dead."""
-        whole = [d for d in self._devices.on_lun(lun) if ResourceId(lun) in d.resources]
+        whole = self._devices.exactly(ResourceId(lun))
         maps = [d for d in whole if d.carrier and d.below]
         return maps or [d for d in whole if not d.below]
 

@@ -15,6 +15,7 @@ from collections.abc import Container, Iterable, Mapping
 from functools import partial
 
 from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.storage.usage import Usage
@@ -88,6 +89,8 @@ class Vacancy:
         ``held``: everything that this node holds; ``wrote``: something may wait. If not, a disk that takes no writes
         here keeps no lease that another node could use.
         """
+        if is_change(resource):
+            return True  # LVM writes past the cache, and whatever claims its disks has another lease
         for dev in devices:
             if not self._disks.exists(dev):
                 continue
@@ -107,7 +110,10 @@ class Vacancy:
 
     async def _claimed(self, resource: ResourceId, dev: DevNum, held: Container[ResourceId]) -> bool:
         look = partial(claimed, self._devices, self._disks, dev)
-        return await self._disks.ask(CLAIM, dev, look) and not self._claimed_by_part(dev, resource, held)
+        if not await self._disks.ask(CLAIM, dev, look) or self._claimed_by_part(dev, resource, held):
+            return False
+        partitions = [part.dev for part in self._devices.above(dev) if part.start and not part.name.startswith("dm-")]
+        return not await asyncio.to_thread(any, map(self._devices.carries, partitions))  # volumes claim a partition
 
     def _claimed_by_part(self, dev: DevNum, resource: ResourceId, held: Container[ResourceId]) -> bool:
         """A whole cannot be opened exclusively while a part of it is claimed; that part has a lease of its own."""

@@ -19,11 +19,13 @@ from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
+from enforcer.kernel.abi import UseFlag
 from enforcer.kernel.tables import Tables
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import DevNum
 from enforcer.storage import claims
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.guests import is_qemu
 
 log = logging.getLogger(__name__)
 OPENERS = Patience(3.0)  # a disk that does not answer within this may be in use
@@ -67,13 +69,22 @@ class Uses:
         """True if the device is in use. If only an open inside the kernel is counted, somebody must have it open."""
         return self.permitted(dev) > 0 or (self._opened_by_kernel(dev) and not await self.unopened([dev]))
 
-    def may_be_opened_again(self, devices: Iterable[DevNum]) -> bool:
+    def may_be_opened_again(self, devices: Iterable[DevNum], moment_ns: int = MOMENT_NS) -> bool:
         """True if a program has just closed one of these devices, and is probably not done with it.
 
         Tools that write to a disk and then hand it to the kernel (mdadm, btrfs) close it in between. The kernel's own
         open cannot ask for a lease.
         """
-        return any(self._may_be_opened_again(dev) for dev in devices)
+        return any(self._may_be_opened_again(dev, moment_ns) for dev in devices)
+
+    def writers(self) -> dict[DevNum, set[int]]:
+        """For each device in use, the processes that have opened it. 0 stands for the kernel itself."""
+        found: dict[DevNum, set[int]] = {}
+        for use in map(self._tables.uses.get, self._tables.uses.each_key()):
+            if use is not None and not use.flags & UseFlag.UNPERMITTED:
+                pid = use.tgid if use.flags & UseFlag.BY_PROGRAM else 0
+                found.setdefault(DevNum.from_kernel(use.dev), set()).add(pid)
+        return found
 
     def in_flight(self, devices: Iterable[DevNum]) -> list[DevNum]:
         """Devices of which no file is open and which nobody is opening, but an open seems to be under way."""
@@ -102,12 +113,14 @@ class Uses:
     def _opened_by_kernel(self, dev: DevNum) -> bool:
         return self.of(dev)[1] > self._written_off.get(dev, 0)
 
-    def _may_be_opened_again(self, dev: DevNum) -> bool:
+    def _may_be_opened_again(self, dev: DevNum, moment_ns: int) -> bool:
         closed = self._tables.closes.get(dev.to_kernel())
         if closed is None:
             return False
         passed_ns = boot_ns() - closed.at_ns
-        return passed_ns < MOMENT_NS or (passed_ns < PROGRAM_NS and _runs(closed.tgid))
+        program = running(closed.tgid) if passed_ns < PROGRAM_NS else None
+        # QEMU closes a disk at the end of a live migration, and its guest stands still until the lease has moved
+        return passed_ns < moment_ns if program is None else not is_qemu(program)
 
     def _openers(self, dev: DevNum) -> int | None:
         """How many have the device open (bd_openers, block/bdev.c), or None if that cannot be told."""
@@ -123,9 +136,10 @@ class Uses:
         return int(after.openers) - 1
 
 
-def _runs(pid: int) -> bool:
-    """True if a process runs, which one that has ended and was not waited for does not (proc(5), field 3 of stat)."""
+def running(pid: int) -> str | None:
+    """The name of a process. None if it has ended, even if nobody has waited for it (stat in proc(5))."""
     try:
-        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
+        before, _, after = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")
+        return before.partition("(")[2] if after.split()[0] not in ("Z", "X") else None
     except (OSError, IndexError):
-        return False
+        return None

@@ -27,6 +27,7 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.resource import Device, ResourceId
+from enforcer.model.volumes import is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, marks, medium, ocfs2
 from enforcer.storage.vetoes.local import Local
@@ -75,6 +76,8 @@ class Vetoes:
             if after is None or after.lease.holder.node != held.lease.holder.node:
                 self._note(resource, held)
         for resource, held in now.items():
+            if before.get(resource) == held and is_volume(resource):
+                continue  # a group may have hundreds
             for known, silent in self._let_go.get(lun, {}).items():
                 if known.meets(resource):
                     silent.pop(held.lease.holder.node, None)
@@ -156,7 +159,8 @@ class Vetoes:
     def _media(self, wanted: Collection[ResourceId]) -> list[list[Device]]:
         """What to look at: each entry is one medium, by all its paths; what is in use here leaves marks of our own."""
         media: dict[object, list[Device]] = {}
-        for device in (d for lun in {r.lun for r in wanted} for d in reversed(self._devices.on_lun(lun))):
+        met = {self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
+        for device in sorted(met, key=lambda d: (len(d.below), d.dev), reverse=True):
             if any(r.meets(mine) for r in device.resources for mine in wanted):
                 known = self._devices.known
                 on_same = any(b in known and known[b].device.resources == device.resources for b in device.below)

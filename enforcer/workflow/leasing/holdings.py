@@ -7,10 +7,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
+from enforcer.model.extents import union, within
 from enforcer.model.index import Index
-from enforcer.model.lease import Denied, Granted, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Handover, Lease, Standing
 from enforcer.model.lifecycle import Action, Event, Phase, State, step
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.resource import Device, Mode, ResourceId, UseKind
+from enforcer.model.volumes import is_change, is_volume
 from enforcer.workflow.disks.grips import Grip, Hold
 
 
@@ -26,6 +28,13 @@ class Held:
     refused: bool = False  # whoever it was granted for was not permitted, so he has written nothing
     looked_ns: int = 0  # for uses that were not counted
     left_over_ns: int = 0  # for counts without a use
+    mapped: bool = False  # a table of device-mapper was permitted under it
+    unsaid: bool = False  # ``lease`` has stricter terms than the store has confirmed
+
+    @property
+    def for_one_process(self) -> bool:
+        """True if the daemon judges every open, and keeps its permit while that process is at work."""
+        return self.lease.handover is not None or is_change(self.lease.resource)
 
     @property
     def hold(self) -> Hold:
@@ -35,7 +44,11 @@ class Held:
     @property
     def grip(self) -> Grip:
         """All that the guard table needs."""
-        return Grip(self.hold, self.lease.token, self.stale, self.lease.mode is Mode.CW)
+        lease = self.lease
+        raw = not self.mapped and lease.facts.get("kind") == UseKind.WRITE_OPEN
+        return Grip(
+            self.hold, lease.token, self.stale, lease.mode is Mode.CW or self.for_one_process, lease.extents, raw
+        )
 
     @property
     def stale(self) -> bool:
@@ -64,7 +77,7 @@ class Holdings(dict[ResourceId, Held]):
         elif held is not None:
             held.life = life
             if lease is not None:
-                fresh = Action.FRESHEN in actions
+                fresh, held.unsaid = Action.FRESHEN in actions, False
                 held.lease = replace(lease, mode=mode_known(held.lease.mode, lease.mode, fresh=fresh))
         elif lease is not None:
             self[resource] = Held(lease, life)
@@ -81,6 +94,25 @@ class Holdings(dict[ResourceId, Held]):
     def on(self, *luns: str) -> tuple[ResourceId, ...]:
         """What is held of these LUNs."""
         return tuple(resource for lun in luns for resource in self._by_lun.of(lun))
+
+    def tighten(self, claim: Claim) -> None:
+        """The store is about to get these terms. What they forbid is forbidden at once, for its answer may get lost."""
+        held = self[claim.resource]
+        extents = claim.extents if within(claim.extents, held.lease.extents) else held.lease.extents
+        held.lease = replace(held.lease, extents=extents, handover=claim.handover or held.lease.handover)
+        held.unsaid = True
+        self.changed.add(claim.resource)
+
+    def claims(self, device: Device, mode: Mode, handover: Handover | None) -> frozenset[Claim]:
+        """What a use of the device asks of the store. The lease of a volume keeps the sectors that it has."""
+        found, wanted = set[Claim](), dict(device.extents)
+        for resource in device.resources:
+            extents = wanted.get(resource, ())
+            if extents and is_volume(resource) and resource in self:
+                before = self[resource].lease.extents
+                extents = union(extents, before) if before else ()
+            found.add(Claim(resource, mode, extents, handover))
+        return frozenset(found)
 
     def refused(self, granted: Iterable[ResourceId]) -> None:
         """These were granted anew for somebody who is not permitted to use them."""

@@ -15,24 +15,25 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
-from enforcer.model.lease import Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.lease_names import is_name
 from enforcer.model.lifecycle import Action, step
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId, Resources, UseKind
+from enforcer.model.volumes import CHANGE, WISHES, is_change
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
-from enforcer.workflow.disks.grips import Hold, most_specific
+from enforcer.workflow.disks.grips import Hold, most_specific, reaches
 from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
-from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.holdings import Held, Holdings, forgetful
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -45,6 +46,7 @@ log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
 RESCAN_USES_NS = 5_000_000_000  # how often uses that the kernel did not count are looked for
+RESTATE_S = 3.0
 ALL_S = 1.0  # how often everything is looked at that is held
 REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
 
@@ -106,6 +108,38 @@ class Leases:
         """Everything held now."""
         return [(held.lease, held.hold) for held in self._held.values()]
 
+    def of(self, resource: ResourceId) -> Held | None:
+        """The lease of exactly this resource."""
+        return self._held.get(resource)
+
+    def as_held(self, device: Device) -> Want:
+        """The mode and the hand-over under which the device is leased now."""
+        lease = next((self._held[r].lease for r in device.resources if r in self._held), None)
+        return EXCLUSIVE if lease is None else Want(lease.mode, handover=lease.handover)
+
+    async def restate(self, resources: Collection[ResourceId], terms: Callable[[Held], Claim | None]) -> Denied | None:
+        """Give live leases other extents or another hand-over, in one transaction. The refusal, if any.
+
+        ``terms`` is asked when it is the LUN's turn. If it says None for a lease, nothing is changed.
+        """
+        asked_ns = boot_ns()
+        async with self._turns.of(resources):
+            live = [self._held[r] for r in resources if r in self._held and self._held[r].life.live]
+            claims = frozenset(filter(None, map(terms, live)))
+            if len(claims) < len(resources):
+                return Denied(Standing.UNKNOWN, "its lease or its use has just changed", remedy="try again")
+            for claim in claims:
+                self._held.tighten(claim)
+            self._publish()
+            facts = live[0].lease.facts
+            outcome = await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=RESTATE_S)
+            if isinstance(outcome, Denied):
+                return outcome
+            for lease in outcome.leases:
+                self._held.happened(lease.resource, lifecycle.Granted(lease.token, fresh=False, idle=False), lease)
+            self._publish()
+            return None
+
     def holds_part(self, disk: Device, number: int) -> bool:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""
         return any(ResourceId(r.lun, (*r.path, f"p{number}")) in self._held for r in disk.resources)
@@ -146,6 +180,7 @@ class Leases:
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
         want, facts = await want_in_use(device), {"use": device.in_use or "open"}
+        want = replace(want, handover=self.as_held(device).handover)
         outcome = await self._take(_Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
@@ -180,7 +215,8 @@ class Leases:
         if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
             return denied
         facts = {**self._client.facts, **need.facts}
-        return await self._turns.ask(self._store, wanted, facts, asked_ns=asked_ns, left_s=left_s, mode=need.want.mode)
+        claims = self._held.claims(need.device, need.want.mode, need.want.handover)
+        return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
 
     async def _granted(self, outcome: Granted, need: _Need, budget_s: float) -> Granted | Denied:
         """The store has said yes. What has to be done with the disks before the first use; why it cannot begin."""
@@ -203,7 +239,8 @@ class Leases:
         denied = await self._client.session.until_live(budget_s) or await self._reservations.take(
             outcome.leases, counted=want.counted
         )
-        denied = denied or await self._freshen(granted, want, in_use=need.in_use)
+        denied = denied or (await want.check() if want.check else None)
+        denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
         self._publish()  # what was granted is ours, refused or not: its uses are counted for it, and it is promised
         if denied:
             if need.request is not None:
@@ -220,6 +257,8 @@ class Leases:
         held = [self._held[h] for h in (most_specific(self._held, r) for r in wanted) if h is not None]
         if not held or len(held) < len(wanted) or not all(covers(h.lease.mode, need.want.mode) for h in held):
             return None
+        if not self._reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
+            return None
         asked = lifecycle.Asked(self._client.session.live())
         if any(Action.PERMIT not in step(h.life, asked)[1] for h in held):
             return None
@@ -232,6 +271,10 @@ class Leases:
         for lease in leases:
             held = self._held[lease.resource]
             held.refused = False
+            if need.facts.get("kind") == UseKind.DM_LOAD and not held.mapped:
+                held.mapped = True
+                self._held.changed.add(lease.resource)
+                self._publish()
             if need.request is not None:
                 held.permits[need.request] = boot_ns() + PERMIT_NS
 
@@ -245,7 +288,7 @@ class Leases:
         Returns sentences for the audit log. Raises StoreUnavailable, LeaseLost.
         """
         old = await self._store.forget_old_boots()
-        ours = [lease for lease in await self._store.adopt() if not is_name(lease.resource.lun)]
+        ours = [lease for lease in await self._store.adopt() if _is_disk(lease.resource)]
         told = [f"{lease.resource} was held by an earlier boot of this node and is released" for lease in old]
         on_luns: dict[str, list[Lease]] = {}
         for lease in ours:
@@ -273,7 +316,12 @@ class Leases:
     def covered(self, device: Device) -> bool:
         """True if everything that the device lies on is held here, and the store has not said otherwise."""
         held = [most_specific(self._held, r) for r in device.resources]
-        return all(h is not None and self._held[h].hold is Hold.LIVE for h in held)
+        return all(h is not None and self._held[h].hold is Hold.LIVE for h in held) and self._reach(device)
+
+    def _reach(self, device: Device) -> bool:
+        """True if the leases that cover it by name also cover its sectors."""
+        held = ((most_specific(self._held, r), r, there) for r, there in device.extents)
+        return all(h is None or reaches(h, self._held[h].grip, r, there) for h, r, there in held)
 
     def held_by_others(self, device: Device) -> tuple[HeldLease, ...]:
         """What other nodes hold of what the device lies on, as the store was last read."""
@@ -298,8 +346,8 @@ class Leases:
         everything = await now.leases()
         stored, theirs = dict[ResourceId, int](), list[HeldLease]()
         async for known in in_portions(everything):
-            if is_name(known.lease.resource.lun):
-                continue  # named_leases.py
+            if not _is_disk(known.lease.resource):
+                continue
             if self._client.is_mine(known):
                 stored[known.lease.resource] = known.lease.token
             else:
@@ -354,12 +402,16 @@ class Leases:
 
     def _has_files(self, resource: ResourceId) -> bool:
         """True if it is held, and programs or filesystems plainly have it open."""
-        return resource in self._held and any(self._uses.of(dev)[0] for dev in self._devices.counted_for(resource))
+        held, devices = self._held.get(resource), self._devices.counted_for(resource)
+        if held is not None and held.for_one_process:
+            return any(map(self._uses.permitted, devices))
+        return held is not None and any(self._uses.of(dev)[0] for dev in devices)
 
     async def _give_back(self, resource: ResourceId) -> None:
         """A task for each: a disk that hangs delays no other."""
         try:
-            while self._uses.may_be_opened_again(self._devices.counted_for(resource)):  # noqa: ASYNC110, no event tells
+            moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
+            while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
                 await asyncio.sleep(REOPENED_POLL_S)
             await self._try_release(resource)
         except EnforcerError as error:
@@ -418,6 +470,8 @@ class Leases:
             finally:
                 if released:
                     self._held.happened(resource, lifecycle.Released())
+                    if not resource.path:  # partitions may have got other sizes under it
+                        self._devices.unsettled.update(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
                 elif not looked:
                     self._held.happened(resource, lifecycle.Looked(unused=False))
                 # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
@@ -439,7 +493,9 @@ class Leases:
                 del held.permits[request]
         if held.permits or (held.readopted and self._vacancy.lost_in_use()):  # perhaps for that
             return False
-        return not any(self._uses.busy(dev) for dev in self._devices.counted_for(resource))
+        # Who waits for such a lease may wait for it to go, and then has a permit until its file counts as permitted.
+        used = self._uses.seems_used if held.for_one_process else self._uses.busy
+        return not any(map(used, self._devices.counted_for(resource)))
 
     async def _part_strays(self, resource: ResourceId) -> bool:
         """True if a part of it is held here, too, and lies elsewhere than its lease says. That uses the whole."""
@@ -460,6 +516,8 @@ class Leases:
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
         self._vetoes.granted(granted, self._others.on)
+        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # nothing is read or written under it
+            self._held.happened(resource, lifecycle.Freshened())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}
         touched = {r.lun for lun in luns for device in self._devices.on_lun(lun) for r in device.resources}
@@ -490,11 +548,15 @@ class Leases:
         self._tell(held, changed)
         luns = self._others.changed | {r.lun for r in changed}
         # what we were granted is newer than what we had read of others
-        others = {
-            lun: [r for r in self._others.on(lun) if not any(r.meets(mine) for mine in held.on(lun))] for lun in luns
-        }
+        mine = Resources(held.on(*(lun for lun in luns if self._others.on(lun))))
+        others = {lun: [r for r in self._others.on(lun) if not mine.meet(r)] for lun in luns}
         self._devices.set_grips({r: held[r].grip if r in held else None for r in changed}, others)
         held.changed, self._others.changed = set(), set()
+
+
+def _is_disk(resource: ResourceId) -> bool:
+    """Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``."""
+    return not is_name(resource.lun) and resource.lun != WISHES
 
 
 def _tokens(held: OnLun) -> set[int]:

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.lease import Claim, Denied, Granted, Standing
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.resource import ResourceId
 
 LAST_TRY_S = 3.0  # with less left there is no point in asking a store that has just been silent
 
@@ -37,19 +37,18 @@ class Turns:
     async def ask(
         self,
         store: LeaseStore,
-        wanted: frozenset[ResourceId],
+        claims: frozenset[Claim],
         facts: Mapping[str, str],
         *,
         asked_ns: int,
         left_s: float,
-        mode: Mode = Mode.EX,
     ) -> Granted | Denied:
         """Whose turn it is asks the store. ``asked_ns``: when the caller came; ``left_s`` of its budget, in seconds."""
-        luns = {r.lun for r in wanted}
+        luns = {claim.resource.lun for claim in claims}
         for when_ns, denied in (self._silences[lun] for lun in sorted(luns & self._silences.keys())):
             if left_s < LAST_TRY_S and when_ns > asked_ns:
                 return denied
-        outcome = await store.acquire(frozenset(Claim(r, mode) for r in wanted), facts, budget_s=max(0.0, left_s))
+        outcome = await store.acquire(claims, facts, budget_s=max(0.0, left_s))
         if isinstance(outcome, Denied) and outcome.standing is Standing.UNKNOWN:
             self._silences.update((lun, (self._now_ns(), outcome)) for lun in luns)
         return outcome

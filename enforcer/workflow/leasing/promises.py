@@ -23,6 +23,7 @@ from enforcer.lost.files import Promise, read_promises, read_resets, revoker_tro
 from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import METADATA, inside
 from enforcer.storage.system import SWAP
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import Hold, most_specific
@@ -143,7 +144,7 @@ class Promises:
             self._on_lun[lun] = promised
 
     def _promised_of(self, device: Device) -> Promise | None:
-        mine = [r for r in device.resources if most_specific(self._cut, r) is not None]
+        mine = [r for r in device.resources if most_specific(self._cut, inside(r, METADATA)) is not None]
         if not mine:
             return None
         disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))

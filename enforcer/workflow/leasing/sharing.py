@@ -10,11 +10,11 @@ given back first.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
 from enforcer.cluster.claims import join
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.lease import Denied, Handover, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.storage import clusterfs
 from enforcer.workflow.disks.devices import Devices
@@ -29,6 +29,8 @@ class Want:
 
     mode: Mode = Mode.EX
     counted: int = 0
+    handover: Handover | None = None  # under which the asker may write
+    check: Callable[[], Awaitable[Denied | None]] | None = None  # is made after the grant, before anybody can write
 
 
 EXCLUSIVE = Want()

@@ -51,6 +51,13 @@ class Consent:
             return GO_ON
         return NotYet(replace(request.refuse(Source.VIEW, opinion.reason, opinion.remedy), veto=self._view.name))
 
+    async def has_a_say(self, request: Request, volume: Device) -> bool:
+        """True if the manager manages the volume or its group, or cannot tell."""
+        left_s = (request.deadline_ns - boot_ns()) / 1e9
+        use = Use(volume.dev, volume.resources, volume.aliases, request.kind, budget_s=left_s * SHARE / 2)
+        opinion = await self._view.opinion(use)
+        return opinion.stance is not Stance.NO_OBJECTION or bool(opinion.resource)
+
     async def _opinion(self, request: Request) -> Opinion:
         device = request.found.device
         ends = request.caller.syscall == "swapoff"  # an end is never refused

@@ -6,21 +6,31 @@ docs/architecture.md follows one mount through them. Whatever is not clear to a 
 
 from __future__ import annotations
 
-import asyncio
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Verdict
 from enforcer.workflow.requests import self_test
-from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.lease_mode import LeaseMode
-from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.policy_stage import PolicyStage
-from enforcer.workflow.requests.request import Request, Stage
+from enforcer.workflow.requests.request import GO_ON, Request, Stage
 from enforcer.workflow.requests.resolver import Resolver
 
-POLL_S = 0.25  # while a caller waits for what is in its way
+
+async def _go_on(_request: Request) -> None:
+    return GO_ON
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeStages:
+    """The stages for LVM. Without them, every group is leased whole."""
+
+    recognise: Stage = _go_on
+    load: Stage = _go_on
+    change: Stage = _go_on
+    use: Stage = _go_on
 
 
 class Judge:
@@ -32,21 +42,24 @@ class Judge:
         partitions: PartitionStage,
         policy: PolicyStage,
         lease_mode: LeaseMode,
-        consent: Consent,
-        lease: LeaseStage,
+        agreement: Agreement,
+        volumes: VolumeStages,
     ) -> None:
-        self._consent, self._lease = consent, lease
         # The first column is the name under which the audit record tells how long these stages took.
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
             ("classify", resolver.find),  # which devices does it touch?
             ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
             ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
+            ("classify", volumes.recognise),  # is it the table of a logical volume?
             ("policy", policy.decide),  # what does the policy say?
             ("policy", partitions.judge),  # does it put a partition elsewhere than the table on the disk has it?
-            ("store", lease.can_be_leased),  # does the store have a name for it, and is it in use on one node at most?
+            ("store", volumes.load),  # is that table what the group says, and is the volume in use?
+            ("store", volumes.change),  # is it LVM that changes a group?
+            ("store", agreement.possible),  # does the store have a name for it, and is it in use on one node at most?
             ("store", lease_mode.choose),  # alone, or shared by a cluster filesystem?
-            ("store", self._agree),  # does the cluster manager object, and does the store grant the lease?
+            ("store", volumes.use),  # is it the use of a volume, or a guest that moves here?
+            ("store", agreement.reach),  # does the cluster manager object, and does the store grant the lease?
         )
 
     async def judge(self, request: Request) -> Verdict:
@@ -57,21 +70,5 @@ class Judge:
             verdict = await stage(request)
             took_ns[name] = took_ns.get(name, 0) + boot_ns() - began_ns
             if verdict is not None:
-                return replace(verdict, stages_ns=took_ns)
+                return replace(verdict, stages_ns=took_ns, carrier=verdict.carrier or request.volume is not None)
         raise AssertionError("the last stage always comes to a verdict")
-
-    async def _agree(self, request: Request) -> Verdict:
-        """The cluster manager first, for its objection costs no lease; then the store.
-
-        What is in the way may go soon. A caller whose rule lets it wait is tried again until then.
-        """
-        wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9))
-        while True:
-            answer = await self._consent.ask(request) or await self._lease.take(request)
-            if isinstance(answer, Verdict):
-                return answer
-            if answer.at_once:
-                continue
-            if boot_ns() + POLL_S * 1e9 >= wait_until_ns:
-                return answer.verdict
-            await asyncio.sleep(POLL_S)

@@ -12,6 +12,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import Denied, Granted, Liveness, Standing
 from enforcer.model.resource import Device, Mode, UseKind
+from enforcer.model.volumes import volume_name
 from enforcer.policy import message
 from enforcer.policy.rules import RuleMode
 from enforcer.workflow.disks.devices import Devices
@@ -79,13 +80,13 @@ class LeaseStage:
         if boot_ns() - asked_ns > STALE_S * 1e9:  # the manager may have changed its mind
             objection = await self._consent.ask(request)
             if objection is not None:
-                self._leases.permit_over(request.number)
+                self._leases.permit_over(request.permit_number)
                 return objection.verdict
         reason = "the lease is held here"
         if request.opinion.stance is Stance.VOUCHES:
             reason = f"{reason}, and {request.opinion.reason}"
         permit = request.permit(Source.STORE, reason)
-        return replace(permit, token=outcome.token, shared=request.want.mode is Mode.CW)
+        return replace(permit, token=outcome.token, shared=request.want.mode is Mode.CW or request.for_process)
 
     async def _ask(self, request: Request, device: Device) -> Granted | Denied:
         intent = request.intent
@@ -97,11 +98,12 @@ class LeaseStage:
             "unit": intent.caller.unit,
             "uid": str(intent.caller.uid),
             "read_only": "yes" if intent.read_only else "",
+            "volume": volume_name(device),
         }
         try:
             return await self._leases.acquire(
                 device,
-                request.number,
+                request.permit_number,
                 {name: fact for name, fact in facts.items() if fact},
                 budget_s=max(LEAST_S, (request.deadline_ns - boot_ns()) / 1e9 - ANSWER_S),
                 want=request.want,

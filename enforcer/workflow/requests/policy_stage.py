@@ -18,6 +18,7 @@ from enforcer.policy.rules import Policy
 from enforcer.policy.words import spelling
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import widened
 from enforcer.workflow.requests.request import GO_ON, Found, Request
 
 
@@ -79,7 +80,7 @@ class PolicyStage:
             decision = max(decision, other, key=lambda d: d.strictness)
         everything = (found.device, *found.others)
         whole: Device = replace(
-            found.device,
+            widened(found.device, found.others),
             name=", ".join(device.name for device in everything),
             resources=tuple(sorted(resources)),
             former=tuple(each for device in everything for each in device.former),

@@ -20,8 +20,10 @@ from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdic
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
+from enforcer.storage.dmtable import DmTable
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers
+from enforcer.workflow.volumes.loads import Load
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,7 @@ class Entry:
             raw.cmd,
             raw.syscall_nr,
             raw.mount_ns,
-            abi.AskFlag(raw.flags & 63),
+            abi.AskFlag(raw.flags & 127),
             abi.c_text(raw.comm),
             abi.c_text(raw.fstype),
             abi.c_text(raw.source),
@@ -106,6 +108,8 @@ class Found:
     carrier: bool = False  # a multipath map takes its paths: no lease, and no use
     strays: str = ""  # why a piece of a multipath map must not get this table
     scratch: Effect | None = None  # it touches only a scratch device of the self-test, which has asked for this
+    table: DmTable | None = None  # that is to be loaded
+    paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
 
 
 @dataclass(slots=True, eq=False)
@@ -122,10 +126,12 @@ class Request:
     deadline_ns: int = field(default=0, init=False)  # boot clock
     found: Found = field(init=False)
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
+    volume: Load | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
     judged: Judged | None = field(default=None, init=False)  # the same, for the record
     want: Want = field(init=False)  # in which mode it needs its lease
+    for_process: bool = field(default=False, init=False)  # its permit stays until a stage has seen its process finish
     opinion: Opinion = field(init=False)  # of the cluster manager
     holder_fenced: bool = field(default=False, init=False)  # who held the lease was fenced while the request waited
     verdict: Verdict | None = field(default=None, init=False)
@@ -156,7 +162,12 @@ class Request:
     def forget_found(self) -> None:
         """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""
         self.found, self.because, self.holder_fenced = self._told(), "", False
-        self.judged = None
+        self.judged, self.volume, self.for_process = None, None, False
+
+    @property
+    def permit_number(self) -> int:
+        """Under this number, ``Leases`` keeps its permit."""
+        return -self.number if self.for_process else self.number
 
     def _told(self) -> Found:
         return Found(self.entry.dev, from_bytes(self.entry.fstype), from_bytes(self.entry.source))

@@ -19,6 +19,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.volumes import volume_name
 from enforcer.storage import dmtable, names, parttable, sources
 from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
@@ -105,8 +106,8 @@ class Resolver:
     async def _below_table(self, entry: Entry, found: Found) -> Found:
         """The devices below a device-mapper table that is about to be loaded.
 
-        The kernel opens them itself, so the table needs their leases. That keeps two nodes from having volumes of one
-        volume group active at once, which the group's metadata does not allow anyway.
+        The kernel opens them itself, so the table needs their leases. ``volume_tables.py`` makes an exception for
+        the volumes of LVM.
         """
         try:
             table, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, partial(self._read_table, entry))
@@ -115,11 +116,12 @@ class Resolver:
             return replace(found, problem=f"the device-mapper table could not be read: {why}")
         self._devices.expect_table(mapped)
         kinds = {target.type for target in table.targets}
-        found = replace(found, fstype=next(iter(kinds)) if len(kinds) == 1 else "dm")
+        found = replace(found, fstype=next(iter(kinds)) if len(kinds) == 1 else "dm", table=table)
         below: list[Device] = []
         for path, dev in lower:
             known = self._devices.known.get(dev) if dev is not None else None
-            if dev is not None and (known is None or known.device.problem):  # a new disk may not have been read yet
+            if dev is not None and (known is None or known.device.problem or volume_name(known.device)):
+                # a new disk may not have been read yet, and a volume may just have got another table
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
             if known is None or (known.device.problem and not known.device.resources):
@@ -140,6 +142,7 @@ class Resolver:
             problem=next((device.problem for device in below if device.problem), ""),
             carrier=carrier and not strays,
             strays=strays,
+            paths=tuple((path, dev) for path, dev in lower if path and dev),
         )
 
     def _read_table(self, entry: Entry) -> tuple[dmtable.DmTable, Device | None, list[tuple[bytes, DevNum | None]]]:

@@ -22,9 +22,10 @@ from enforcer.storage.companions import Companions
 from enforcer.storage.dmtable import DmTable, DmTableError
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.judge import Judge, VolumeStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
@@ -89,8 +90,8 @@ class Court:
             PartitionStage(node.leases, node.disks),
             PolicyStage(node.current, node.devices),
             LeaseMode(node.tables, node.disks),
-            consent,
-            LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences),
+            Agreement(consent, LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences)),
+            VolumeStages(),
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

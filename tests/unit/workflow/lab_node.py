@@ -252,7 +252,7 @@ class Node:
             generation=lambda dev: self.there[dev].name if dev in self.there else None,
             system=self.system,
             dm_device=lambda **_: self.map_of_table,
-            carries=lambda dev: dev in self.carriers,
+            carries=lambda dev, **_: dev in self.carriers,
             is_multipath=lambda dev: dev == MAP,
             learn=lambda: False,
             learn_all=lambda: None,

@@ -23,7 +23,7 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.requests import callers
 from enforcer.workflow.requests import pending as module
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
-from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.judge import Judge, VolumeStages
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
@@ -52,10 +52,10 @@ class Kernel:
         policy = CurrentPolicy(Policy(defaults=Defaults(deadline_s=self.deadline_s), generation=4))
         devices: Any = SimpleNamespace(known={})
         stage: Any = SimpleNamespace(
-            judge=None, find=self.find, pass_carrier=None, decide=None, can_be_leased=None, choose=None
+            judge=None, find=self.find, pass_carrier=None, decide=None, possible=None, reach=None, choose=None
         )
         nothing = Preparation(policy, stage, self.find, stage)
-        judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, stage), nothing, policy, devices, "etcd")
+        judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, VolumeStages()), nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)
         leases: Any = SimpleNamespace(permit_over=self.over.append)
         recorder: Any = SimpleNamespace(noticed=self.began_to_read.append, verdict=self.record)

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The verbs ``group`` and ``handover`` of the control socket."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from enforcer.cluster.store import look
+from enforcer.daemon import report
+from enforcer.model import disk_facts, extents
+from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.model.lease import Handover, HeldLease
+from enforcer.model.resource import Device, Resources
+from enforcer.model.volumes import METADATA, VOLUME, is_change, is_volume, lies_on_volumes, volume_name
+from enforcer.storage import names
+from enforcer.storage.lvm.metadata import Group, Volume
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.portions import in_portions
+from enforcer.workflow.volumes.handovers import Handovers
+from enforcer.workflow.volumes.parts import VolumeParts
+
+Answer = dict[str, object]
+BY_HAND_S = 300  # a person needs longer to begin a migration than a program
+
+
+class VolumeVerbs:
+    """Each raises EnforcerError with what helps."""
+
+    def __init__(self, client: LeaseClient, parts: VolumeParts, handovers: Handovers) -> None:
+        self._client, self._parts, self._handovers = client, parts, handovers
+
+    async def group(self, request: Mapping[str, object]) -> Answer:
+        """Every volume of a group, as its disks and the store have it now."""
+        name, parts = _word(request, "name"), self._parts
+        try:
+            seen = await parts.groups.named(name)
+        except OSError as error:
+            raise EnforcerError(f"the disks of {name} cannot be read: {error}", hint="vgck") from None
+        if seen is None or not seen.states:
+            others = ", ".join(f"vg:{each}" for each in parts.groups.names())
+            raise EnforcerError(f"no disk of this node belongs to a group {name}", hint=f"try {others or 'vgs'}")
+        group, known = seen.states[0], parts.devices.known
+        disks = {uuid: known[dev].device for dev, uuid in seen.disks.items() if dev in known}
+        await parts.old_maps.look()
+        now, on_disks = await look(self._client.store), Resources(r for d in disks.values() for r in d.resources)
+        stored = [held for held in await now.leases() if on_disks.meet(held.lease.resource)]
+        told = {n.holder.node: disk_facts.read(n.luns).old_maps for n in await now.nodes() if n.live}
+        old: dict[str, list[str]] = {}
+        for node, maps in sorted({**told, self._client.me.node: parts.old_maps.names}.items()):
+            for each in (each for each in maps if each.startswith(f"{name}/")):
+                old.setdefault(for_terminal(each.partition("/")[2]), []).append(node)
+        return {
+            "name": name,
+            "seqno": group.seqno,
+            "disks": sorted(disk.name for disk in disks.values()),
+            "volumes": await _rows(group, disks, stored, old),
+            "changing": _by_node([h for h in stored if h.lease.resource.path[-1:] == (METADATA,)]),
+            "whole": _by_node(
+                [h for h in stored if not is_volume(h.lease.resource) and not is_change(h.lease.resource)]
+            ),
+        }
+
+    async def handover(self, request: Mapping[str, object]) -> Answer:
+        """Let the same program on another node open a volume that is in use here."""
+        name, node = _word(request, "volume"), _word(request, "to")
+        wanted = {name, "lv:" + re.sub(r"(?i)^lv:", "", name)}
+        devices = (known.device for known in self._parts.devices.known.values())
+        device = next((d for d in devices if lies_on_volumes(d) and wanted & set(d.aliases)), None)
+        if device is None:
+            raise EnforcerError(f"{name} is no active volume with a lease of its own", hint="enforcer who vg:GROUP")
+        live = {n.holder.node: n.holder for n in await self._client.store.nodes() if n.live}
+        live.pop(self._client.me.node, None)
+        if node not in live:
+            others = f"these are: {', '.join(sorted(live))}" if live else "there is none"
+            raise UsageError(f"{node} is no other live node; {others}", hint="enforcer who")
+        try:
+            writer = await self._handovers.only_writer(device.resources)
+            handover = Handover(node, live[node].boot_id, writer.heir_as)
+            if (before := self._parts.leases.as_held(device).handover) not in (None, handover):
+                raise EnforcerError(f"it is on its way to {before and before.node}", hint="wait until that has ended")
+            await self._handovers.offer(device.resources, handover, BY_HAND_S)
+        except TimeoutError:
+            raise EnforcerError(f"it cannot be told in time who uses {name}", hint="try again") from None
+        except EnforcerError as error:
+            raise EnforcerError(f"{name} is not handed over: {error}", hint=error.hint) from None
+        return {"volume": volume_name(device), "to": node, "guest": handover.guest, "within_s": BY_HAND_S}
+
+
+def _word(request: Mapping[str, object], key: str) -> str:
+    value = request.get(key)
+    if not isinstance(value, str) or not value:
+        raise UsageError(f'"{key}" is missing', hint="enforcer who vg:GROUP; enforcer handover GROUP/VOLUME --to NODE")
+    return for_terminal(value)
+
+
+async def _rows(
+    group: Group, disks: Mapping[str, Device], stored: Sequence[HeldLease], old: dict[str, list[str]]
+) -> list[Answer]:
+    """The volumes of the group; then those that it has lost, and that a node still uses or has a map of."""
+    leases: dict[str, list[HeldLease]] = {}
+    for held in stored:
+        if is_volume(held.lease.resource):
+            leases.setdefault(next(p for p in held.lease.resource.path if p.startswith(VOLUME)), []).append(held)
+    rows: list[Answer] = []
+    async for name, volume in in_portions(sorted(group.volumes.items())):
+        if volume.visible:
+            made_of = group.parts(volume)
+            held_of = [held for part in made_of for held in leases.get(_part(part), ())]
+            nodes = sorted({node for part in made_of for node in old.get(part.name, ())})
+            row = {"kind": volume.kind, "sectors": _sectors(made_of, disks), "leases": _by_node(held_of)}
+            rows.append({"name": name, **row, "old_on": nodes, "lost": False})
+    lost: dict[str, list[HeldLease]] = {name: [] for name in old if name not in group.volumes}
+    for part in leases.keys() - set(map(_part, group.volumes.values())):
+        lost[for_terminal(leases[part][0].lease.facts.get("volume", part).rpartition("/")[2])] = leases[part]
+    for name, held_of in sorted(lost.items()):
+        row = {"kind": "", "sectors": {}, "leases": _by_node(held_of)}
+        rows.append({"name": name, **row, "old_on": old.get(name, []), "lost": True})
+    return rows
+
+
+def _part(volume: Volume) -> str:
+    return VOLUME + names.sanitise(volume.uuid)
+
+
+def _sectors(volumes: Sequence[Volume], disks: Mapping[str, Device]) -> dict[str, str]:
+    """By the name of the disk here, counted from its start as LVM does."""
+    found: dict[str, list[tuple[int, int]]] = {}
+    for segment in (segment for volume in volumes for segment in volume.segments):
+        for uuid, first in (area for area in segment.areas if area[0]):
+            name = disks[uuid].name if uuid in disks else "missing"
+            found.setdefault(name, []).append((first, segment.length // segment.stripes))
+    return {name: extents.show(extents.union(there)) for name, there in sorted(found.items())}
+
+
+def _by_node(leases: Sequence[HeldLease]) -> list[Answer]:
+    """One lease for each node: its oldest."""
+    oldest = {h.lease.holder.node: h for h in sorted(leases, key=lambda h: h.lease.since, reverse=True)}
+    return [report.lease(held) for _, held in sorted(oldest.items())]

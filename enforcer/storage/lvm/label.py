@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the metadata of a volume group on one of its disks.
+
+Format: lib/format_text/layout.h and lib/label/label.h of LVM2. A label in one of the first four sectors leads to the
+PV header, and that to the metadata areas. Each area is a header and a ring of texts. The header has two slots: the
+committed text, and the next one while a command is at work. Integers are little-endian.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from typing import NamedTuple
+
+from enforcer.model.escape import from_bytes
+from enforcer.storage.vetoes.marks import Damaged, Read
+
+MAX_AREAS = 4
+_SECTOR, _LABEL_SECTORS, _MDA_HEADER = 512, 4, 512  # LABEL_SCAN_SECTORS; MDA_HEADER_SIZE
+HEAD_BYTES = _SECTOR * _LABEL_SECTORS
+_MAGIC = b" LVM2 x[5A%r0N*>"  # FMTT_MAGIC
+_IGNORED = 1  # RAW_LOCN_IGNORED
+_INITIAL_CRC = 0xF597A6CF
+
+
+class Slot(NamedTuple):
+    """Where one text lies. All numbers but the checksum are bytes."""
+
+    area_start: int
+    area_size: int
+    offset: int  # in its area
+    length: int
+    checksum: int
+
+    def text(self, read: Read, most: int) -> bytes:
+        """Its first ``most`` bytes. Raises what ``read`` raises."""
+        wanted = min(self.length, most)
+        text = read(self.area_start + self.offset, min(wanted, self.area_size - self.offset))
+        if len(text) < wanted:  # the text goes round
+            text += read(self.area_start + _MDA_HEADER, wanted - len(text))
+        return text
+
+
+def slots(start: int, size: int, read: Read) -> list[Slot]:
+    """The committed text of an area, and the next one if there is one. Raises Damaged, and what ``read`` raises."""
+    if start >= 1 << 60 or not _MDA_HEADER < size < 1 << 40:
+        raise Damaged("a metadata area lies nowhere", struct.pack("<QQ", start, size))
+    header = read(start, _MDA_HEADER)
+    if len(header) < _MDA_HEADER or header[4:20] != _MAGIC or crc(header[4:]) != struct.unpack_from("<I", header)[0]:
+        raise Damaged("a metadata area has no valid header", header)
+    found = []
+    for offset, length, checksum, flags in struct.iter_unpack("<QQII", header[40:88]):
+        if not offset or not length or flags & _IGNORED:
+            break
+        if not _MDA_HEADER <= offset < size or length > size:
+            raise Damaged("the metadata lies outside its area", header)
+        found.append(Slot(start, size, offset, length, checksum))
+    return found
+
+
+def crc(data: bytes) -> int:
+    """calc_crc of lib/misc/crc.c: CRC-32 with its own start and without the final inversion."""
+    return zlib.crc32(data, _INITIAL_CRC ^ 0xFFFFFFFF) ^ 0xFFFFFFFF
+
+
+def volume_uuid(head: bytes) -> str:
+    """The UUID of the physical volume, without dashes, or ""."""
+    sector, at = _label(head)
+    return from_bytes(sector[at : at + 32])
+
+
+def _label(head: bytes) -> tuple[bytes, int]:
+    """The sector with the label, and where the PV header begins in it; nothing if there is no label."""
+    for number in range(_LABEL_SECTORS):
+        sector = head[number * _SECTOR : (number + 1) * _SECTOR]
+        if len(sector) < _SECTOR or not sector.startswith(b"LABELONE") or sector[24:32] != b"LVM2 001":
+            continue
+        where, checksum, at = struct.unpack_from("<QII", sector, 8)
+        if where != number or crc(sector[20:]) != checksum or not 32 <= at <= _SECTOR - 40:
+            continue  # left over from something else; LVM skips it too
+        return sector, at
+    return b"", 0
+
+
+def areas(head: bytes) -> list[tuple[int, int]] | None:
+    """(offset, size) of each metadata area, in bytes, or None if there is no label. Raises Damaged."""
+    sector, at = _label(head)
+    if not sector:
+        return None
+    lists = list(struct.iter_unpack("<QQ", sector[at + 40 : at + 40 + (_SECTOR - at - 40) // 16 * 16]))
+    ends = [index for index, (offset, _) in enumerate(lists) if not offset]  # after the data areas, then after these
+    if len(ends) < 2:
+        raise Damaged("the PV header has no end", sector)
+    return lists[ends[0] + 1 : ends[1]][:MAX_AREAS]

@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The maps of logical volumes on this node: which of them are leased by themselves, and what their tables are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.storage import dmtable, names
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.dmtable import DmTarget
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeMaps:
+    """A volume has a lease of its own, unless its group is *leased whole*: then its map takes the disks below."""
+
+    disks: DiskAccess
+    whole_groups: tuple[str, ...] = ()  # masks
+    reserved: Callable[[str], bool] = lambda _lun: False  # the storage lets only one node write to such a LUN
+
+    def leased_whole(self, group: str, disks: Iterable[ResourceId]) -> bool:
+        """Whether a group of this name is, on these disks."""
+        return any(fnmatchcase(group, mask) for mask in self.whole_groups) or any(self.reserved(r.lun) for r in disks)
+
+    def leased_alone(self, name: str, uuid: str, disks: Iterable[ResourceId]) -> bool:
+        """True if the map with this name and uuid is a volume's, and has a lease of its own on these disks."""
+        group = (names.lvm_names(name) or (name,))[0]
+        return names.lvm_uuid(uuid) is not None and not self.leased_whole(group, disks)
+
+    def targets(self, dev: DevNum, disks: Container[DevNum]) -> tuple[DmTarget, ...]:
+        """The targets of a map that lie on these disks. The loaded table counts too: it goes live without a request.
+
+        The two are read in the order in which a table passes through them. Raises OSError if there is no such map.
+        """
+        both = dmtable.targets_of(self.disks, dev, loaded=True) + dmtable.targets_of(self.disks, dev)
+        return tuple(
+            target
+            for target in both
+            if any(lower.dev in disks for lower in dmtable.lower_devices(dmtable.DmTable("", "", dev, (target,))))
+        )

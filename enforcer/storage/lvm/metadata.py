@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The text in which LVM describes a volume group: which volumes there are, and where each of them lies.
+
+Format: sections ``name { ... }`` with ``key = value`` (device_mapper/libdm-config.c of LVM2), and the keys that
+lib/format_text/export.c writes. All sizes here are sectors of 512 bytes. UUIDs have no dashes, as in those of maps.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from enforcer.model.errors import EnforcerError
+
+_STRING = r'"(?:[^"\\]|\\.)*+"'
+_ITEM = re.compile(
+    rf'\s*+(?:([\w+.-]++)\s*+(?:(\{{)|=\s*+({_STRING}|\[(?:{_STRING}|[^]"])*+\]|[\w+.-]++))|(\}})|#[^\n]*+)',
+    re.ASCII | re.DOTALL,
+)
+_WORD = re.compile(r"[\w+.-]+", re.ASCII)  # lvm(8), "valid names"
+_NO_NAMES = frozenset({"type", "tags", "discards", "cache_mode", "policy", "mode", "internal_hash"})
+Section = dict[str, Any]
+
+
+class BadMetadata(EnforcerError):
+    """The metadata of a volume group cannot be made out."""
+
+
+class Segment(NamedTuple):
+    """A stretch of a volume that lies right on disks."""
+
+    start: int  # in the volume
+    length: int
+    chunk: int  # of its stripes; 0 if each area holds all of it: one area, or the two copies of a pvmove
+    areas: tuple[tuple[str, int], ...]  # UUID of the disk, and the first sector there
+
+    @property
+    def stripes(self) -> int:
+        """Over how many areas its sectors are spread."""
+        return len(self.areas) if self.chunk else 1
+
+
+@dataclass(frozen=True, slots=True)
+class Volume:
+    """A logical volume. LVM's hidden parts of a volume are volumes too."""
+
+    name: str
+    uuid: str
+    visible: bool
+    kind: str  # type of its first segment: striped, thin-pool, raid1 ...
+    segments: tuple[Segment, ...]
+    made_of: frozenset[str]  # names of other volumes
+
+    def disks(self) -> set[str]:
+        """The UUIDs of the disks that it lies right on."""
+        return {uuid for segment in self.segments for uuid, _ in segment.areas if uuid}
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Group:
+    """A volume group in one of its states."""
+
+    name: str
+    uuid: str
+    seqno: int  # goes up with each change
+    disks: frozenset[str]  # UUIDs
+    volumes: Mapping[str, Volume]  # by name
+    by_uuid: Mapping[str, Volume]
+    in_snapshots: frozenset[str]  # names of the origins of thick snapshots, and of their stores
+
+    def parts(self, volume: Volume) -> list[Volume]:
+        """The volume, and all that it is made of."""
+        found, left = {volume.name: volume}, [volume]
+        while left:
+            for name in left.pop().made_of - found.keys():
+                left.append(found.setdefault(name, self.volumes[name]))
+        return list(found.values())
+
+
+def parse(text: bytes) -> Group:
+    """Whatever the bytes are, it raises nothing but BadMetadata."""
+    try:
+        top = _sections(text.rstrip(b"\0 \n").decode("latin-1"))
+        return _group(*next((name, body) for name, body in top.items() if isinstance(body, dict)))
+    except (LookupError, ValueError, TypeError, AttributeError, StopIteration) as error:
+        raise BadMetadata(f"the text of its group is not as LVM writes it ({type(error).__name__})") from None
+
+
+def _sections(text: str) -> Section:
+    """Values stay as they are written. Raises ValueError, IndexError."""
+    inside: list[Section] = [{}]
+    at = 0
+    while item := _ITEM.match(text, at):
+        name, opens, value, closes = item.groups()
+        if opens:
+            inside.append(inside[-1].setdefault(name, {}))
+        elif closes:
+            inside.pop()
+        elif name:
+            inside[-1][name] = value
+        at = item.end()
+    if at < len(text) or len(inside) != 1:
+        raise ValueError(at)
+    return inside[0]
+
+
+def _uuid(section: Section) -> str:
+    return str(section["id"].strip('"').replace("-", ""))
+
+
+def _group(name: str, body: Section) -> Group:
+    disks = {key: (_uuid(disk), int(disk["pe_start"])) for key, disk in body["physical_volumes"].items()}
+    written, extent = body.get("logical_volumes", {}), int(body["extent_size"])
+    volumes = dict[str, Volume]()
+    for key, volume in written.items():
+        parts = [part for part in volume.values() if isinstance(part, dict)]
+        segments = sorted(filter(None, (_segment(part, extent, disks) for part in parts)))
+        others = frozenset(each for part in parts for each in _named(part) if each in written and each not in disks)
+        visible = '"VISIBLE"' in volume["status"] and _kind(parts[0]) != "snapshot"
+        volumes[key] = Volume(key, _uuid(volume), visible, _kind(parts[0]), tuple(segments), others)
+    return Group(
+        name,
+        _uuid(body),
+        int(body["seqno"]),
+        frozenset(uuid for uuid, _ in disks.values()),
+        volumes,
+        {volume.uuid: volume for volume in volumes.values()},
+        frozenset(each for volume in volumes.values() if volume.kind == "snapshot" for each in volume.made_of),
+    )
+
+
+def _kind(segment: Section) -> str:
+    return str(_WORD.findall(segment["type"])[0].partition("+")[0])  # flags may follow
+
+
+def _named(segment: Section) -> Iterator[str]:
+    """All texts of a segment that may be the name of another volume."""
+    for key, value in segment.items():
+        if isinstance(value, str) and key not in _NO_NAMES:
+            yield from value.split('"')[1::2]
+
+
+def _segment(part: Section, extent: int, disks: Mapping[str, tuple[str, int]]) -> Segment | None:
+    """None if it has no area on a disk. An area on another volume has no UUID."""
+    words = _WORD.findall(part.get("stripes") or part.get("mirrors") or "")
+    areas = tuple(
+        (disks[name][0], disks[name][1] + int(first) * extent) if name in disks else ("", 0)
+        for name, first in zip(words[::2], words[1::2], strict=True)
+    )
+    if not any(uuid for uuid, _ in areas):
+        return None
+    chunk = int(part["stripe_size"]) if "stripes" in part and len(areas) > 1 else 0
+    return Segment(int(part["start_extent"]) * extent, int(part["extent_count"]) * extent, chunk, areas)

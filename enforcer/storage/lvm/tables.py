@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Where the table of a volume's map leads, and whether the metadata of its group says the same. No I/O.
+
+LVM puts three targets right on disks: linear, striped, and mirror for pvmove. Their parameters are in
+Documentation/admin-guide/device-mapper/ and drivers/md/dm-raid1.c of Linux. All sizes are sectors of 512 bytes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from enforcer.model.extents import Extents, union
+from enforcer.model.resource import DevNum
+from enforcer.storage.dmtable import DmTarget, split_args
+from enforcer.storage.lvm.metadata import Group, Segment
+from enforcer.storage.names import LvmUuid
+
+_NOWHERE = frozenset({"error", "zero"})
+_PASSIVE = _NOWHERE | {"linear", "striped"}
+
+
+class Stretch(NamedTuple):
+    """One target, in the terms of ``metadata.Segment``."""
+
+    start: int
+    length: int
+    chunk: int
+    areas: tuple[tuple[DevNum, int], ...]
+
+
+#: None for a table that may lead anywhere on the devices below it.
+Stretches = Sequence[Stretch] | None
+
+
+def writes_by_itself(targets: Iterable[DmTarget]) -> bool:
+    """False if the map only passes on what somebody writes to it."""
+    return any(target.type not in _PASSIVE for target in targets)
+
+
+def stretches(targets: Iterable[DmTarget], paths: Mapping[bytes, DevNum] | None = None) -> Stretches:
+    """``paths``: the devices that the table names by a path."""
+    try:
+        return [_stretch(target, paths or {}) for target in targets if target.type not in _NOWHERE]
+    except (ValueError, IndexError):
+        return None
+
+
+def _stretch(target: DmTarget, paths: Mapping[bytes, DevNum]) -> Stretch:
+    words = split_args(target.params)
+    if target.type == "linear":
+        count, chunk, at = 1, 0, 0
+    elif target.type == "striped":
+        count, chunk, at = _number(words[0]), _number(words[1]), 2
+    elif target.type == "mirror" and words[0] == b"core":  # any other log is on a device
+        at = 3 + _number(words[1])
+        count, chunk = _number(words[at - 1]), 0
+    else:
+        raise ValueError(target.type)
+    areas = tuple(
+        (paths.get(words[n]) or DevNum.parse(words[n].decode()), _number(words[n + 1]))
+        for n in range(at, at + 2 * count, 2)
+    )
+    return Stretch(target.start, target.length, chunk if count > 1 else 0, areas)
+
+
+def _number(word: bytes) -> int:
+    if not word.isdigit():
+        raise ValueError(word)
+    return int(word)
+
+
+def extents_on(table: Stretches, dev: DevNum, place: tuple[int, int]) -> Extents:
+    """The sectors of a LUN that the table reaches through one device. ``place``: start and size of that device."""
+    if table is None:
+        return union([place])
+    return union(
+        (place[0] + first, each.length // (len(each.areas) if each.chunk else 1))
+        for each in table
+        for below, first in each.areas
+        if below == dev
+    )
+
+
+def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Group) -> bool:
+    """True if all that lies on ``disks`` (device -> UUID) is where the group has this volume. It may be shorter."""
+    volume = group.by_uuid.get(uuid.lv)
+    if volume is None or table is None or uuid.vg != group.uuid:
+        return False
+    if volume.name in group.in_snapshots and not uuid.layer:
+        return False  # a write would pass the snapshot by
+    for each in table:
+        areas = tuple((disks[dev], first) if dev in disks else ("", 0) for dev, first in each.areas)
+        on_disks = any(dev in disks for dev, _ in each.areas)
+        if on_disks and not _described(Segment(each.start, each.length, each.chunk, areas), volume.segments):
+            return False
+    return True
+
+
+def _described(mapped: Segment, segments: Sequence[Segment]) -> bool:
+    """LVM joins and splits segments without moving anything, so one target may span several."""
+    at, end = mapped.start, mapped.start + mapped.length
+    while at < end:
+        index = bisect_right(segments, at, key=lambda segment: segment.start) - 1
+        if index < 0 or at >= segments[index].start + segments[index].length:
+            return False
+        segment = segments[index]
+        ours, theirs = _places(mapped, at), _places(segment, at)
+        if mapped.chunk != segment.chunk or not (ours == theirs if mapped.chunk else set(ours) <= set(theirs)):
+            return False
+        at = segment.start + segment.length
+    return True
+
+
+def _places(segment: Segment, at: int) -> list[tuple[str, int]]:
+    return [(disk, first + (at - segment.start) // segment.stripes if disk else 0) for disk, first in segment.areas]

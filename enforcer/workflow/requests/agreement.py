@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The end of the stages: the cluster manager and the lease store must both agree. A caller may wait for that."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.intent import Verdict
+from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.lease_stage import LeaseStage
+from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.volume_words import reworded
+
+POLL_S = 0.25  # while a caller waits for what is in its way
+SOON_S = 10.0  # a caller waits so long for what is about to go, whatever its rule says
+SOON_POLL_S = 0.05
+LAST_TRY_S = 2.0  # before the deadline
+
+
+def soon_ns(request: Request) -> int:
+    """Boot clock until which the request waits for what is about to go."""
+    return min(request.entry.asked_ns + int(SOON_S * 1e9), request.deadline_ns - int(LAST_TRY_S * 1e9))
+
+
+class Agreement:
+    """Asks the cluster manager first, for its objection costs no lease; then the store."""
+
+    def __init__(self, consent: Consent, lease: LeaseStage) -> None:
+        self.consent, self._lease = consent, lease
+
+    async def possible(self, request: Request) -> Verdict | None:
+        """Refuse what cannot be leased."""
+        return await self._lease.can_be_leased(request)
+
+    async def reach(self, request: Request, goes_soon: Callable[[Verdict], Awaitable[bool]] | None = None) -> Verdict:
+        """The verdict. A caller is tried again while its rule lets it wait, or ``goes_soon(refusal)`` says so."""
+        wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9))
+        while True:
+            answer = await self.consent.ask(request) or await self._lease.take(request)
+            if isinstance(answer, Verdict):
+                return answer
+            if answer.at_once:
+                continue
+            if goes_soon is not None and boot_ns() < soon_ns(request) and await goes_soon(answer.verdict):
+                await asyncio.sleep(SOON_POLL_S)
+            elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
+                return reworded(request, answer.verdict)
+            else:
+                await asyncio.sleep(POLL_S)

@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stages for the table of a logical volume.
+
+A linear or striped map writes nothing by itself. So it is a carrier: to activate a volume takes no lease. If the volume
+is in use here, its lease must cover the new sectors before the kernel gets the table.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+
+from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.model.resource import DevNum
+from enforcer.storage import dmtable
+from enforcer.workflow.requests.agreement import Agreement
+from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.requests.volume_uses import is_leaving, vetoed
+from enforcer.workflow.volumes.loads import Load
+from enforcer.workflow.volumes.parts import VolumeParts
+
+
+class VolumeTables:
+    """For tables with LVM's uuid that lie right on a disk. One that lies only on other maps is a use of these."""
+
+    def __init__(self, parts: VolumeParts, agreement: Agreement) -> None:
+        self._parts, self._agreement = parts, agreement
+
+    async def recognise(self, request: Request) -> Verdict | None:
+        """Before the policy: whatever that says, the kernel must not count the map as a use of the whole disk."""
+        found, maps = request.found, self._parts.maps
+        if found.table is None or found.device is None or found.problem:
+            return GO_ON
+        below = (found.device, *found.others)
+        if all(device.start is None for device in below):
+            return GO_ON
+        try:
+            table = await asyncio.to_thread(dmtable.named, maps.disks, found.table)
+        except OSError:
+            return GO_ON  # no such map: the kernel refuses the load itself
+        if maps.leased_alone(table.name, table.uuid, [r for d in below for r in (*d.resources, *d.former)]):
+            request.volume = Load.of(table, below, dict(found.paths))
+        return GO_ON
+
+    async def judge(self, request: Request) -> Verdict | None:
+        """Refuse a table that is not what the group says. Take leases only if something can write through it."""
+        load, parts = request.volume, self._parts
+        if load is None:
+            return GO_ON
+        if await self._agreement.consent.has_a_say(request, load.coming):
+            request.volume = None  # a cluster manager moves a group as a whole
+            return GO_ON
+        dev = load.coming.dev
+        request.found, request.for_process = replace(request.found, device=load.coming), True
+        if denied := await parts.old_maps.against_table(load.table):
+            return vetoed(request, denied)
+        unused = request.permit(Source.POLICY, "a volume needs no lease until it is used")
+        if load.passive and not parts.maps.disks.exists(dev):
+            return unused  # its first table: whoever opens it is judged
+        try:
+            if load.passive and not self._in_use(dev):
+                # The guard's entry first, then the count once more: an open at this moment meets one of the two.
+                parts.devices.expect(request.permit_number, load.coming)
+                if not self._in_use(dev):
+                    return unused
+            return await self._lease(request, load)
+        finally:
+            parts.upkeep.start(parts.upkeep.await_table(request.permit_number, request.entry.tgid, load.coming))
+
+    def _in_use(self, dev: DevNum) -> bool:
+        return self._parts.leases.uses.busy(dev) or self._parts.devices.used_uncounted([dev])
+
+    async def _lease(self, request: Request, load: Load) -> Verdict:
+        parts = self._parts
+        known = parts.devices.known.get(load.coming.dev)
+        request.want = parts.leases.as_held(known.device if known else load.coming)
+        verdict = await self._agreement.possible(request)
+        verdict = verdict or await self._agreement.reach(request, partial(is_leaving, request))
+        if verdict.effect is Effect.PERMIT:
+            parts.devices.expect(request.permit_number, load.coming)
+        return verdict

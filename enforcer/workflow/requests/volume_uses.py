@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stage for the use of a logical volume, and for the target of a live migration."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from dataclasses import replace
+from functools import partial
+
+from enforcer.kernel import abi
+from enforcer.model.clock import boot_ns
+from enforcer.model.intent import Source, Verdict
+from enforcer.model.lease import Denied, Holder
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.volumes import is_change, lies_on_volumes
+from enforcer.storage import guests
+from enforcer.storage.lvm.commands import is_command
+from enforcer.workflow.disks.use_counts import running
+from enforcer.workflow.requests.agreement import Agreement
+from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.requests.volume_words import all_live
+from enforcer.workflow.volumes.parts import VolumeParts
+
+LEAVING_NS = 3_000_000_000  # a lease outlives its use for a moment
+# libvirt opens each disk for writing on both sides of a migration, only to lock it while it changes the file's owner.
+# It goes on after EROFS, and after no other refusal (virSecurityManagerMetadataLock, security_manager.c of 9.0).
+LIBVIRT = ("/libvirtd", "/virtqemud")
+
+
+def vetoed(request: Request, denied: Denied) -> Verdict:
+    """The refusal for a map that is not what its group says."""
+    return replace(request.refuse(Source.VETO, denied.reason, denied.remedy), veto=denied.veto)
+
+
+async def is_leaving(request: Request, refusal: Verdict) -> bool:
+    """True if what is in the way is about to go: a command of LVM, or the lease of a volume that it has removed."""
+    if not all_live(refusal):
+        return False
+    if all(is_change(held.lease.resource) for held in refusal.blocking):
+        return True
+    wanted = request.found.device.resources if request.found.device else ()
+    passing = (
+        not any(map(lease.resource.meets, wanted))
+        or (is_command(lease.facts.get("comm", "")) and lease.facts.get("kind") == UseKind.WRITE_OPEN)
+        for lease in (held.lease for held in refusal.blocking)
+    )
+    return all(passing) and boot_ns() - request.entry.asked_ns < LEAVING_NS
+
+
+class VolumeUses:
+    """Takes the lease of a volume, and compares its map with its group before anybody can write."""
+
+    def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement) -> None:
+        self._me, self._parts, self._agreement = me, parts, agreement
+        self._heirs: dict[DevNum, int] = {}  # the process that has taken a hand-over last
+
+    async def judge(self, request: Request) -> Verdict | None:
+        """Other devices go on to the next stage, unless QEMU opens them."""
+        device, parts = request.found.device, self._parts
+        if device is None or not (lies_on_volumes(device) or guests.is_qemu(request.caller.comm)):
+            return GO_ON
+        check = partial(parts.old_maps.against_use, (device, *request.found.others))
+        request.want = replace(request.want, check=check)
+        request.for_process = request.kind is UseKind.DM_LOAD
+        opens = request.entry.op is abi.Op.FILE_OPEN and request.kind is UseKind.WRITE_OPEN
+        try:
+            if opens and (handover := parts.leases.as_held(device).handover) and self._writes(request, device):
+                request.want, request.for_process = replace(request.want, handover=handover), True
+            goes_soon = partial(self._moves_here if opens else is_leaving, request)
+            verdict = await self._agreement.reach(request, goes_soon)
+        finally:
+            parts.upkeep.start(parts.wishes.end(request.number))
+            if request.for_process:
+                parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, request.entry.tgid))
+        if opens and verdict.blocking and request.caller.exe.endswith(LIBVIRT):
+            return replace(verdict, errno=errno.EROFS)
+        by_sectors = any(not any(map(held.lease.resource.meets, device.resources)) for held in verdict.blocking)
+        old = await check() if by_sectors else None  # then this map is at fault, not the other node's
+        return vetoed(request, old) if old else verdict
+
+    def _writes(self, request: Request, device: Device) -> bool:
+        """True if the caller has the device open for writing already."""
+        return request.entry.tgid in self._parts.leases.uses.writers().get(device.dev, ())
+
+    async def _moves_here(self, request: Request, refusal: Verdict) -> bool:
+        """True for the target of a migration. It takes a hand-over that is offered, or wishes for one."""
+        device, pid = request.found.device, request.entry.tgid
+        if device is None or not all_live(refusal):
+            return False
+        caller = await asyncio.to_thread(guests.process, pid)
+        offered = refusal.blocking[0].lease.handover
+        if guests.is_qemu(caller.comm):
+            if not caller.incoming:
+                return await is_leaving(request, refusal)
+            if not lies_on_volumes(device) or await asyncio.to_thread(guests.has_open, pid, device.dev):
+                return True  # it has only read so far: such a QEMU writes after the other one has closed the disk
+        if offered is not None and offered.goes_to(self._me) and offered.guest == caller.heir_as:
+            first = self._heirs.get(device.dev, pid)
+            if self._parts.leases.uses.seems_used(device.dev) or (first != pid and running(first) == caller.comm):
+                return False  # it is for one process
+            self._heirs[device.dev] = pid
+            request.want, request.for_process = replace(request.want, handover=offered), True
+            return True
+        request.want = replace(request.want, handover=None)
+        if caller.guest:
+            await self._parts.wishes.make(request.number, str(refusal.blocking[0].lease.resource), caller.guest)
+        return caller.incoming or await is_leaving(request, refusal)

@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the disks say of a volume group at this moment.
+
+The newest copy of the metadata counts, on whichever disk it is: a disk may have none, and a command may have died
+between two disks. So it is remembered which device is which physical volume. What they hold is read each time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from functools import lru_cache, partial
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.resource import Device, DevNum
+from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.lvm import label, metadata
+from enforcer.storage.lvm.metadata import BadMetadata, Group
+from enforcer.storage.vetoes.marks import Damaged, Read
+from enforcer.workflow.disks.devices import Devices
+
+METADATA = Patience(6.0, at_once=2)
+MOST_BYTES = 16 << 20  # of one text; 500 volumes take 170 kB
+SEARCH_AGAIN_NS = 30_000_000_000  # for a disk that is missing
+AT_ONCE = 4  # disks that a search reads
+_parse = lru_cache(maxsize=4)(metadata.parse)  # all disks of a group have the same text
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """One look at a group."""
+
+    states: tuple[Group, ...]  # the committed one, then the next one if a command is at work; none without a group
+    disks: Mapping[DevNum, str]  # those that this node has -> UUID, "" without a label
+
+
+@dataclass(frozen=True, slots=True)
+class _Disk:
+    uuid: str
+    texts: Mapping[label.Slot, Group]
+    committed: tuple[Group, ...] = ()
+
+
+class Groups:
+    """Reads in threads. A disk that is asked for and cannot be read raises OSError or BadMetadata."""
+
+    def __init__(self, devices: Devices, disks: DiskAccess) -> None:
+        self._devices, self._disks = devices, disks
+        self._last: dict[DevNum, _Disk] = {}
+        self._searched: dict[frozenset[str], int] = {}  # UUIDs that were not found -> boot clock
+
+    async def on(self, asked: Collection[DevNum]) -> Seen:
+        """The group of these disks."""
+        read = {dev: await self._read(dev) for dev in asked}
+        own = {disk.uuid for disk in read.values()} - {""}
+        for last in (False, True):
+            wanted = self._members(own, read.values()) or self._members(own, self._last.values())
+            await self._read_others(wanted, read)
+            wanted = self._members(own, read.values())
+            missing = frozenset(wanted - {disk.uuid for disk in read.values()} if wanted else own)
+            if not missing or last or boot_ns() < self._searched.get(missing, 0):
+                break
+            await self.search()
+        if missing and last:
+            self._searched[missing] = boot_ns() + SEARCH_AGAIN_NS
+        newest = _newest(own, read.values())
+        if newest is None:
+            return Seen((), {dev: read[dev].uuid for dev in asked})
+        coming = {
+            g for d in read.values() for g in d.texts.values() if g.uuid == newest.uuid and g.seqno > newest.seqno
+        }
+        return Seen((newest, *coming), {dev: d.uuid for dev, d in read.items() if dev in asked or d.uuid in wanted})
+
+    async def named(self, name: str) -> Seen | None:
+        """The group with this name. All disks are read for that."""
+        await self.search()
+        for dev, disk in list(self._last.items()):
+            if any(group.name == name for group in disk.committed):
+                return await self.on([dev])
+        return None
+
+    def names(self) -> list[str]:
+        """Of all groups that were seen."""
+        return sorted({group.name for disk in self._last.values() for group in disk.committed})
+
+    async def search(self) -> None:
+        """Read the label of every disk. One that does not answer is left out."""
+        left = [dev for dev, known in self._devices.known.items() if self._may_be_labelled(known.device)]
+        self._last = {dev: self._last[dev] for dev in left if dev in self._last}
+
+        async def read() -> None:
+            while left:
+                with contextlib.suppress(OSError, BadMetadata):
+                    await self._read(left.pop())
+
+        await asyncio.gather(*(read() for _ in range(AT_ONCE)))
+
+    def _may_be_labelled(self, device: Device) -> bool:
+        """A LUN with a multipath map is read through that."""
+        if device.start is None or not device.size_bytes or device.problem:
+            return False
+        return bool(device.below) or not any(upper.carrier for upper in self._devices.above(device.dev))
+
+    def _members(self, own: Collection[str], read: Iterable[_Disk]) -> frozenset[str]:
+        newest = _newest(own, read)
+        return newest.disks if newest else frozenset()
+
+    async def _read_others(self, wanted: frozenset[str], read: dict[DevNum, _Disk]) -> None:
+        """A snapshot of a LUN has the same UUID. The disk that has volumes on it here is the one that LVM uses."""
+        left = set(wanted - {disk.uuid for disk in read.values()})
+        found = [dev for dev, disk in self._last.items() if disk.uuid in left and dev in self._devices.known]
+        for dev in sorted(found, key=lambda dev: not self._devices.above(dev)):
+            if dev in self._last and self._last[dev].uuid in left:
+                with contextlib.suppress(OSError, BadMetadata):
+                    read[dev] = await self._read(dev)
+                    left.discard(read[dev].uuid)
+
+    async def _read(self, dev: DevNum) -> _Disk:
+        try:
+            found = await self._disks.ask(METADATA, dev, partial(self._read_now, dev, self._last.get(dev)))
+        except TimeoutError:
+            self._last.pop(dev, None)
+            raise TimeoutError(f"{dev} did not answer within {METADATA.within_s:g} s") from None
+        self._last[dev] = found
+        return found
+
+    def _read_now(self, dev: DevNum, before: _Disk | None) -> _Disk:
+        with self._disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+            with contextlib.suppress(BadMetadata):  # another node may just be writing
+                return _disk(disk.read, before)
+            return _disk(disk.read, before)
+
+
+def _newest(own: Collection[str], read: Iterable[_Disk]) -> Group | None:
+    """Of the group that has one of these disks."""
+    groups = [group for disk in read for group in disk.committed]
+    uuid = next((group.uuid for group in groups if not group.disks.isdisjoint(own)), None)
+    return max((group for group in groups if group.uuid == uuid), key=lambda group: group.seqno, default=None)
+
+
+def _disk(read: Read, before: _Disk | None) -> _Disk:
+    """One good area is enough. Raises BadMetadata, OSError."""
+    head = read(0, label.HEAD_BYTES)
+    uuid, texts, committed, trouble = label.volume_uuid(head), dict[label.Slot, Group](), list[Group](), ""
+    known = before.texts if before is not None and before.uuid == uuid else {}
+    try:
+        areas = label.areas(head) or []
+    except Damaged:
+        raise BadMetadata("its label is damaged") from None
+    for area in areas:
+        try:
+            for number, slot in enumerate(label.slots(*area, read)):
+                texts[slot] = known.get(slot) or _text(slot, read)
+                committed += [texts[slot]] if number == 0 else []
+        except (Damaged, BadMetadata) as error:
+            trouble = str(error)
+    if trouble and not committed:
+        raise BadMetadata(trouble)
+    return _Disk(uuid, texts, tuple(committed))
+
+
+def _text(slot: label.Slot, read: Read) -> Group:
+    if slot.length > MOST_BYTES:
+        raise BadMetadata(f"the text of its group is longer than {MOST_BYTES >> 20} MiB")
+    text = slot.text(read, MOST_BYTES)
+    if label.crc(text) != slot.checksum:
+        raise BadMetadata("the text of its group has a wrong checksum")
+    return _parse(text)

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A table for the map of a volume, and the device that the map will be with it. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from enforcer.model.extents import Extents, union
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import VOLUME, inside
+from enforcer.storage import names
+from enforcer.storage.dmtable import DmTable
+from enforcer.storage.lvm import tables
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeTable:
+    """What a table puts right on disks."""
+
+    map_name: str
+    uuid: names.LvmUuid
+    stretches: tables.Stretches
+    disks: tuple[DevNum, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """A table that is about to be loaded."""
+
+    table: VolumeTable
+    coming: Device
+    passive: bool  # it lies on nothing but disks, and writes nothing by itself
+
+    @classmethod
+    def of(cls, table: DmTable, below: Sequence[Device], paths: Mapping[bytes, DevNum]) -> Load:
+        """``table`` has the name, the uuid and the number of a map of LVM. ``below``: what it names."""
+        uuid = names.lvm_uuid(table.uuid)
+        assert uuid is not None and table.dev is not None
+        stretches, part = tables.stretches(table.targets, paths), VOLUME + names.sanitise(uuid.lv)
+        extents: dict[ResourceId, Extents] = {}
+        for device in below:
+            for resource in device.resources:
+                if device.start is None:
+                    there = dict(device.extents).get(resource, ())
+                else:
+                    there = tables.extents_on(stretches, device.dev, (device.start, device.size_bytes // 512))
+                own = resource if resource.path[-1:] == (part,) else inside(resource, part)
+                extents[own] = union(extents.get(own, ()), there)
+        group, volume, _ = names.lvm_names(table.name) or ("?", table.name, "")
+        coming = replace(
+            below[0],
+            dev=table.dev,
+            name=table.name,
+            resources=tuple(sorted(extents)),
+            aliases=(*map(str, sorted(extents)), f"vg:{group}", f"lv:{group}/{volume}"),
+            start=None,
+            extents=tuple(sorted(extents.items())),
+        )
+        disks = tuple(device.dev for device in below if device.start is not None)
+        passive = len(disks) == len(below) and not tables.writes_by_itself(table.targets)
+        return cls(VolumeTable(table.name, uuid, stretches, disks), coming, passive)

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds maps that are older than their group.
+
+A map keeps its table when another node removes, shrinks or moves the volume. Its sectors may soon belong to another
+volume, and a write through the map would destroy that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterable
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Denied, Standing
+from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import lies_on_volumes
+from enforcer.storage import names
+from enforcer.storage.lvm import tables
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.stack import read_layer
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.portions import in_portions
+from enforcer.workflow.volumes.groups import Groups, Seen
+from enforcer.workflow.volumes.loads import VolumeTable
+
+log = logging.getLogger(__name__)
+EVERY_S = 5.0
+MARK = "lvm-metadata"  # as the veto in the audit log
+
+
+class OldMaps:
+    """Compares before each use, and every few seconds for people. ``names``: GROUP/VOLUME of what was old then."""
+
+    def __init__(
+        self, devices: Devices, maps: VolumeMaps, groups: Groups, uses: Uses, notice: Callable[[str, str], None]
+    ) -> None:
+        self._devices, self._maps, self._groups, self._uses, self._notice = devices, maps, groups, uses, notice
+        self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
+        self._told = set[str]()
+        self.names = frozenset[str]()
+
+    async def against_use(self, devices: Iterable[Device]) -> Denied | None:
+        """Why one of these devices, or a volume below them, must not be written to."""
+        known = self._devices.known
+        for dev in dict.fromkeys(dev for device in devices for dev in (device.dev, *device.below)):
+            if dev in known and not lies_on_volumes(known[dev].device):
+                continue
+            try:
+                table = await asyncio.to_thread(self._table, dev)
+            except (OSError, EnforcerError) as error:
+                return Denied(Standing.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
+            if table is not None and (denied := await self.against_table(table)):
+                return denied
+        return None
+
+    async def against_table(self, table: VolumeTable) -> Denied | None:
+        """Why the table is not what the group says."""
+        try:
+            seen = await self._groups.on(table.disks)
+        except (OSError, EnforcerError) as error:
+            why = f"the map of {_name(table)} cannot be compared with its group: {error}"
+            return Denied(Standing.UNKNOWN, why, remedy="vgck; see the kernel's log for its disks", veto=MARK)
+        if _fits(table, seen):
+            return None
+        group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
+        volume = group.by_uuid.get(table.uuid.lv) if group else None
+        remedy = f"dmsetup remove {table.map_name}"
+        if group and volume:
+            remedy = f"lvchange --refresh {group.name}/{volume.name}"
+        return Denied(Standing.UNKNOWN, f"the map of {_name(table)} is older than its group", remedy=remedy, veto=MARK)
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            await asyncio.sleep(EVERY_S)
+            try:
+                await self.look()
+            except Exception:
+                log.exception("comparing maps with their groups failed; it is tried again")
+
+    async def look(self) -> None:
+        """Compare all guarded maps. Say it if one is in use: only the lease protects its data now."""
+        found = {
+            dev: known.found
+            for dev, known in self._devices.known.items()
+            if known.guarding.guarded and lies_on_volumes(known.device)
+        }
+        self._tables = await asyncio.to_thread(self._read_tables, found) if found else {}
+        seen, old, used = dict[DevNum, Seen](), set[str](), set[str]()
+        async for dev, (_, table) in in_portions(self._tables.items()):
+            if table is None:
+                continue
+            if not seen.keys() >= set(table.disks):
+                try:
+                    now = await self._groups.on(table.disks)
+                except (OSError, EnforcerError):
+                    now = Seen((), {})
+                seen.update(dict.fromkeys((*table.disks, *now.disks), now))
+            if (now := seen[table.disks[0]]).disks and not _fits(table, now):
+                old.add(_name(table))
+                used.update([_name(table)] if self._uses.permitted(dev) else [])
+        used &= self.names  # for a moment it is so while LVM changes a volume here
+        for name in sorted(used - self._told):
+            said = (
+                f"{name} is in use here, and its group has lost it: vgcfgrestore, or copy its data before the use ends"
+            )
+            log.critical("%s", said)
+            self._notice("alarm", said)
+        self.names, self._told = frozenset(old), used
+
+    def _read_tables(
+        self, found: dict[DevNum, Device | None]
+    ) -> dict[DevNum, tuple[Device | None, VolumeTable | None]]:
+        read = {dev: kept for dev, kept in self._tables.items() if dev in found and kept[0] is found[dev]}
+        for dev in found.keys() - read.keys():
+            with contextlib.suppress(OSError, EnforcerError):
+                read[dev] = found[dev], self._table(dev)
+        return read
+
+    def _table(self, dev: DevNum) -> VolumeTable | None:
+        """None unless it is a volume right on disks. Raises OSError, Unreadable."""
+        layer = read_layer(self._maps.disks.root, dev)
+        uuid = names.lvm_uuid(layer.dm_uuid)
+        lower = (self._devices.known.get(each) for each in layer.below)
+        disks = tuple(known.device.dev for known in lower if known is not None and known.device.start is not None)
+        if uuid is None or not disks:
+            return None
+        return VolumeTable(layer.dm_name, uuid, tables.stretches(self._maps.targets(dev, disks)), disks)
+
+
+def _fits(table: VolumeTable, seen: Seen) -> bool:
+    disks = {dev: seen.disks.get(dev) or "no label" for dev in table.disks}
+    return any(tables.fits(table.stretches, table.uuid, disks, group) for group in seen.states)
+
+
+def _name(table: VolumeTable) -> str:
+    return "/".join((names.lvm_names(table.map_name) or (table.map_name,))[:2])

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wishes: a node tells the others that a caller waits for something.
+
+A wish is a lease on a resource of its own, so every store can keep it, and its token gives it a place in a queue. No
+permit depends on one: without it, a caller only waits in vain.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Claim, Granted, HeldLease, Lease, Liveness
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import WISHES
+from enforcer.workflow.leasing.lease_client import LeaseClient
+
+WRITE_S = 1.5
+FOR, GUEST = "for", "guest"  # its facts
+
+
+class Wishes:
+    """Those of this node, by the number of the request."""
+
+    def __init__(self, client: LeaseClient) -> None:
+        self._client = client
+        self._tokens: dict[ResourceId, int] = {}  # 0: not written
+
+    async def make(self, request: int, what: str, guest: str = "") -> None:
+        """To call it again for the same request changes nothing."""
+        resource = _resource(request)
+        if not self._tokens.setdefault(resource, 0):
+            claims = frozenset({Claim(resource, Mode.CW)})
+            outcome = await self._client.store.acquire(claims, {FOR: what, GUEST: guest}, budget_s=WRITE_S)
+            self._tokens[resource] = outcome.token if isinstance(outcome, Granted) else 0
+
+    async def end(self, request: int) -> None:
+        """The request waits no longer."""
+        if token := self._tokens.pop(_resource(request), 0):
+            await self._release(_resource(request), token)
+
+    async def before(self, request: int, what: str) -> list[int]:
+        """The tokens of the wishes of other nodes for the same thing that are older than this request's."""
+        try:
+            found = self.of_others(await self._client.store.leases(WISHES))
+        except EnforcerError:
+            return []
+        mine = self._tokens.get(_resource(request))
+        return [wish.token for wish in found if wish.facts.get(FOR) == what and not (mine and mine < wish.token)]
+
+    def of_others(self, leases: Iterable[HeldLease]) -> list[Lease]:
+        """The wishes of other nodes that live."""
+        wishes = (held for held in leases if held.lease.resource.lun == WISHES and not self._client.is_mine(held))
+        return [held.lease for held in wishes if held.liveness is Liveness.LIVE]
+
+    async def tidy(self, leases: Iterable[HeldLease]) -> None:
+        """Take away what an earlier daemon or a lost answer has left."""
+        for held in leases:
+            resource = held.lease.resource
+            if resource.lun == WISHES and self._client.is_mine(held) and resource not in self._tokens:
+                await self._release(resource, held.lease.token)
+
+    async def _release(self, resource: ResourceId, token: int) -> None:
+        with contextlib.suppress(EnforcerError):
+            await self._client.store.release(frozenset({resource}), token)
+
+
+def _resource(request: int) -> ResourceId:
+    return ResourceId(WISHES, (str(request),))
