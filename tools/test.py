@@ -152,7 +152,7 @@ def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
 
 
 TELLING = "not own_lab and not debian and not full"  # the story, and the refusals and permits that say most
-SHARED = "not own_lab and not debian"
+SHARED = "not own_lab and not debian and not long"
 MAIN, *OTHERS = kernels.SERIES
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
@@ -168,6 +168,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     **{f"labs-{series}": in_machines(series, "own_lab") for series in OTHERS},
     **{f"story-{series}": in_machines(series, TELLING) for series in kernels.SERIES},
     "debian": in_machines(MAIN, "debian"),
+    "long-volumes": in_machines(MAIN, "long"),
     "cluster": pytest("tests/cluster"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),

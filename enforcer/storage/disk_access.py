@@ -173,7 +173,7 @@ class DiskAccess:
         not answered in time, the others are not waited for: a TimeoutError stands for each of them.
         """
         keys = [(each.patience, each.about) for each in questions]
-        if any(len(self._asked.get(key, ())) >= key[0].at_once for key in keys):
+        if not keys or any(len(self._asked.get(key, ())) >= key[0].at_once for key in keys):
             return await self._ask_singly(questions)
         clock = asyncio.get_running_loop().time
         answers, since = list[Any](), [clock()]

@@ -137,12 +137,12 @@ class Node(lab_asking.Node):
         await self.session.end()
 
 
-def external(holder: Holder, shared: Path, **peer: Any) -> ExternalStore:
+def external(holder: Holder, shared: Path, schema: int = 1, **peer: Any) -> ExternalStore:
     """A store at a gfs_clusterd of its own, over one shared directory."""
     state = shared / f"state-of-{urllib.parse.quote(holder.node, safe='')}"
     state.mkdir(parents=True, exist_ok=True)
     peer = peer or {"command": [sys.executable, "-I", "-S", str(GFS_CLUSTERD), str(shared / "gfs")]}
-    return ExternalStore(holder, "test", state, **peer)
+    return ExternalStore(holder, "test", state, schema=schema, **peer)
 
 
 def process_of(store: ExternalStore) -> int:
@@ -171,6 +171,7 @@ class Cluster:
     disk: Disk | None = None  # of sanlock
     access: Store | None = None  # [store], for an etcd that wants more than an URL
     cluster: str = field(default_factory=lambda: f"test/{uuid.uuid4().hex}")
+    schema: int = 1  # that the next node speaks with an external store
 
     def __post_init__(self) -> None:
         if self.access is not None:
@@ -181,7 +182,7 @@ class Cluster:
         if self.kind == "sqlite":
             node = Node(holder, SqliteStore(holder, Path(self.where), multi_attached=lambda _lun: False))
         elif self.kind == "external":
-            node = Node(holder, external(holder, Path(self.where)))
+            node = Node(holder, external(holder, Path(self.where), self.schema))
         elif self.disk is not None:
             node = Node(holder, await self.disk.open(holder), disk=self.disk)
         else:

@@ -52,8 +52,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in items:
-        item.add_marker(pytest.mark.timeout(1800))  # what waits has limits of its own, which follow the machine
+    for item in items:  # what waits has limits of its own, which follow the machine
+        most_s = 7200 if item.get_closest_marker("long") else 1800
+        item.add_marker(pytest.mark.timeout(most_s))
     until = float(os.environ.get(UNTIL, "inf"))
     if until < float("inf"):
         items[:] = in_turn(items, int(until))

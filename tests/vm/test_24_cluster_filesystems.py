@@ -153,6 +153,31 @@ def test_after_mkfs_it_is_shared_at_once(gfs2: None, story: Story, cluster: Clus
     _free(cluster, story, one, two)
 
 
+def test_two_nodes_have_a_gfs2_on_a_volume_of_a_group(gfs2: None, story: Story, cluster: Cluster, one, two) -> None:
+    def works(node: Node, command: str) -> str:
+        return story.works(node, lvm.ENV + command, 120).out
+
+    for node in cluster.nodes:
+        lvm.configure(node)
+    works(one, f"vgcreate -qy vg {story.part(one, 2)} && lvcreate -qy -L 40M -n g vg && {GFS2.format('/dev/vg/g')}")
+    works(one, "mount -t gfs2 /dev/vg/g /run/m && echo from node-1 > /run/m/f")
+    assert works(two, "vgchange -qqay vg && mount -t gfs2 /dev/vg/g /run/m && cat /run/m/f") == "from node-1\n"
+    works(two, "lvcreate -qy -L 8M -n own vg && mkfs.ext4 -qF /dev/vg/own && lvextend -qL +4M vg/g")
+    works(one, "lvchange --refresh vg/g")
+    shared = [lease["extents"] for lease in cluster.ask(one, "who")["leases"] if lease["mode"] == "CW"]
+    assert shared == ["266240+81920 364544+8192"] * 2
+    works(two, UMOUNT)
+    story.refused(two, ways.RAW[0], "/dev/vg/g", "node-1")
+    story.refused(
+        two,
+        Way("pvcreate", lvm.ENV + "vgchange -an vg; pvcreate -ff -y {dev}", comm="pvcreate"),
+        story.part(two, 2),
+        "node-1",
+    )
+    works(one, f"{UMOUNT} && vgremove -qf vg && pvremove -qy {story.part(one, 2)}")
+    cluster.wait_free(one, story.part(one, 2))
+
+
 def test_beside_a_node_that_failed_it_is_not_mounted_until_that_was_fenced(
     gfs2: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:
@@ -205,44 +230,3 @@ def test_ocfs2_without_its_cluster_is_not_mounted(ocfs2: None, story: Story, clu
     command = f"mount -i -t ocfs2 -o heartbeat=local {story.part(one)} {ways.MOUNT_POINT}"
     assert "no o2cb cluster is online" in _refused_by_stack(cluster, one, command)["reason"]
     story.works(one, clusterfs.START_O2CB)
-
-
-ACTIVATE = Way("vgchange", lvm.ENV + "vgchange --noudevsync -ay labvg", comm="vgchange", kind="dm-load")
-DEACTIVATE = f"{lvm.ENV} vgchange -q --noudevsync -an labvg"
-
-
-@pytest.fixture(scope="module")
-def group(story: Story, cluster: Cluster) -> Iterator[None]:
-    """A volume group on the second partition, no lvmlockd anywhere; its volume is active on node-1."""
-    one, dev = story.one, story.part(story.one, 2)
-    for node in cluster.nodes:
-        lvm.configure(node)
-    story.works(one, f"{lvm.ENV} pvcreate -qff -y {dev} && vgcreate -q labvg {dev}")
-    story.works(one, f"{lvm.ENV} lvcreate -q --noudevsync -an -Wn -Zn -L 32M -n lv1 labvg")
-    cluster.wait_free(one, dev)
-    story.works(one, ACTIVATE.begin)
-    yield
-    story.works(one, f"{lvm.ENV} vgremove -qf labvg && pvremove -qff -y {dev}")
-    cluster.wait_free(one, dev)
-
-
-def test_a_volume_group_is_active_on_one_node(
-    group: None, story: Story, cluster: Cluster, one: Node, two: Node
-) -> None:
-    dev = story.part(two, 2)
-    assert "labvg" in story.works(two, f"{lvm.ENV} vgs --noheadings -o vg_name").out
-    mark = cluster.disk.mark()
-    for way in (
-        ACTIVATE,
-        Way("pvcreate", lvm.ENV + "pvcreate -ff -y {dev}", comm="pvcreate"),
-        Way("lvcreate", lvm.ENV + "lvcreate --noudevsync -an -Wn -Zn -L 4M -n lv2 labvg", comm="lvcreate"),
-        ways.RAW[3],
-    ):
-        story.refused(two, way, dev, "node-1")
-    assert not cluster.disk.writes_of(two, since=mark)
-    story.works(one, DEACTIVATE)
-    cluster.wait_free(one, story.part(one, 2))
-    story.works(two, ACTIVATE.begin + " && mkfs.ext4 -qF /dev/labvg/lv1")
-    story.refused(one, ACTIVATE, story.part(one, 2), "node-2")
-    story.works(two, DEACTIVATE)
-    cluster.wait_free(two, dev)

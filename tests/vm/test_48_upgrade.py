@@ -61,15 +61,40 @@ def test_no_open_succeeds_during_upgrades_and_restarts(cluster: Cluster, node: N
     assert node.run("cat /run/enforcerd.log").out.count("have taken over") == times // 2
 
 
-def test_the_programs_of_the_released_version_are_taken_over(
-    cluster: Cluster, node: Node, two: Node, tmp_path: Path
-) -> None:
+def run_released(cluster: Cluster, node: Node, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "compileall", "-q", variants.released(tmp_path) / "enforcer"], check=True)
     node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", tmp_path, "enforcer"]))
     cluster.stop_daemon(node)
     daemon = f"{sys.executable} -m enforcer.daemon.main"
     node.run(f"mkdir /run/old; tar -xf /run/old.tar -C /run/old; cd {CHECKOUT}; {daemon} --detach", check=True)
     cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {daemon} >>/run/enforcerd.log 2>&1"))
+
+
+def test_during_an_upgrade_a_group_is_used_by_one_node_at_a_time(vg, cluster, one, two, tmp_path) -> None:
+    vg.make("x", "y")
+    vg.works(one, "vgchange -qan vg")
+    run_released(cluster, one, tmp_path)
+    vg.works(two, "mount /dev/vg/y /run/m")
+    assert "in use on node-2" in vg.refused(one, "vgchange -ay vg")
+    vg.works(two, "umount /run/m")
+    vg.wait_free()
+    vg.works(one, "vgchange -qay vg && mount /dev/vg/x /run/m")
+    said, marks = "vg is used by one node at a time, as during an upgrade: node-1", vg.marks()
+    assert said in vg.refused(two, "lvcreate -an -Zn -L 1M vg")
+    assert said in vg.refused(two, "mount /dev/vg/y /run/m")
+    cluster.stop_daemon(one)
+    cluster.ready(one, 300, daemon=cluster.start_daemon(one))
+    refusal = vg.refused(two, "mount /dev/vg/y /run/m")
+    assert said in refusal and not vg.writes(two, marks)
+    vg.works(one, f"umount /run/m; {refusal.rpartition(': ')[2]}; mount /dev/vg/x /run/m")
+    pace.until(30, lambda: all("extents" in lease for lease in vg.leases()), "node-1 keeps the whole disk")
+    vg.works(two, "mount /dev/vg/y /run/m")
+
+
+def test_the_programs_of_the_released_version_are_taken_over(
+    cluster: Cluster, node: Node, two: Node, tmp_path: Path
+) -> None:
+    run_released(cluster, node, tmp_path)
     mixed = [{"version": "0.1.0", "nodes": ["node-1"]}]
     pace.until(30, lambda: cluster.ask(two, "status")["other_versions"] == mixed, "status hides the older node")
     with in_use_and_probed(cluster, node):

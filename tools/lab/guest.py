@@ -55,7 +55,7 @@ class Guest:
         disk = f"host_device,node-name=d,filename=/dev/{self._group.name}/disk,cache.direct=on"
         return (
             "qemu-system-x86_64 -nodefaults -display none -M isapc -m 2 -accel tcg,tb-size=8 -bios /run/counter.bin"
-            f" -uuid {uuid} -qmp unix:/run/guest.qmp,server=on,wait=off -device ide-hd,drive=d"
+            f" -uuid {uuid} -qmp unix:/run/guest.qmp,server=on,wait=off -device ide-hd,bus=ide.0,drive=d"
             f" -blockdev {disk},auto-read-only={'on' if self._by_itself else 'off'}"
             + (f" -incoming {self._address(node)}" if incoming else "")
         )

@@ -152,8 +152,9 @@ def test_what_there_may_be_no_time_for_comes_last_and_begins_with_another_file_e
     around = {**os.environ, runner.UNTIL: "3", "PYTEST_ADDOPTS": "-m 'not own_lab and not debian'"}
     said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
     files = list(dict.fromkeys(re.findall(r"^tests/vm/test_(\d\d\w+)", said.stdout, re.MULTILINE)))
-    assert [name[:2] for name in files[:5]] == ["10", "12", "20", "50", "60"] and files[-2:] == ["90_story", "95_watch"]
-    between = files[5:-2]
+    assert [name[:2] for name in files[:6]] == ["10", "12", "14", "20", "50", "60"]
+    assert files[-2:] == ["90_story", "95_watch"]
+    between = files[6:-2]
     in_order = sorted(between)
     begins = in_order.index(between[0])
     assert begins > 0 and between == in_order[begins:] + in_order[:begins]

@@ -39,7 +39,8 @@ def test_everything(tmp_path: Path) -> None:
         'endpoints = ["https://192.0.2.1:2379", "https://[2001:db8::1]:2379"]\nttl = "60s"\nrenew = "500ms"\n'
         'ca = "/ca"\ncert = "/cert"\nkey = "/key"\nserver_name = "etcd"\nusername = "u"\npassword_file = "/pw"\n'
         'device = "/dev/disk/by-id/x"\nhost_id = 3\nio_timeout = "5s"\n'
-        'command = ["/usr/libexec/peer", "-v"]\nsocket = "/run/peer.sock"\n'
+        'command = ["/usr/libexec/peer", "-v"]\nsocket = "/run/peer.sock"\nschema = 2\n'
+        '[lvm]\nprograms = ["/opt/lvm"]\nwhole_groups = ["VG:db*"]\n'
         '[cluster]\nview = "pacemaker"\npower_agents = ["fence_our_rack"]\n'
         '[paths]\nstate_dir = "/s"\nrun_dir = "/r"\nlog_dir = "/l"\nbpffs = "/b"\npolicy_dirs = ["/p"]\n'
         '[daemon]\ngroup = "g"\non_conflict = "alert"\nprotect = false\n'
@@ -96,6 +97,8 @@ def test_listing_changes_nothing() -> None:
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = 33", 4, "needs a host_id", "1 to 32"),
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = '1'", 4, "no whole number", "quotes"),
         ("[store]\nkind = 'sanlock'\ndevice = '/d'\nhost_id = 1\nio_timeout = '1500ms'", 5, "whole seconds", "10s"),
+        ("[store]\nkind = 'external'\nsocket = '/s'\nschema = 3", 4, "no schema 3", "Set 1"),
+        ("[lvm]\nwhole_groups = ['vg/lv']", 2, "no name of a volume group", "vgs"),
         ("[store]\nttl = 30", 2, "duration with its unit", "30s"),
         ("[store]\nttl = '2h'", 2, "not a duration", "min"),
         ("[node]\nname = 'a/b'", 2, "not a name", "letters"),

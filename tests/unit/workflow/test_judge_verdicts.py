@@ -22,7 +22,7 @@ from enforcer.model.resource import ResourceId
 from enforcer.policy.rules import Implicit, Mask, Match, MultiAttached, Rule, RuleMode, Subject
 from enforcer.policy.rules import RuleVerdict as Wants
 from enforcer.storage.dmtable import DmTableError
-from enforcer.workflow.requests import judge as module
+from enforcer.workflow.requests import agreement as module
 from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests.request import Entry
 

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""LVM's metadata, the tables of its maps, its command lines, and those of QEMU."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from enforcer.model import extents
+from enforcer.model.resource import DevNum
+from enforcer.storage.dmtable import DmTarget
+from enforcer.storage.guests import Process
+from enforcer.storage.lvm import metadata, tables
+from enforcer.storage.lvm.commands import Command
+from enforcer.storage.names import LvmUuid
+
+A, B = DevNum(8, 0), DevNum(8, 16)
+
+
+def segment(start, count, rest):
+    return f"segment{start} {{\nstart_extent = {start}\nextent_count = {count}\n{rest}\n}}\n"
+
+
+def linear(start, count, first, disk="pv0"):
+    return segment(start, count, f'type = "striped"\nstripe_count = 1\t# linear\nstripes = [\n"{disk}", {first}\n]')
+
+
+def text(**volumes):
+    """Extents of 10 sectors, from sector 100 on."""
+    disks = "".join(f'pv{n} {{\nid = "{id_}-{id_}"\npe_start = 100\n}}\n' for n, id_ in enumerate("ab"))
+    written = "".join(f'{n} {{\nid = "{n}-id"\nstatus = ["READ", "VISIBLE"]\n{v}}}\n' for n, v in volumes.items())
+    return (
+        f'vg {{\nid = "g-1"\nseqno = 7\nextent_size = 10\nphysical_volumes {{\n{disks}}}\n'
+        f'logical_volumes {{\n{written}}}\n}}\n# a comment {{\ndescription = "lvcreate \\"}} # ]"\n\n\0'
+    ).encode()
+
+
+TEXT = text(
+    x=linear(0, 2, 0) + linear(2, 1, 2) + linear(3, 1, 0, "pv1"),
+    wide=segment(0, 4, 'type = "striped"\nstripe_size = 5\nstripes = ["pv0", 10, "pv1", 20]'),
+    pvmove0=segment(0, 1, 'type = "mirror"\nmirrors = ["pv0", 30, "pv1", 40]'),
+    origin=linear(0, 1, 50),
+    cow=linear(0, 1, 51),
+    snapshot0=segment(0, 1, 'type = "snapshot"\norigin = "origin"\ncow_store = "cow"'),
+    data=linear(0, 1, 52),
+    pool=segment(0, 1, 'type = "thin-pool"\npool = "data"'),
+    thin=segment(0, 1, 'type = "thin"\nthin_pool = "pool"'),
+)
+GROUP = metadata.parse(TEXT)
+
+
+def table(lines):
+    rows = (line.split(maxsplit=3) for line in lines.split(";"))
+    return tables.stretches(DmTarget(int(a), int(b), kind, rest.encode()) for a, b, kind, rest in rows)
+
+
+@pytest.mark.parametrize(
+    ("volume", "lines", "fits"),
+    [
+        ("x", "0 30 linear 8:0 100; 30 10 linear 8:16 100", True),
+        ("x", "0 10 linear 8:0 100", True),
+        ("x", "0 10 linear 253:4 0; 10 10 striped 1 8 8:0 110", True),
+        ("x", "0 31 linear 8:0 100", False),
+        ("x", "0 10 linear 8:0 110; 10 10 linear 8:0 100", False),
+        ("x", "0 10 linear 8:16 100", False),
+        ("x", "30 20 linear 8:16 100", False),
+        ("x", "0 10 delay 8:0 100 5", False),
+        ("x", "0 10 mirror core 1 8 2 8:0 100 8:16 500", False),
+        ("gone", "0 10 linear 8:0 100", False),
+        ("wide", "0 40 striped 2 5 8:0 200 8:16 300", True),
+        ("wide", "0 40 striped 2 5 8:16 300 8:0 200", False),
+        ("wide", "0 40 striped 2 10 8:0 200 8:16 300", False),
+        ("pvmove0", "0 10 mirror core 1 8 2 8:0 400 8:16 500 1 handle_errors", True),
+        ("pvmove0", "0 10 linear 8:16 500", True),
+        ("origin", "0 10 linear 8:0 600", False),
+        ("origin-real", "0 10 linear 8:0 600", True),
+    ],
+)
+def test_a_table_fits_only_if_each_sector_is_where_the_group_has_it(volume, lines, fits):
+    name, _, layer = volume.partition("-")
+    assert tables.fits(table(lines), LvmUuid("g1", f"{name}id", layer), {A: "aa", B: "bb"}, GROUP) is fits
+
+
+def test_extents_count_from_the_start_of_the_lun_and_an_unknown_table_takes_the_whole_disk():
+    assert tables.extents_on(table("0 40 striped 2 5 8:0 200 8:16 300"), B, (1000, 900)) == ((1300, 20),)
+    assert tables.extents_on(table("0 10 delay 8:0 100 5"), A, (1000, 900)) == ((1000, 900),)
+
+
+def test_a_thin_volume_is_made_of_its_pool():
+    assert [part.name for part in GROUP.parts(GROUP.volumes["thin"])] == ["thin", "pool", "data"]
+
+
+@given(st.lists(st.tuples(st.integers(1, 9), st.integers(0, 99)), min_size=1, max_size=6))
+def test_segments_are_read_as_they_were_written(pieces):
+    starts = [sum(count for count, _ in pieces[:n]) for n in range(len(pieces))]
+    rows = [(start, *piece) for start, piece in zip(starts, pieces, strict=True)]
+    found = metadata.parse(text(x="".join(linear(*row) for row in rows))).volumes["x"].segments
+    assert list(found) == [(10 * start, 10 * count, 0, (("aa", 100 + 10 * first),)) for start, count, first in rows]
+
+
+@given(st.integers(0, len(TEXT)), st.integers(0, 60), st.text('{}[]"=#\\\n,x1', max_size=8))
+def test_a_damaged_text_is_read_or_called_bad(at, cut, put):
+    with contextlib.suppress(metadata.BadMetadata):
+        assert metadata.parse(TEXT[:at] + put.encode() + TEXT[at + cut :]).name
+
+
+@given(
+    st.sampled_from(["linear", "striped", "mirror"]),
+    st.lists(st.sampled_from(["0", "1", "2", "8:0", "core", "-1", "x"])),
+)
+def test_any_parameters_give_extents(kind, words):
+    found = tables.stretches([DmTarget(0, 8, kind, " ".join(words).encode())])
+    assert all(length > 0 for _, length in tables.extents_on(found, A, (0, 99)))
+
+
+SOME = st.lists(st.tuples(st.integers(0, 40), st.integers(0, 9)), max_size=5)
+
+
+@given(SOME, SOME)
+def test_extents_behave_as_sets_of_sectors(one, other):
+    left, right = ({n for start, length in each for n in range(start, start + length)} for each in (one, other))
+    one, other = extents.union(one), extents.union(other)
+    assert (extents.overlap(one, other), extents.within(one, other)) == (bool(left & right), left <= right)
+    assert extents.parse(extents.show(one)) == one
+
+
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("/sbin/lvremove -f vg/x other/wide", "x"),
+        ("lvm lvremove /dev//vg/x /dev/mapper/vg-wide", "x wide"),
+        ("lvreduce -L 1G -n vg/x", "x"),
+        ("lvresize -L-1G vg/x", "x"),
+        ("lvresize --size=+1G vg/x", ""),
+        ("lvextend -L 1G vg/x", ""),
+        ("lvcreate -n x -L 1G vg", ""),
+        ("lvcreate -V 1G --thinpool pool vg", "pool"),
+        ("pvmove --name=x /dev/sda", "x"),
+        ("lvremove -S name=x vg", ""),
+        ("vgremove vg", " ".join(GROUP.volumes)),
+        ("lvm", ""),
+    ],
+)
+def test_a_command_names_what_it_removes_or_rebuilds(line, named):
+    assert [volume.name for volume in Command.of(line.split()).volumes(GROUP)] == named.split()
+
+
+@given(st.lists(st.text() | st.sampled_from(["lvm", "pvmove", "-n", "vg/x", "-incoming", "-id", "/dev/mapper/"])))
+def test_any_command_line_is_understood(line):
+    assert set(Command.of(line).volumes(GROUP)) <= set(GROUP.volumes.values())
+    assert Process.of("kvm", line).heir_as.isprintable()
+
+
+@pytest.mark.parametrize(
+    ("comm", "line", "guest", "incoming"),
+    [
+        ("kvm", "-id 100 -incoming unix:/run/x -S", "qemu:100", True),
+        ("qemu-system-x86", "--uuid AB-1 --incoming defer", "qemu:ab-1", True),
+        ("qemu:web", "-uuid 1", "qemu:1", False),
+        ("qemu-kvm", "-uuid 1 -incoming file:/saved", "qemu:1", False),
+        ("qemu-img", "-uuid 1 -incoming defer", "", False),
+    ],
+)
+def test_the_target_of_a_migration_is_known_by_its_command_line(comm, line, guest, incoming):
+    assert Process.of(comm, line.split()) == Process(comm, guest, incoming)

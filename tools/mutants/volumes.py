@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Leases for the volumes of a group that is active on several nodes."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+SIDE, LVM, GUEST = (f"tests/vm/test_{name}.py" for name in ("14_volumes", "61_volumes", "62_migration"))
+
+MUTANTS = (
+    Mutant(
+        "volumes-meet",
+        "Volumes of one group are used side by side.",
+        "enforcer/cluster/claims.py",
+        "return extents.overlap(lease.extents, claim.extents)",
+        "return True",
+        f"{SIDE}::test_volumes_of_one_group_are_used_side_by_side",
+    ),
+    Mutant(
+        "volumes-by-name-only",
+        "No sector is written by two nodes, whatever the volumes are called.",
+        "enforcer/cluster/claims.py",
+        "return extents.overlap(lease.extents, claim.extents)",
+        "return False",
+        f"{LVM}::test_no_sector_is_written_by_two_nodes",
+    ),
+    Mutant(
+        "volumes-changed-at-once",
+        "No change of a group's metadata is lost.",
+        "enforcer/cluster/claims.py",
+        "return not lease.mode.compatible(claim.mode)",
+        'return one.path != ("vg",) and not lease.mode.compatible(claim.mode)',
+        f"{LVM}::test_no_change_of_metadata_is_lost[12]",
+    ),
+    Mutant(
+        "volumes-refusal-forgotten",
+        "A command that was refused once stays refused.",
+        "bpf/gate.h",
+        "return start_ns && *start_ns == task_start_ns();",
+        "return start_ns && !*start_ns;",
+        f"{LVM}::test_a_command_that_was_refused_once_stays_refused",
+    ),
+    Mutant(
+        "volumes-not-compared",
+        "An old map is not written through.",
+        "enforcer/workflow/requests/volume_uses.py",
+        "check=check",
+        "check=None",
+        f"{LVM}::test_an_old_map_is_not_written_through",
+    ),
+    Mutant(
+        "volumes-take-the-disk",
+        "Activating takes no lease.",
+        "enforcer/workflow/requests/volume_tables.py",
+        "request.volume = Load.of(",
+        "Load.of(",
+        f"{LVM}::test_activating_takes_and_writes_nothing",
+    ),
+    Mutant(
+        "volumes-reloaded-unasked",
+        "A map in use gets no table while the daemon is dead.",
+        "bpf/gate.h",
+        "answer == NO_ANSWER ? unanswered_table() : 0",
+        "0",
+        f"{LVM}::test_a_map_in_use_gets_no_table_that_nobody_has_judged",
+    ),
+    Mutant(
+        "volumes-heir-for-all",
+        "A hand-over lets only the guest write.",
+        "enforcer/workflow/leasing/holdings.py",
+        "self.lease.handover is not None or ",
+        "",
+        f"{GUEST}::test_a_guest_that_moves_has_one_writer[always-writable]",
+    ),
+    Mutant(
+        "volumes-heir-outlives-boot",
+        "A hand-over is for one boot of the heir.",
+        "enforcer/model/lease.py",
+        "(self.node, self.boot_id) == (holder.node, holder.boot_id)",
+        "self.node == holder.node",
+        f"{GUEST}::test_a_handover_by_hand_is_for_one_program_in_one_boot",
+    ),
+    Mutant(
+        "volumes-dead-heir-frees",
+        "A node that dies in a hand-over frees nothing.",
+        "enforcer/cluster/claims.py",
+        "    return held.liveness in (Liveness.FENCED,",
+        "    gone = held.lease.handover is not None and held.liveness is Liveness.STRANDED\n    return gone or held.liveness in (Liveness.FENCED,",
+        f"{GUEST}::test_a_death_in_a_migration_frees_nothing[target-taken]",
+    ),
+)
