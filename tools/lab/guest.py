@@ -54,7 +54,8 @@ class Guest:
         node.put("/run/counter.bin", self._firmware)
         disk = f"host_device,node-name=d,filename=/dev/{self._group.name}/disk,cache.direct=on"
         return (
-            "qemu-system-x86_64 -nodefaults -display none -M isapc -m 2 -accel tcg,tb-size=8 -bios /run/counter.bin"
+            "qemu-system-x86_64 -nodefaults -display none -M pc,acpi=off,smm=off -cpu 486 -m 2"
+            " -accel tcg,tb-size=8 -bios /run/counter.bin"
             f" -uuid {uuid} -qmp unix:/run/guest.qmp,server=on,wait=off -device ide-hd,bus=ide.0,drive=d"
             f" -blockdev {disk},auto-read-only={'on' if self._by_itself else 'off'}"
             + (f" -incoming {self._address(node)}" if incoming else "")

@@ -271,8 +271,8 @@ DEAD_MUTANTS = (
         "adopted-anew",
         "A restarted daemon takes its leases up again under the tokens that they had.",
         "enforcer/cluster/etcd/store.py",
-        "                        token=s.lease.token,\n",
-        "                        token=None,\n",
+        "replace(s.lease, holder=self.holder)",
+        "replace(s.lease, holder=self.holder, token=0)",
         f"{DEAD}::test_the_restarted_daemon_adopts_the_lease_with_its_token",
     ),
 )

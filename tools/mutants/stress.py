@@ -125,8 +125,8 @@ OUTAGE_MUTANTS = (
         "outage-takes-anew",
         "After an outage of the daemon the lease is re-adopted with the same token.",
         "enforcer/cluster/etcd/store.py",
-        "                        token=s.lease.token,\n",
-        "                        token=None,\n",
+        "replace(s.lease, holder=self.holder)",
+        "replace(s.lease, holder=self.holder, token=0)",
         f"{OUTAGES}::test_no_mount_is_disturbed_and_the_token_stays",
     ),
     Mutant(

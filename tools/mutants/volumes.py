@@ -85,7 +85,8 @@ MUTANTS = (
         "A node that dies in a hand-over frees nothing.",
         "enforcer/cluster/claims.py",
         "    return held.liveness in (Liveness.FENCED,",
-        "    gone = held.lease.handover is not None and held.liveness is Liveness.STRANDED\n    return gone or held.liveness in (Liveness.FENCED,",
+        "    gone = held.lease.handover is not None and held.liveness is Liveness.STRANDED\n"
+        "    return gone or held.liveness in (Liveness.FENCED,",
         f"{GUEST}::test_a_death_in_a_migration_frees_nothing[target-taken]",
     ),
 )

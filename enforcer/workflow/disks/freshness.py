@@ -96,9 +96,9 @@ class Freshness:
 
     def _perhaps_cached(self, devices: Sequence[Device]) -> list[Device]:
         """Without volumes that nobody has open. They have no cache, and LVM cannot remove one while we have it open."""
-        found = []
+        cached = []
         for device in devices:
             with contextlib.suppress(OSError):
                 if not volume_name(device) or dmtable.open_count(self._disks, device.dev):
-                    found.append(device)
-        return found
+                    cached.append(device)
+        return cached

@@ -27,7 +27,7 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.resource import Device, ResourceId
-from enforcer.model.volumes import is_volume
+from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, marks, medium, ocfs2
 from enforcer.storage.vetoes.local import Local
@@ -169,6 +169,8 @@ class Vetoes:
 
     def _in_use(self, device: Device, wanted: Collection[ResourceId]) -> bool:
         """True for another part of the LUN that we use. All opens of what is wanted itself still wait for a verdict."""
+        if device.start is not None and all(is_volume(r) or is_change(r) for r in wanted):
+            return False  # a disk of their group, which only LVM has open
         return self._uses.busy(device.dev) and not all(r in wanted for r in device.resources)
 
     def _read(self, paths: list[Device], here: Callable[[], Local]) -> tuple[Device, tuple[Mark, ...]]:

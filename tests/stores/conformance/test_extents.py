@@ -74,6 +74,9 @@ def test_a_volume_whose_lease_names_no_sectors_may_lie_anywhere_on_its_disk(clus
 
 
 def test_only_the_heir_gets_a_lease_beside_the_source(store):
+    if store.kind == "sqlite":
+        pytest.skip("it serves one node, so no source is live")
+
     async def scenario(c):
         one, two, three = [await c.boot(f"node-{n}") for n in (1, 2, 3)]
         x = ("a/lv-x", "0+8", Mode.EX)
