@@ -15,7 +15,7 @@ from tools.lab.guest import UUID, Guest
 pytestmark = pytest.mark.full
 KINDS = pytest.mark.parametrize("by_itself", [True, False], ids=["auto-read-only", "always-writable"])
 DD = "dd if=/dev/zero of=/dev/vg/disk count=1 conv=notrunc,fsync"
-HOLD = "exec dd of=/dev/vg/disk conv=notrunc if=<(sleep 900)"
+HOLD = "mkfifo /run/silent; exec dd of=/dev/vg/disk conv=notrunc <>/run/silent"
 
 
 def handovers(vg):
