@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
@@ -50,6 +50,7 @@ class Court:
     fences: Fences | None = None
     runs: Any = None
     clearing: Any = None
+    volumes: Callable[[Agreement], VolumeStages] = lambda _: VolumeStages()
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
@@ -85,13 +86,14 @@ class Court:
         node = self.node
         consent = Consent(self.view, node.leases)
         fencings = ManagerFencings(self.view, node.store, ME.node)
+        agreement = Agreement(consent, LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences))
         return Judge(
             Resolver(node.devices, node.leases, node.tables, node.disks),
             PartitionStage(node.leases, node.disks),
             PolicyStage(node.current, node.devices),
             LeaseMode(node.tables, node.disks),
-            Agreement(consent, LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences)),
-            VolumeStages(),
+            agreement,
+            self.volumes(agreement),
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

@@ -19,7 +19,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model import clock
 from enforcer.model.errors import LeaseLost, StoreUnavailable
-from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.policy.rules import Defaults, Match, Policy, Rule
 from enforcer.storage.system import SystemDevices
@@ -102,10 +102,10 @@ class Store:
         if self.during:
             await self.during(call + " done")
 
-    def hold(self, resource: ResourceId, holder: Holder = OTHER, mode: Mode = Mode.EX) -> Lease:
+    def hold(self, resource: ResourceId, holder: Holder = OTHER, mode: Mode = Mode.EX, **terms: Any) -> Lease:
         """A record that comes from elsewhere, or of which our process was never told."""
         self.token += 1
-        lease = Lease(resource, mode, holder, self.token, "2026-01-01T00:00:00Z")
+        lease = Lease(resource, mode, holder, self.token, "2026-01-01T00:00:00Z", **terms)
         self.records[resource, holder.node] = lease
         return lease
 
@@ -129,8 +129,8 @@ class Store:
         fresh = ruling.fresh(self.told)
         if ruling.held_token is None:
             self.token += 1
-            for resource, mode in ruling.wanted.items():
-                self.records[resource, ME.node] = Lease(resource, mode, ME, self.token, "", facts=dict(facts))
+            for lease in ruling.leases(self.token, "", Guarantee.NONE, dict(facts)):
+                self.records[lease.resource, ME.node] = lease
         leases = tuple(self.records[resource, ME.node] for resource in ruling.wanted)
         try:
             await self._answer("acquire")

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Uses, tables and hand-overs of logical volumes that have leases of their own."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from lab_node import run
+from lab_volumes import Shared, X, Y, resource, volume
+
+from enforcer.kernel.abi import GuardState
+from enforcer.model.resource import ResourceId
+
+
+@pytest.fixture
+def vg(court, monkeypatch):
+    shared = Shared(court, monkeypatch)
+    shared.activate(X, 100, 10)
+    shared.activate(Y, 200, 10)
+    return shared
+
+
+def test_a_table_takes_a_lease_only_if_the_volume_is_in_use(vg):
+    async def scenario():
+        vg.written["x"] = 100, 20
+        assert (await vg.load(X, 100, 20)).carrier and not vg.node.store.records
+        await vg.use(Y)
+        vg.written["y"] = 200, 20
+        assert (await vg.load(Y, 200, 20)).token and vg.leased("y") == ((200, 20),)
+
+    run(scenario())
+
+
+def test_an_unguarded_volume_that_grows_onto_a_guarded_disk_in_use_needs_its_lease(vg):
+    local = ResourceId("local-1", resource("x").path)
+    vg.node.add(replace(volume(X, 100, 10), resources=(local,), aliases=(), extents=((local, ((100, 10),)),)))
+    vg.node.count(X, uses=1)
+    assert vg.node.state(X) is GuardState.UNGUARDED
+    assert run(vg.load(X, 100, 10)).token
