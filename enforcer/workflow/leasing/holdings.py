@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from enforcer.model.extents import union, within
 from enforcer.model.index import Index
 from enforcer.model.lease import Claim, Denied, Granted, Handover, Lease, Standing
-from enforcer.model.lifecycle import Action, Event, Phase, State, step
+from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, step
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.workflow.disks.grips import Grip, Hold
@@ -77,7 +77,10 @@ class Holdings(dict[ResourceId, Held]):
         elif held is not None:
             held.life = life
             if lease is not None:
-                fresh, held.unsaid = Action.FRESHEN in actions, False
+                fresh = Action.FRESHEN in actions
+                # sectors that were granted too late for their request: no map was compared for them
+                held.unsaid = isinstance(event, Stored) and grows(held.lease, lease)
+                lease = replace(lease, extents=held.lease.extents) if held.unsaid else lease
                 held.lease = replace(lease, mode=mode_known(held.lease.mode, lease.mode, fresh=fresh))
         elif lease is not None:
             self[resource] = Held(lease, life)
@@ -118,6 +121,12 @@ class Holdings(dict[ResourceId, Held]):
         """These were granted anew for somebody who is not permitted to use them."""
         for resource in granted:
             self[resource].refused = True
+
+
+def grows(before: Lease, after: Lease) -> bool:
+    """True if the lease of a volume has got more sectors, and has lost none."""
+    named = is_volume(before.resource) and bool(before.extents)
+    return named and before.extents != after.extents and within(before.extents, after.extents)
 
 
 def mode_known(before: Mode, stored: Mode, *, fresh: bool) -> Mode:

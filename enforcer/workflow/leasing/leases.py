@@ -35,7 +35,7 @@ from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
-from enforcer.workflow.leasing.holdings import Held, Holdings, forgetful
+from enforcer.workflow.leasing.holdings import Held, Holdings, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.lun_locks import Turns
 from enforcer.workflow.leasing.others_leases import OnLun, OthersLeases
@@ -226,9 +226,11 @@ class Leases:
             before = self._held.get(lease.resource)
             new.update((lease.resource,) if before is None else ())
             alone = not late and self._sharing.converts(lease.resource, want)  # others wrote, and the caller waits
-            idle = before is None or alone or self._idle(lease.resource, before)
+            # whoever comes must ask until the map has passed the check, also if the lease was live before
+            anew = alone or (want.check is not None and before is not None and grows(before.lease, lease))
+            idle = before is None or anew or self._idle(lease.resource, before)
             reserves = lease.guarantee is Guarantee.RESERVATION
-            event = lifecycle.Granted(lease.token, outcome.fresh or alone, idle, reserves)
+            event = lifecycle.Granted(lease.token, outcome.fresh or anew, idle, reserves)
             actions.update(self._held.happened(lease.resource, event, lease))
         denied = forgetful(outcome) if Action.REFUSE in actions else late
         if denied:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from lab_court import refuses
 from lab_node import run
 from lab_volumes import Shared, X, Y, resource, volume
 
@@ -28,6 +29,25 @@ def test_a_table_takes_a_lease_only_if_the_volume_is_in_use(vg):
         await vg.use(Y)
         vg.written["y"] = 200, 20
         assert (await vg.load(Y, 200, 20)).token and vg.leased("y") == ((200, 20),)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_an_old_map_stays_closed_under_a_lease_that_was_here_before(vg, late):
+    async def scenario():
+        assert (await vg.open(X)).token
+        vg.node.add(volume(X, 100, 50))
+        if late:
+            vg.node.store.loses["acquire"] = 1
+            assert refuses(await vg.open(X))
+            await vg.node.leases.refresh()
+            assert vg.node.state(X) is not GuardState.LIVE
+        for _ in range(2):
+            assert "older than its group" in (await vg.open(X)).reason
+            assert vg.node.state(X) is not GuardState.LIVE
+        vg.written["x"] = 100, 50
+        assert (await vg.open(X)).token and vg.node.state(X) is GuardState.LIVE
 
     run(scenario())
 
