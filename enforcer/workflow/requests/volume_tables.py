@@ -77,6 +77,9 @@ class VolumeTables:
         request.want = parts.leases.as_held(known.device if known else load.coming)
         verdict = await self._agreement.possible(request)
         verdict = verdict or await self._agreement.reach(request, partial(is_leaving, request))
-        if verdict.effect is Effect.PERMIT:
-            parts.devices.expect(request.permit_number, load.coming)
+        if verdict.effect is not Effect.PERMIT:
+            return verdict
+        if denied := await parts.old_maps.against_table(load.table):  # another node may have changed it meanwhile
+            return vetoed(request, denied)
+        parts.devices.expect(request.permit_number, load.coming)
         return verdict

@@ -52,6 +52,19 @@ def test_an_old_map_stays_closed_under_a_lease_that_was_here_before(vg, late):
     run(scenario())
 
 
+def test_a_table_that_has_become_old_while_it_waited_for_its_lease_is_refused(vg):
+    async def undone(_call):
+        vg.written["x"] = 100, 10
+
+    async def scenario():
+        await vg.use(X)
+        vg.written["x"], vg.node.store.during = (100, 20), undone
+        verdict = await vg.load(X, 100, 20)
+        assert refuses(verdict) and "older than its group" in verdict.reason
+
+    run(scenario())
+
+
 def test_an_unguarded_volume_that_grows_onto_a_guarded_disk_in_use_needs_its_lease(vg):
     local = ResourceId("local-1", resource("x").path)
     vg.node.add(replace(volume(X, 100, 10), resources=(local,), aliases=(), extents=((local, ((100, 10),)),)))
