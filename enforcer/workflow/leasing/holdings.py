@@ -62,6 +62,7 @@ class Holdings(dict[ResourceId, Held]):
     def __init__(self) -> None:
         super().__init__()
         self.changed: set[ResourceId] = set()  # until that is published
+        self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
         self._by_lun = Index[str, ResourceId]()
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
 
@@ -78,6 +79,7 @@ class Holdings(dict[ResourceId, Held]):
             held.life = life
             if lease is not None:
                 fresh = Action.FRESHEN in actions
+                self.restated += (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover)
                 # sectors that were granted too late for their request: no map was compared for them
                 held.unsaid = isinstance(event, Stored) and grows(held.lease, lease)
                 lease = replace(lease, extents=held.lease.extents) if held.unsaid else lease

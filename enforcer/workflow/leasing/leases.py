@@ -104,6 +104,11 @@ class Leases:
         """What the kernel's counts say of the use of a device."""
         return self._uses
 
+    @property
+    def restated(self) -> int:
+        """Goes up when a lease gets other extents or another hand-over."""
+        return self._held.restated
+
     def held(self) -> list[tuple[Lease, Hold]]:
         """Everything held now."""
         return [(held.lease, held.hold) for held in self._held.values()]

@@ -58,14 +58,15 @@ class Upkeep:
 
     async def run(self) -> None:
         """For ever: a volume that has shrunk or moved in use shall not keep other nodes from its old sectors."""
-        done = -1
+        done = -1, -1
         try:
             while True:
                 await asyncio.sleep(EVERY_S)
                 try:
                     unsettled, self._devices.unsettled = self._devices.unsettled, set()
                     await self._devices.look_at(unsettled)
-                    if (changes := self._devices.changes) != done and await self._fit_all():
+                    changes = self._devices.changes, self._leases.restated
+                    if changes != done and await self._fit_all():
                         done = changes
                 except Exception:
                     log.exception("fitting leases to their devices failed; it is tried again")

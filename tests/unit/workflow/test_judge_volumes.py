@@ -3,15 +3,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 from lab_court import refuses
 from lab_node import run
 from lab_volumes import Shared, X, Y, resource, volume
+from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.resource import ResourceId
+from enforcer.workflow.volumes import upkeep
 
 
 @pytest.fixture
@@ -61,6 +64,22 @@ def test_a_table_that_has_become_old_while_it_waited_for_its_lease_is_refused(vg
         vg.written["x"], vg.node.store.during = (100, 20), undone
         verdict = await vg.load(X, 100, 20)
         assert refuses(verdict) and "older than its group" in verdict.reason
+
+    run(scenario())
+
+
+def test_sectors_that_were_granted_too_late_for_their_table_are_given_back(vg, monkeypatch):
+    monkeypatch.setattr(upkeep, "EVERY_S", 0.001)
+
+    async def scenario():
+        await vg.use(X)
+        running = asyncio.create_task(vg.volumes.run())
+        await asyncio.sleep(0.05)
+        vg.written["x"], vg.node.store.loses["acquire"] = (100, 20), 1
+        assert refuses(await vg.load(X, 100, 20)) and vg.leased("x") == ((100, 20),)
+        await vg.node.leases.refresh()
+        await until(lambda: vg.leased("x") == ((100, 10),))
+        running.cancel()
 
     run(scenario())
 
