@@ -243,6 +243,14 @@ class Devices:
         self._coming.setdefault(coming.dev, {})[request] = coming
         self._judge_anew(coming.dev)
 
+    def stays_unguarded(self, coming: Device) -> bool:
+        """True if a map is not guarded, and would not be with a table that makes it so."""
+        known = self.known.get(coming.dev)
+        if known is None or known.guarding.guarded:
+            return False
+        device = widened(known.device, [coming])
+        return not guards(self._policy.now, device, self.facts(device, device.problem)).guarded
+
     def arrived(self, request: int, dev: DevNum) -> None:
         """The map was looked at after the kernel had taken that table, or after its caller had ended."""
         if self._coming.get(dev, {}).pop(request, None) is not None:

@@ -58,6 +58,8 @@ class VolumeTables:
         unused = request.permit(Source.POLICY, "a volume needs no lease until it is used")
         if load.passive and not parts.maps.disks.exists(dev):
             return unused  # its first table: whoever opens it is judged
+        if load.passive and parts.devices.stays_unguarded(load.coming):
+            return request.permit(Source.POLICY, "the volume is not guarded")
         try:
             if load.passive and not self._in_use(dev):
                 # The guard's entry first, then the count once more: an open at this moment meets one of the two.

@@ -8,12 +8,14 @@ from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_node import run
+from lab_node import SAN, run
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
+from enforcer.model.intent import Effect
 from enforcer.model.resource import ResourceId
+from enforcer.policy.rules import Match, RuleMode
 from enforcer.workflow.volumes import upkeep
 
 
@@ -82,6 +84,14 @@ def test_sectors_that_were_granted_too_late_for_their_table_are_given_back(vg, m
         running.cancel()
 
     run(scenario())
+
+
+def test_a_volume_that_a_rule_exempts_grows_in_use_without_a_lease(vg):
+    vg.court.rules(replace(SAN, id="exempt", mode=RuleMode.OFF, match=Match(device=("lv:vg/x",))), SAN)
+    vg.node.store.hold(resource("x"), extents=((100, 20),))
+    vg.node.count(X, uses=1)
+    vg.written["x"] = 100, 20
+    assert run(vg.load(X, 100, 20)).effect is Effect.PERMIT and not vg.node.store.ours()
 
 
 def test_an_unguarded_volume_that_grows_onto_a_guarded_disk_in_use_needs_its_lease(vg):
