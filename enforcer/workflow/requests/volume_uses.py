@@ -13,7 +13,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import Denied, Holder
 from enforcer.model.resource import Device, DevNum, UseKind
-from enforcer.model.volumes import is_change, lies_on_volumes
+from enforcer.model.volumes import is_change, is_volume, lies_on_volumes
 from enforcer.storage import guests
 from enforcer.storage.lvm.commands import is_command
 from enforcer.workflow.disks.use_counts import running
@@ -88,6 +88,9 @@ class VolumeUses:
         device, pid = request.found.device, request.entry.tgid
         if device is None or not all_live(refusal):
             return False
+        below = {whole for resource in device.resources for whole in resource.wholes()[:-1] if is_volume(whole)}
+        if any(held.lease.resource in below for held in refusal.blocking):
+            return await is_leaving(request, refusal)  # a pool or RAID keeps its lease as long as it is active
         caller = await asyncio.to_thread(guests.process, pid)
         offered = refusal.blocking[0].lease.handover
         if guests.is_qemu(caller.comm):

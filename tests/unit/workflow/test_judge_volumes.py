@@ -15,7 +15,9 @@ from lab_waiting import until
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
 from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import inside
 from enforcer.policy.rules import Match, RuleMode
+from enforcer.storage import guests
 from enforcer.workflow.volumes import upkeep
 
 
@@ -100,3 +102,20 @@ def test_an_unguarded_volume_that_grows_onto_a_guarded_disk_in_use_needs_its_lea
     vg.node.count(X, uses=1)
     assert vg.node.state(X) is GuardState.UNGUARDED
     assert run(vg.load(X, 100, 10)).token
+
+
+@pytest.mark.parametrize("thin", [False, True])
+def test_an_incoming_guest_waits_for_its_volume_but_not_for_a_pool(vg, monkeypatch, thin):
+    monkeypatch.setattr(guests, "process", lambda _pid: guests.Process("kvm", "qemu:1", incoming=True))
+    monkeypatch.setattr(guests, "has_open", lambda *_: True)
+    if thin:
+        in_pool = inside(resource("x"), "lv-pool")
+        vg.node.add(replace(volume(X, 100, 10), resources=(in_pool,), extents=((in_pool, ((100, 10),)),)))
+    vg.node.store.hold(resource("x"), extents=((100, 10),))
+
+    async def closed(_call):
+        if vg.node.store.calls.count("acquire") == 2:
+            vg.node.store.records.clear()
+
+    vg.node.store.during = closed
+    assert refuses(run(vg.open(X, comm=b"kvm"))) is thin
