@@ -127,12 +127,13 @@ class Ruling:
     claims: Mapping[ResourceId, Claim] = field(default_factory=dict)  # ``wanted``, with extents and hand-overs
 
     def leases(self, token: int, since: str, guarantee: Guarantee, facts: Mapping[str, str]) -> tuple[Lease, ...]:
-        """The records of a grant. A lease that only gets other extents is still for the use that began back then."""
+        """The records of a grant. A lease that only gets other terms is still for the use that began back then."""
         found = []
         for resource, claim in self.claims.items():
             lease = Lease(resource, claim.mode, self.me, token, since, guarantee, facts, claim.extents, claim.handover)
             before = self.mine.get(resource)
-            if before is not None and before.mode is claim.mode and before.extents != claim.extents:
+            restated = before is not None and (before.extents, before.handover) != (claim.extents, claim.handover)
+            if before is not None and before.mode is claim.mode and restated:
                 lease = replace(lease, since=before.since, facts=before.facts)
             found.append(lease)
         return tuple(found)

@@ -8,12 +8,13 @@ from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_node import SAN, run
+from lab_node import ME, OTHER, SAN, run
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.intent import Effect
+from enforcer.model.lease import Handover
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import inside
 from enforcer.policy.rules import Match, RuleMode
@@ -119,3 +120,14 @@ def test_an_incoming_guest_waits_for_its_volume_but_not_for_a_pool(vg, monkeypat
 
     vg.node.store.during = closed
     assert refuses(run(vg.open(X, comm=b"kvm"))) is thin
+
+
+def test_volumes_that_are_handed_over_together_keep_their_names(vg):
+    async def scenario():
+        await vg.use(X)
+        await vg.use(Y)
+        await vg.volumes.handovers.offer([resource("x"), resource("y")], Handover(OTHER.node, OTHER.boot_id, "qemu:1"))
+
+    run(scenario())
+    leases = [vg.node.store.records[resource(name), ME.node] for name in "xy"]
+    assert [lease.facts["volume"] for lease in leases if lease.handover] == ["vg/x", "vg/y"]
