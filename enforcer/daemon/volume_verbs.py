@@ -65,6 +65,8 @@ class VolumeVerbs:
     async def handover(self, request: Mapping[str, object]) -> Answer:
         """Let the same program on another node open a volume that is in use here."""
         name, node = _word(request, "volume"), _word(request, "to")
+        if name.lower().startswith("vg:"):  # every volume of the group has this alias
+            raise UsageError(f"{name} is a group; name one volume as GROUP/VOLUME", hint=f"enforcer who {name}")
         wanted = {name, "lv:" + re.sub(r"(?i)^lv:", "", name)}
         devices = (known.device for known in self._parts.devices.known.values())
         device = next((d for d in devices if lies_on_volumes(d) and wanted & set(d.aliases)), None)

@@ -13,8 +13,9 @@ from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
+from enforcer.model.errors import UsageError
 from enforcer.model.intent import Effect
-from enforcer.model.lease import Handover
+from enforcer.model.lease import Handover, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import inside
 from enforcer.policy.rules import Match, RuleMode
@@ -131,3 +132,15 @@ def test_volumes_that_are_handed_over_together_keep_their_names(vg):
     run(scenario())
     leases = [vg.node.store.records[resource(name), ME.node] for name in "xy"]
     assert [lease.facts["volume"] for lease in leases if lease.handover] == ["vg/x", "vg/y"]
+
+
+@pytest.mark.parametrize("name", ["vg:vg", "VG:vg"])
+def test_a_group_is_not_handed_over_as_if_it_were_its_first_volume(vg, name):
+    async def scenario():
+        vg.node.store.seen = (NodeRecord(OTHER, "", (), True),)
+        await vg.use(X)
+        with pytest.raises(UsageError, match="is a group"):
+            await vg.volumes.verbs.handover({"volume": name, "to": OTHER.node})
+        assert (await vg.volumes.verbs.handover({"volume": "vg/x", "to": OTHER.node}))["volume"] == "vg/x"
+
+    run(scenario())
