@@ -22,7 +22,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.disk_facts import Published
 from enforcer.model.index import Index
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.model.volumes import METADATA, around, is_change, lies_on_volumes
+from enforcer.model.volumes import around, is_change, lies_on_volumes
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.loops import against_loops
 from enforcer.policy.rules import RuleMode
@@ -388,8 +388,8 @@ class Devices:
         """Devices whose uses keep the lease of ``resource``."""
         grips = self.table.grips
         if is_change(resource) and resource in grips:  # one command took all of them, and has some of the disks open
-            same = (r for r, grip in grips.items() if grip.token == grips[resource].token)
-            return [dev for r in same if r.path[-1:] == (METADATA,) for dev in self._exactly.of(around(r))]
+            same = (r for r in self.table.metadata if grips[r].token == grips[resource].token)
+            return [dev for r in same for dev in self._exactly.of(around(r))]
         return [
             dev
             for dev in self._inside.of(resource)

@@ -26,6 +26,7 @@ class GuardTable:
         self._tables, self._policy, self._deadline = tables, policy, deadline
         self.scratch = Scratch()
         self.grips: dict[ResourceId, Grip] = {}
+        self.metadata: set[ResourceId] = set()  # of ``grips``, the metadata of groups
         self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
 
@@ -39,8 +40,10 @@ class GuardTable:
                 changed.add(resource)
             if grip is None:
                 self.grips.pop(resource, None)
+                self.metadata.discard(resource)
             else:
                 self.grips[resource] = grip
+                self.metadata.update([resource] if resource.path[-1:] == (METADATA,) else [])
         for lun, resources in others.items():
             if differ := self._others.get(lun, _NOTHING).all.symmetric_difference(resources):
                 changed |= differ

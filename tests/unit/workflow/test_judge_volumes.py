@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_node import ME, OTHER, SAN, run
+from lab_node import ME, OTHER, SAN, SECOND, B, run
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
@@ -17,9 +17,10 @@ from enforcer.model.errors import UsageError
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Handover, NodeRecord
 from enforcer.model.resource import ResourceId
-from enforcer.model.volumes import inside
+from enforcer.model.volumes import CHANGE, METADATA, inside
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import guests
+from enforcer.workflow.disks.grips import Grip, Hold
 from enforcer.workflow.volumes import upkeep
 
 
@@ -144,3 +145,20 @@ def test_a_group_is_not_handed_over_as_if_it_were_its_first_volume(vg, name):
         assert (await vg.volumes.verbs.handover({"volume": "vg/x", "to": OTHER.node}))["volume"] == "vg/x"
 
     run(scenario())
+
+
+def test_the_leases_of_a_command_that_names_many_volumes_are_not_each_compared_with_all(vg):
+    class Counted(Grip):
+        looks = 0
+
+        def __getattribute__(self, name):
+            Counted.looks += 1
+            return super().__getattribute__(name)
+
+    named = [inside(B, f"lv-{number}", CHANGE) for number in range(200)]
+    vg.node.devices.set_grips(dict.fromkeys((inside(B, METADATA), *named), Counted(Hold.LIVE, 7)))
+    Counted.looks = 0
+    assert all(vg.node.devices.counted_for(each) == [SECOND] for each in named)
+    assert Counted.looks < 10 * len(named)
+    vg.node.devices.set_grips({inside(B, METADATA): None})
+    assert vg.node.devices.counted_for(named[0]) == []
