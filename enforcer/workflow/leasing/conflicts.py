@@ -40,14 +40,17 @@ class Conflicts:
         self.known: tuple[DoubleUse, ...] = ()
 
     def found(self, device: Device, denied: Denied) -> None:
-        """A use here of what others hold, found in this round."""
-        for resource in device.resources:
+        """A use here of what others hold, found in this round.
+
+        If only the sectors are the same, it is told under the name of the other node's lease: that node knows no other.
+        """
+        theirs = (held.lease.resource for held in denied.blocking)
+        for resource in (*device.resources, *(r for r in theirs if not any(map(r.meets, device.resources)))):
             holders = tuple(
                 dict.fromkeys(b.lease.holder.node for b in denied.blocking if b.lease.resource.meets(resource))
             )
             if holders:
-                says = f"{device.name} is {device.in_use or 'in use'}"
-                self._mine[resource] = DoubleUse(self._me.node, self._me.boot_id, resource, says, holders)
+                self._mine[resource] = DoubleUse(self._me.node, self._me.boot_id, resource, _says(device), holders)
 
     def begin(self) -> None:
         """A round begins: what is not found again is over."""
@@ -55,8 +58,9 @@ class Conflicts:
 
     def unclear(self, device: Device, denied: Denied) -> None:
         """The device is in use here without a lease, and nobody says who has it: a conflict known before goes on."""
-        self._mine.update({r: use for r, use in self._before.items() if r in device.resources})
-        sentence = f"{device.name} is {device.in_use or 'in use'} here, and {denied.reason}"
+        says = _says(device)
+        self._mine.update({r: use for r, use in self._before.items() if r in device.resources or use.says == says})
+        sentence = f"{says} here, and {denied.reason}"
         if sentence not in self.warnings:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence)
@@ -112,3 +116,7 @@ class Conflicts:
                 self.warnings.remove(sentence)
             log.warning("over: %s", sentence)
             self._notice("conflict-over", sentence)
+
+
+def _says(device: Device) -> str:
+    return f"{device.name} is {device.in_use or 'in use'}"

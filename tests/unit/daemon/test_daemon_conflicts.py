@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from lab_node import ME, OTHER, SECOND, B, Node, run
 from lab_reconciling import Round
+from lab_volumes import X, resource, volume
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.view import NoCluster, Opinion, Stance, Use
@@ -94,6 +95,21 @@ def test_a_counted_use_is_a_conflict_in_every_round(turn: Turn) -> None:
     turn.node.count(SECOND, uses=1)
     run(turn.go(6))
     assert turn.wall.posts == 1 and turn.kinds == ["conflict"]
+
+
+def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn: Turn) -> None:
+    async def silence(call: str) -> None:
+        if call == "acquire":
+            raise StoreUnavailable("the lease store did not answer")
+
+    turn.node.add(volume(X, 100, 10))
+    turn.node.store.hold(resource("y"), extents=((105, 10),))
+    turn.node.count(X, uses=1)
+    run(turn.go(3))
+    assert [(use.resource, use.holders) for use in turn.wall.mine] == [(resource("y"), ("node-2",))]
+    turn.node.store.during = silence
+    run(turn.go(2))
+    assert turn.wall.mine and "conflict-over" not in turn.kinds
 
 
 def test_the_holder_hears_of_it_and_shouts_too(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:
