@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from enforcer.model.errors import EnforcerError
@@ -120,6 +120,9 @@ def _group(name: str, body: Section) -> Group:
         others = frozenset(each for part in parts for each in _named(part) if each in written and each not in disks)
         visible = '"VISIBLE"' in volume["status"] and _kind(parts[0]) != "snapshot"
         volumes[key] = Volume(key, _uuid(volume), visible, _kind(parts[0]), tuple(segments), others)
+    in_snapshots = frozenset(each for v in volumes.values() if v.kind == "snapshot" for each in v.made_of)
+    for key in in_snapshots:  # the text hides the store of a snapshot, and lvs shows the snapshot by its name
+        volumes[key] = replace(volumes[key], visible=True)
     return Group(
         name,
         _uuid(body),
@@ -127,7 +130,7 @@ def _group(name: str, body: Section) -> Group:
         frozenset(uuid for uuid, _ in disks.values()),
         volumes,
         {volume.uuid: volume for volume in volumes.values()},
-        frozenset(each for volume in volumes.values() if volume.kind == "snapshot" for each in volume.made_of),
+        in_snapshots,
     )
 
 

@@ -89,6 +89,13 @@ def test_extents_count_from_the_start_of_the_lun_and_an_unknown_table_takes_the_
     assert tables.extents_on(table("0 10 delay 8:0 100 5"), A, (1000, 900)) == ((1000, 900),)
 
 
+def test_a_snapshot_is_visible_under_the_name_of_its_store():
+    hidden = TEXT
+    for name in (b"cow", b"data"):  # as LVM writes them
+        hidden = hidden.replace(name + b'-id"\nstatus = ["READ", "VISIBLE"]', name + b'-id"\nstatus = ["READ"]')
+    assert [name for name, each in metadata.parse(hidden).volumes.items() if not each.visible] == ["snapshot0", "data"]
+
+
 def test_a_thin_volume_is_made_of_its_pool():
     assert [part.name for part in GROUP.parts(GROUP.volumes["thin"])] == ["thin", "pool", "data"]
 
