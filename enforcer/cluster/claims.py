@@ -127,14 +127,18 @@ class Ruling:
     claims: Mapping[ResourceId, Claim] = field(default_factory=dict)  # ``wanted``, with extents and hand-overs
 
     def leases(self, token: int, since: str, guarantee: Guarantee, facts: Mapping[str, str]) -> tuple[Lease, ...]:
-        """The records of a grant. A lease that only gets other terms is still for the use that began back then."""
+        """The records of a grant. A lease that only gets other terms is still for the use that began back then.
+
+        But ``since`` begins anew before and after a hand-over. Otherwise the audit logs would show an overlap.
+        """
         found = []
         for resource, claim in self.claims.items():
             lease = Lease(resource, claim.mode, self.me, token, since, guarantee, facts, claim.extents, claim.handover)
             before = self.mine.get(resource)
             restated = before is not None and (before.extents, before.handover) != (claim.extents, claim.handover)
             if before is not None and before.mode is claim.mode and restated:
-                lease = replace(lease, since=before.since, facts=before.facts)
+                began = before.since if before.handover == claim.handover else since
+                lease = replace(lease, since=began, facts=before.facts)
             found.append(lease)
         return tuple(found)
 

@@ -128,11 +128,14 @@ def test_volumes_that_are_handed_over_together_keep_their_names(vg):
     async def scenario():
         await vg.use(X)
         await vg.use(Y)
+        records = vg.node.store.records
+        records.update({key: replace(lease, since="before") for key, lease in records.items()})
         await vg.volumes.handovers.offer([resource("x"), resource("y")], Handover(OTHER.node, OTHER.boot_id, "qemu:1"))
 
     run(scenario())
     leases = [vg.node.store.records[resource(name), ME.node] for name in "xy"]
     assert [lease.facts["volume"] for lease in leases if lease.handover] == ["vg/x", "vg/y"]
+    assert "before" not in {lease.since for lease in leases}, "the audit logs tell a hand-over from what came before"
 
 
 @pytest.mark.parametrize("name", ["vg:vg", "VG:vg"])
