@@ -65,6 +65,7 @@ def run_released(cluster: Cluster, node: Node, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "compileall", "-q", variants.released(tmp_path) / "enforcer"], check=True)
     node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", tmp_path, "enforcer"]))
     cluster.stop_daemon(node)
+    node.run(f"sed -i /^protect/d {SETTINGS}", check=True)  # it does not know this key
     daemon = f"{sys.executable} -m enforcer.daemon.main"
     node.run(f"mkdir /run/old; tar -xf /run/old.tar -C /run/old; cd {CHECKOUT}; {daemon} --detach", check=True)
     cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {daemon} >>/run/enforcerd.log 2>&1"))

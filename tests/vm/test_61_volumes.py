@@ -191,6 +191,17 @@ def test_what_was_active_and_mounted_before_the_gate_takes_only_its_volume(vg, c
     assert not [r for r in cluster.records(one) if r["kind"] == "conflict"]
 
 
+def test_an_old_map_that_was_in_use_before_the_gate_is_a_conflict_on_both_nodes(vg, cluster, one, two):
+    vg.make("x")
+    vg.works(two, "lvremove -qy vg/x && lvcreate -qy -L 8M -n z vg $A")
+    vg.works(two, "mkfs.ext4 -qF /dev/vg/z && mount /dev/vg/z /run/m")
+    vg.works(one, GATE_DOWN)
+    one.spawn("exec sleep 900 3<>/dev/mapper/vg-x")
+    restart(cluster, one)
+    for node in cluster.nodes:
+        pace.until(30, lambda n=node: any(r["kind"] == "conflict" for r in cluster.records(n)), "no conflict is told")
+
+
 def test_a_group_on_a_partition_of_a_multipath_map(vg, cluster, one, two):
     for node in cluster.nodes:
         paths = " ".join(f"{path} 1000" for path in node.paths(cluster.twin))
