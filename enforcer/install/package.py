@@ -14,12 +14,13 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.install import layout
 from enforcer.install.node import Root
-from enforcer.install.units import NOT_REQUIRES, has_systemd, requiring
+from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.kernel import program
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
+from enforcer.policy import parse
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
@@ -41,11 +42,23 @@ def configure() -> None:
             Path(page).unlink(missing_ok=True)  # "make install" has left it, and man(1) would show it
     if ("wrote", layout.SETTINGS) in root.done:
         _say("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
-    # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
-    restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)] if has_systemd() else []
+    restarted = _restart_all() if has_systemd() else True
     if _OF_MAKE_INSTALL.is_dir():
-        when = "now" if all(restarted) else "once all services are restarted"
+        when = "now" if restarted else "once all services are restarted"
         _say(f"you can remove {_OF_MAKE_INSTALL} {when}, unless a program of yours uses it")
+
+
+def _restart_all() -> bool:
+    """Only if they would start again: without its keeper, a node loses its session."""
+    try:
+        parse.load(settings.load().paths.policy_dirs)
+    except EnforcerError as error:
+        _say(f"no service was restarted, because of a mistake in a file:\n{error}")
+        _say(f"mend it, and then run: {RESTART}")
+        return False
+    # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
+    restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)]
+    return all(restarted)
 
 
 def _restart(unit: str) -> bool:

@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 NOT_REQUIRES = "require enforcer-prepare@ instead (docs/installing.md), and run systemctl daemon-reload"
+RESTART = "for unit in enforcer-revoker enforcer-keeper enforcerd; do systemctl try-restart $unit; done"
 
 
 def has_systemd() -> bool:

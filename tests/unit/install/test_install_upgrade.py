@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the package does to the services that run. Nothing of this machine is touched: systemctl is a script."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from enforcer import settings
+from enforcer.install import layout, package
+from enforcer.install.node import Root
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A node whose settings and policy are in order. ``called`` lists what systemctl was told."""
+    (tmp_path / "policy.d").mkdir()
+    (tmp_path / "enforcer.toml").write_text(f'[paths]\npolicy_dirs = ["{tmp_path}/policy.d"]\n')
+    (tmp_path / "called").touch()
+    (tmp_path / "systemctl").write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/called\n')
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(settings, "DEFAULT_PATH", str(tmp_path / "enforcer.toml"))
+    monkeypatch.setattr(package, "Root", lambda _top: Root(tmp_path / "root"))
+    monkeypatch.setattr(package, "has_systemd", lambda: True)
+    monkeypatch.setattr(layout, "shipped", lambda _prefix: {})
+    return tmp_path
+
+
+def restarted(node: Path) -> list[str]:
+    return [line.split()[1] for line in (node / "called").read_text().splitlines() if line.startswith("try-restart")]
+
+
+def test_the_services_are_restarted_one_after_the_other(node: Path) -> None:
+    package.configure()
+    assert restarted(node) == ["enforcer-revoker.service", "enforcer-keeper.service", "enforcerd.service"]
+
+
+@pytest.mark.parametrize("file", ["enforcer.toml", "policy.d/10-site.toml"])
+def test_a_mistake_in_a_file_leaves_the_old_services_running(
+    node: Path, file: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The new ones would stay down. Without a keeper the node loses its session, and cuts itself off its disks."""
+    (node / file).write_text("[half edited\n")
+    package.configure()
+    said = capsys.readouterr().err
+    assert restarted(node) == []
+    assert f"{file}:1" in said and "try-restart" in said
