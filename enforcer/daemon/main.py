@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from enforcer.settings import Settings
+    from enforcer.settings import Paths
 
 
 def parser() -> Parser:
@@ -75,15 +75,15 @@ def _lock(run_dir: Path) -> int:
     return descriptor
 
 
-def _detach(chosen: Settings) -> int:
+def _detach(paths: Paths) -> int:
     import syslog
     from pathlib import Path
 
     from enforcer.kernel import program
 
-    lock = _lock(Path(chosen.paths.run_dir))
+    lock = _lock(Path(paths.run_dir))
     try:
-        there = program.remove_pins(Path(chosen.paths.bpffs))
+        there = program.remove_pins(Path(paths.bpffs))
     finally:
         os.close(lock)
     if there:
@@ -102,11 +102,11 @@ def _run(options: Namespace) -> int:
         from pathlib import Path
 
         from enforcer import settings
+    if options.detach:
+        return _detach(settings.paths_for_repair(options.config))
     chosen = settings.load(options.config)
     if options.policy:
         chosen = replace(chosen, paths=replace(chosen.paths, policy_dirs=tuple(str(p) for p in options.policy)))
-    if options.detach:
-        return _detach(chosen)
     switch = kernel_switch(Path("/proc/cmdline").read_text())
     if switch == "off":
         print("enforcerd: the kernel command line says enforcer=off, so nothing is enforced")

@@ -64,6 +64,7 @@ __all__ = [
     "listing",
     "load",
     "parse",
+    "paths_for_repair",
 ]
 
 DEFAULT_PATH = "/etc/enforcer/enforcer.toml"
@@ -88,6 +89,19 @@ def load(path: str | Path | None = None, *, euid: int | None = None, fencing: bo
     if content is None:
         raise SettingsErrors(problems)
     return parse(content, file, private=_private(file), fencing=fencing)
+
+
+def paths_for_repair(path: str | Path | None = None) -> Paths:
+    """For the ways out of the gate, which a mistake in the file must not block. Raises SettingsErrors.
+
+    In spite of a mistake, the usual paths hold if no file is named and a gate is pinned in the usual place.
+    """
+    try:
+        return load(path, fencing=False).paths
+    except SettingsErrors:
+        if path is None and Path(Paths().bpffs).exists():
+            return Paths()
+        raise
 
 
 def parse(content: bytes | str, file: str = "<settings>", *, private: bool = False, fencing: bool = True) -> Settings:

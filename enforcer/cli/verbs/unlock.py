@@ -21,10 +21,8 @@ def run(options: Namespace, output: Output) -> int:
         raise UsageError(f"--minutes takes 0 to {abi.UNLOCK_S // 60}", hint="enforcer unlock --minutes 30")
     if os.geteuid():
         raise PermissionRefused("only root may switch the protection off", hint="sudo enforcer unlock")
-    seconds, pins = math.ceil(options.minutes * 60), Path(settings.Paths().bpffs)
-    if options.config or not pins.exists():  # a mistake in the settings shall not stand in the way of a repair
-        pins = Path(settings.load(options.config, fencing=False).paths.bpffs)
-    protection.unlock(pins, seconds)
+    seconds = math.ceil(options.minutes * 60)
+    protection.unlock(Path(settings.paths_for_repair(options.config).bpffs), seconds)
     said = (
         f"the protection is off for {options.minutes:g} min; the policy still holds"
         if seconds

@@ -139,6 +139,21 @@ def test_detach(settings: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "bpf/enforcer").exists()
 
 
+@pytest.mark.parametrize("pinned", [True, False])
+def test_a_mistake_in_the_settings_does_not_keep_the_gate_in_force(tmp_path: Path, pinned: bool) -> None:
+    """Without pins in the usual place, only the settings could say where they are."""
+    (file := tmp_path / "enforcer.toml").write_text("[half edited\n")
+    if pinned:
+        (tmp_path / "pins/links").mkdir(parents=True)
+    usual = (
+        f"{ROOT_HERE}; from enforcer import settings as s; s.DEFAULT_PATH = '{file}';"
+        f"usual = s.Paths(run_dir='{tmp_path}/run', bpffs='{tmp_path}/pins'); s.Paths = lambda: usual"
+    )
+    done = run("enforcerd", "--detach", before=usual)
+    assert done.returncode == (Exit.OK if pinned else Exit.NOT_CONFIGURED), done.stderr
+    assert not (tmp_path / "pins").exists()
+
+
 @pytest.mark.parametrize(
     ("cmdline", "switch"),
     [
