@@ -19,6 +19,16 @@ if [ -f "$root/usr/sbin/enforcer" ] && [ ! -L "$root/usr/sbin/enforcer" ]; then
     exit 1
 fi
 
+# A virtual environment in /usr or /usr/local would take the place of the system's Python for everybody.
+case $(realpath -ms -- "$PREFIX") in
+/ | /usr) shared=yes ;;
+*) shared=$([ -e "$root$PREFIX/pyvenv.cfg" ] || find "$root$PREFIX/" ! -type d -print -quit 2> /dev/null || true) ;;
+esac
+if [ -n "$shared" ] || [ "${PREFIX#/}" = "$PREFIX" ]; then
+    echo "install: PREFIX must be the absolute path of a directory of its own, such as /opt/mount-enforcer" >&2
+    exit 2
+fi
+
 umask 022
 [ -z "$root" ] || root=$(mkdir -p "$root" && cd "$root" && pwd)
 place=$root$PREFIX

@@ -12,6 +12,8 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.audit.loose import mapping, text
 from enforcer.cli.client import Client
+from enforcer.install import layout
+from enforcer.install.node import on_own_filesystem
 from enforcer.model.errors import EnforcerError, NotRunning
 from enforcer.policy import parse
 from enforcer.settings import Settings, Store, StoreKind
@@ -40,7 +42,20 @@ def check(config: Path | None, client: Client) -> list[Check]:
     if chosen.store.ca:
         found.append(_tried("certificates", lambda: _certificates(chosen.store), "enforcer config check"))
     found.append(_tried("lease store", lambda: _store(chosen, client), "see [store] in enforcer.toml(5)"))
-    return found
+    return [*found, *_start_order(chosen)]
+
+
+def _start_order(chosen: Settings) -> list[Check]:
+    """The installation has chosen it by the mounts of its day, and without the settings."""
+    if not Path(layout.EARLY).exists() or os.path.lexists(layout.NOT_EARLY):
+        return []
+    needed = (chosen.paths.state_dir, chosen.paths.log_dir, *chosen.paths.policy_dirs)
+    if not (apart := next(filter(on_own_filesystem, needed), "")):
+        return []
+    sentence = f"enforcerd starts before the filesystem of {apart} is mounted"
+    return [
+        Check("start order", False, sentence, f"write [Unit] and RequiresMountsFor={apart} into {layout.NOT_EARLY}")
+    ]
 
 
 def _tried(name: str, attempt: Callable[[], str], remedy: str) -> Check:

@@ -11,6 +11,7 @@ from enforcer import settings
 PROGRAMS = {"enforcer": "cli", "enforcerd": "daemon", "enforcer-keeper": "keeper", "enforcer-revoker": "revoker"}
 UNITS = "/usr/lib/systemd/system"
 EARLY = f"{UNITS}/enforcerd.service.d/10-early.conf"
+NOT_EARLY = "/etc/systemd/system/enforcerd.service.d/10-early.conf"  # the administrator's, in its place
 SETTINGS, POLICY = "/etc/enforcer/enforcer.toml", "/etc/enforcer/policy.d"
 LOGROTATE = "/etc/logrotate.d/mount-enforcer"
 _PACKAGE = Path(__file__).resolve().parents[1]

@@ -22,7 +22,7 @@ class Root:
     """``done`` lists what was done, as a word and a path or command. All methods raise OSError."""
 
     def __init__(self, top: Path) -> None:
-        self._top = top
+        self._top, self.live = top, top == Path("/")
         self.done: list[tuple[str, str]] = []
 
     def at(self, path: str) -> Path:
@@ -33,14 +33,18 @@ class Root:
         """Each file is replaced in one step."""
         for path, file in files.items():
             target, data = self.at(path), file.text.encode()
-            same = target.is_file() and target.read_bytes() == data
+            same = target.is_file() and target.read_bytes() == data and target.stat().st_mode & 0o777 == file.mode
             if same or (path.startswith("/etc/") and os.path.lexists(target)):
                 self.done.append(("kept", path))
                 continue
             draft = _draft(target)
-            draft.write_bytes(data)
-            draft.chmod(file.mode)
-            draft.replace(target)
+            try:
+                draft.write_bytes(data)
+                draft.chmod(file.mode)
+                draft.replace(target)
+            except OSError as error:
+                draft.unlink(missing_ok=True)
+                raise OSError(error.errno, error.strerror, str(target)) from error
             self.done.append(("wrote", path))
 
     def link_programs(self, directory: Path) -> None:
@@ -62,20 +66,19 @@ class Root:
 
     def configure(self, prefix: Path) -> None:
         """What differs from node to node. Raises EnforcerError too."""
-        live = self._top == Path("/")
         self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
         self.put({layout.SETTINGS: layout.first_settings()})
-        if apart := [path for path in (str(prefix), *_NEEDED_AT_START) if live and _on_own_filesystem(Path(path))]:
+        if apart := [path for path in (str(prefix), *_NEEDED_AT_START) if self.live and on_own_filesystem(path)]:
             self.at(layout.EARLY).unlink(missing_ok=True)
             self.done.append(
                 ("note", f"{apart[0]} is not on the root filesystem, so enforcerd starts after local ones")
             )
         else:
             self.put({layout.EARLY: layout.early()})
-        if live:
+        if self.live:
             self._run("systemd-sysusers", "mount-enforcer.conf")
             self._run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
-        if live and Path("/run/systemd/system").is_dir():
+        if self.live and Path("/run/systemd/system").is_dir():
             self._run("systemctl", "daemon-reload")
 
     def _run(self, *command: str) -> None:
@@ -95,7 +98,8 @@ def _draft(target: Path) -> Path:
     return draft
 
 
-def _on_own_filesystem(path: Path) -> bool:
+def on_own_filesystem(path: str) -> bool:
     """By the table of mounts: a bind mount has the device number of the root."""
     mounts = {line.split()[4] for line in Path("/proc/self/mountinfo").read_bytes().splitlines()} - {b"/"}
-    return any(bytes(each) in mounts for each in (path.resolve(), *path.resolve().parents))
+    real = Path(path).resolve()
+    return any(bytes(each) in mounts for each in (real, *real.parents))

@@ -19,11 +19,12 @@ from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageE
 from enforcer.model.escape import for_terminal
 
 _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
-_NEXT = """Nothing was started. Edit /etc/enforcer/enforcer.toml, write a policy, and then:
+_NEXT = f"""Nothing was started. Edit /etc/enforcer/enforcer.toml, write a policy, and then:
   enforcer doctor --strict
   systemctl enable --now enforcer-revoker enforcer-keeper enforcerd enforcer-drain
 After an upgrade:
-  for unit in enforcer-revoker enforcer-keeper enforcerd; do systemctl try-restart $unit; done"""
+  enforcer config check && enforcer policy check &&
+  {units.RESTART}"""
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -34,7 +35,7 @@ def run(options: Namespace, output: Output) -> int:
         raise UsageError(
             f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV
         )
-    if not options.root:
+    if root.live:
         _check_node(prefix)
     if os.path.lexists(root.at("/usr/sbin/enforcer")) and not root.at("/usr/sbin/enforcer").is_symlink():
         raise EnforcerError("the package mount-enforcer has put everything in place", hint="remove it first to use pip")
@@ -66,7 +67,10 @@ def _check_node(prefix: Path) -> None:
     """The units run Python as root and isolated, so it sees no package of a user."""
     if os.geteuid():
         raise PermissionRefused("only root may write units and settings", hint="sudo enforcer setup")
-    if prefix.stat().st_uid:
-        raise EnforcerError(f"{prefix} belongs to a user, who could change what root runs", hint=_VENV)
+    for place in (*reversed(prefix.resolve().parents), prefix):
+        if not place.exists():
+            raise UsageError(f"{place} is not there", hint=_VENV)
+        if place.stat().st_uid:
+            raise EnforcerError(f"{place} belongs to a user, who could change what root runs", hint=_VENV)
     if subprocess.run([prefix / "bin/python3", "-I", "-c", "import enforcer"], capture_output=True).returncode:
         raise EnforcerError(f"{prefix}/bin/python3 -I does not find the package, so no unit would start", hint=_VENV)
