@@ -105,7 +105,10 @@ class Line:
 
 
 def decoder(shape: type[Line], unread: Collection[str] = ()) -> Callable[[bytes], list[Any]]:
-    """Turns each line into a ``shape``, or into None if it is no JSON object. ``unread`` keys may stay empty."""
+    """Turns each line into a ``shape``, or into None if it is no JSON object.
+
+    ``unread`` keys may stay empty. One of an inner object is written as ``caller.pid``.
+    """
 
     def loosely(text: bytes) -> Any:
         try:
@@ -143,15 +146,21 @@ def _as_struct(shape: Any, unread: Collection[str] = ()) -> Any:
 
     origin, inner = get_origin(shape), get_args(shape)
     if origin is UnionType:
-        return _as_struct(inner[0]) | None
+        return _as_struct(inner[0], unread) | None
     if origin is tuple:
         return GenericAlias(tuple, (_as_struct(inner[0]), ...))
     if not (isinstance(shape, type) and is_dataclass(shape)):
         return shape
     empty, shared = shape(), {x: found for x in dir(shape) if isinstance(found := getattr(shape, x), property)}
-    shared |= {name: getattr(empty, name) for name in unread}
+    shared |= {name: getattr(empty, name) for name in unread if "." not in name}
     read = [
-        (name, _as_struct(kind), getattr(empty, name)) for name, kind in _fields(shape).items() if name not in unread
+        (
+            name,
+            _as_struct(kind, [x.partition(".")[2] for x in unread if x.startswith(f"{name}.")]),
+            getattr(empty, name),
+        )
+        for name, kind in _fields(shape).items()
+        if name not in unread
     ]
     return msgspec.defstruct(shape.__name__, read, namespace=shared, frozen=True, gc=False)
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -15,7 +16,7 @@ from enforcer.audit.wanted import Wanted
 
 Shape = TypeVar("Shape", bound=Line)
 STOPPED = ("refuse", "would-refuse")
-_LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
+LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
 
 
 @dataclass(slots=True)
@@ -67,7 +68,16 @@ def seconds(time: str) -> float:
         found = datetime.fromisoformat(time).timestamp()
     except (ValueError, OverflowError):
         return 0.0
-    return found if 0 < found < _LATEST_S else 0.0
+    return found if 0 < found < LATEST_S else 0.0
+
+
+def each_in_seconds(times: list[str]) -> list[float]:
+    """As ``seconds`` of each, but quicker."""
+    with contextlib.suppress(ValueError, OverflowError):
+        found = [*map(datetime.timestamp, map(datetime.fromisoformat, times))]
+        if min(found) > 0 and max(found) < LATEST_S:
+            return found
+    return [*map(seconds, times)]
 
 
 def written(time_s: float) -> str:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from enforcer.audit.line import Line, LineHolder
-from enforcer.history.scan import seconds
+from enforcer.history.scan import each_in_seconds, seconds
 from enforcer.model.events import LEASE_GONE
 from enforcer.model.lease_names import PREFIX
 
@@ -40,7 +40,7 @@ class Note(NamedTuple):
 class Sightings:
     """Takes the records of any number of logs, each log in its order. Numbers are kept in arrays: they are many."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, examples: bool = True) -> None:
         def numbers() -> array[float]:
             return array("d")
 
@@ -60,14 +60,15 @@ class Sightings:
         self.latest: dict[str, Line] = {}  # by node
         self.unmounted: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # by resource and boot id
         self.examples: dict[tuple[tuple[str, ...], str], Line] = {}  # one record for each device, with its names
+        self._with_examples = examples
 
     def take(self, lines: list[Line]) -> None:
         """The next records."""
-        latest = self.latest
-        for at_s in filter(None, [seconds(line.time) for line in lines[:1] + lines[-1:]]):
+        latest, times = self.latest, each_in_seconds([line.time for line in lines])
+        for at_s in filter(None, times[:1] + times[-1:]):
             self.first_s, self.last_s = min(self.first_s, at_s), max(self.last_s, at_s)
-        for line in lines:
-            if not (at_s := seconds(line.time)):
+        for line, at_s in zip(lines, times, strict=True):
+            if not at_s:
                 continue
             node, boot_id, device = line.node, line.boot_id, line.device
             before = latest.get(node)
@@ -79,7 +80,8 @@ class Sightings:
                 for resource in device.resources:
                     self.unmounted[resource, boot_id].append(at_s)
             else:
-                self.examples.setdefault((device.resources, device.name), line)
+                if self._with_examples:
+                    self.examples.setdefault((device.resources, device.name), line)
                 if line.effect != "permit":
                     self._stopped(line, at_s, device.resources)
                 for resource in device.resources if line.token and line.effect == "permit" else ():

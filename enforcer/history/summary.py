@@ -6,6 +6,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
+from itertools import repeat
 
 from enforcer.audit.line import Line
 from enforcer.history.scan import STOPPED
@@ -77,8 +78,10 @@ class Summing:
         self._effects.update([line.effect for line in lines])
         took = [line.latency_us for line in lines if line.latency_us.get("total")]
         for stage in set[str]().union(*took):
-            times = [each[stage] for each in took if stage in each]
-            self._took[stage].update([us if us < _EXACT_US else (us + 500) // 1000 * 1000 for us in times])
+            times = map(dict.get, took, repeat(stage))
+            self._took[stage].update(
+                [us if us < _EXACT_US else (us + 500) // 1000 * 1000 for us in times if us is not None]
+            )
         for line in lines:
             if line.effect in STOPPED:
                 holder = line.holder.node if line.holder else ""

@@ -20,14 +20,15 @@ from enforcer.cli.viewer.choice import Logs
 from enforcer.cli.viewer.page import Block, Words
 from enforcer.cli.viewer.pager import paged
 from enforcer.history.readiness import Readiness, Trials
-from enforcer.history.scan import Scope, scan
+from enforcer.history.scan import LATEST_S, Scope, scan
 from enforcer.history.sightings import Sightings
 from enforcer.history.summary import Summing
 from enforcer.history.timeline import Timeline, timeline
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.options import meant
 
-_LATEST_S = 2.5e11  # later times cannot be shown in every time zone
+#: No view shows these.
+_TO_CHOOSE_BY = ("caller.pid", "caller.tid", "caller.uid", "caller.exe", "caller.cgroup", "device.aliases")
 
 
 @dataclass(slots=True)
@@ -94,11 +95,15 @@ def show(blocks: Sequence[Block], output: Output, *, pager: bool = False) -> Non
 
 @_without_collections()
 def _read(options: Namespace, logs: Logs, views: Sequence[str]) -> _Read:
-    read, wanted = _Read(), choice.wanted_by(options)
+    by_name = options.device or options.caller or options.node_pid or ("timeline" in views and options.view[1:])
+    read, wanted = _Read(seen=Sightings(examples=bool(by_name))), choice.wanted_by(options)
     takers = [each.take for view, each in (("summary", read.summing), ("ready", read.trials)) if view in views]
     parts = logs.parts(reader.ALL if "timeline" in views else wanted)
     unfiltered = read.seen.take if "timeline" in views else None
-    unread = () if "summary" in views else ("latency_us",) if takers else ("latency_us", "caller", "id", "rule")
+    unread: tuple[str, ...] = (
+        () if "summary" in views else ("latency_us",) if takers else ("latency_us", "caller", "id", "rule")
+    )
+    unread += () if by_name else _TO_CHOOSE_BY
     for lines in scan(parts, wanted if takers else reader.ALL, read.scope, Line, unfiltered, unread):
         for take in takers:
             take(lines)
@@ -107,7 +112,7 @@ def _read(options: Namespace, logs: Logs, views: Sequence[str]) -> _Read:
 
 @_without_collections()
 def _timeline(seen: Sightings, options: Namespace, masks: Sequence[str]) -> Timeline:
-    since_s, until_s = (min(max(1.0, each.timestamp()), _LATEST_S) if each else 0.0 for each in choice.span(options))
+    since_s, until_s = (min(max(1.0, each.timestamp()), LATEST_S) if each else 0.0 for each in choice.span(options))
     return timeline(
         seen,
         since_s,

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 
 import pytest
@@ -122,3 +123,28 @@ def test_a_replay_of_nothing_promises_nothing(tmp_path):
 def test_a_node_that_has_cut_itself_off_may_let_go_late(ask, cut_s, overlaps):
     some = [use(10, "a", 1), note(cut_s, "a", "cut"), use(40, "b", 2), gone(10, 60, "a", 1)]
     assert ask(sorted(some, key=lambda each: each["time"]), "timeline")["luns"][0]["overlaps"] == overlaps
+
+
+@pytest.mark.parametrize(
+    "words",
+    [("--caller", PERMIT["caller"]["exe"]), ("--node-pid", PERMIT["caller"]["pid"]), ("--device", "vg:db")],
+)
+def test_a_view_is_filtered_by_what_it_does_not_show(ask, words):
+    named = {**PERMIT, "device": {**PERMIT["device"], "aliases": ["vg:db"]}}
+    assert ask([named], "summary", *words)["effects"]["permit"] == 1
+    assert ask([named], "timeline", "vg:db")["luns"]
+
+
+def test_the_table_costs_the_same_for_each_record_of_a_longer_log(tmp_path):
+    def calls(count):
+        log, found = log_of([use(at, "a", at) for at in range(count)], tmp_path / str(count)), []
+        sys.setprofile(lambda *_: found.append(None))
+        try:
+            assert enforcer("audit", "--file", log).out.count("permit") == count
+        finally:
+            sys.setprofile(None)
+        return len(found)
+
+    calls(1)  # it imports
+    few, more, many = map(calls, (30, 60, 330))
+    assert many - few < 12 * (more - few)
