@@ -90,7 +90,7 @@ def _audit(parser: Parser) -> None:
 
 def _top(parser: Parser) -> None:
     parser.add_argument("--once", action="store_true", help="print it once, as without a terminal")
-    parser.add_argument("--file", type=path, default=AUDIT_LOG, help=f"another log than {AUDIT_LOG}")
+    parser.add_argument("--file", action="append", type=path, help=f"another log than {AUDIT_LOG}")
     parser.add_argument("--json", action="store_true", help="one object")
 
 
@@ -238,7 +238,9 @@ def _policy(parser: Parser) -> None:
 def _config(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     check = verbs.add_parser("check", help="print every mistake with file and line; exit 6 if any")
-    check.add_argument("file", nargs="?", type=path, metavar="FILE", help=f"another file than {_SETTINGS}")
+    named = check.add_mutually_exclusive_group()
+    named.add_argument("file", nargs="?", type=path, metavar="FILE", help=f"another file than {_SETTINGS}")
+    named.add_argument("--config", type=path, metavar="FILE", help="the same")
     check.add_argument("--json", action="store_true", help="one object: the mistakes, and what is in force")
 
 

@@ -33,8 +33,7 @@ _PIPE_CLOSED = 128 + 13
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one verb; returns the exit code."""
     with quiet_interrupt():
-        words = list(sys.argv[1:] if arguments is None else arguments)
-        options = parser().parse_args([*words[1:], "--help"] if words[:1] == ["help"] else words)
+        options = parser().parse_args(arguments)
     options.socket = getattr(options, "socket", CONTROL_SOCKET)
     debug = bool(getattr(options, "debug", False))
     try:

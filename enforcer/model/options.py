@@ -40,9 +40,16 @@ class Parser(argparse.ArgumentParser):
             setattr(found, self.gathers, [*getattr(found, self.gathers), *rest])
         return found, []
 
+    def _get_values(self, action: argparse.Action, arg_strings: list[str]) -> Any:
+        """``help WORDS`` in the place of a verb or an action means ``WORDS --help``."""
+        if action.nargs == argparse.PARSER and arg_strings[:1] == ["help"]:
+            self.parse_args([*arg_strings[1:], "--help"])
+        return super()._get_values(action, arg_strings)
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if action.choices is not None and value not in action.choices:
-            known = meant(str(value), action.choices) or f"; choose from {', '.join(action.choices)}"
+            words = [*action.choices, *(["help"] if action.nargs == argparse.PARSER else [])]
+            known = meant(str(value), words) or f"; choose from {', '.join(action.choices)}"
             raise argparse.ArgumentError(action, f"there is no {value!a}{known}")
 
 

@@ -18,7 +18,7 @@ def run(options: Namespace, output: Output) -> int:
     lines: list[str] = []
     found = None
     try:
-        found = settings.load(options.file)
+        found = settings.load(options.file or options.config)
     except LocatedErrors as error:
         lines = [str(problem) for problem in error.problems]
         problems = [

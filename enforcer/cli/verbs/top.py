@@ -13,10 +13,11 @@ from argparse import Namespace
 from collections import deque
 from dataclasses import asdict, replace
 
+from enforcer.audit import reader
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.viewer.now import Looks, Now
-from enforcer.model.errors import EnforcerError, Exit
+from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
 
 EVERY_S = 1.0
@@ -25,7 +26,10 @@ _KEY_MS = 250
 
 
 def run(options: Namespace, output: Output) -> int:
-    looks = Looks(Client(options.socket), options.file)
+    log, *more = options.file or [reader.LOG]
+    if more:
+        raise UsageError("top shows one log", hint="enforcer audit --follow --file A --file B follows several")
+    looks = Looks(Client(options.socket), log)
     now = looks.look()
     if options.json:
         output.json({"schema": 1, **asdict(replace(now, refusals=[])), "refusals": [x.raw for x in now.refusals]})
