@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -62,7 +63,8 @@ def _tried(name: str, attempt: Callable[[], str], remedy: str) -> Check:
     try:
         return Check(name, True, attempt())
     except (EnforcerError, OSError) as error:
-        return Check(name, False, str(error).partition("\n")[0], getattr(error, "hint", "") or remedy)
+        said = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.filename else str(error)
+        return Check(name, False, said.partition("\n")[0], getattr(error, "hint", "") or remedy)
 
 
 def _policy(chosen: Settings) -> str:
@@ -94,7 +96,7 @@ def _store(chosen: Settings, client: Client) -> str:
         return asyncio.run(_sanlock(store))
     if store.kind is StoreKind.SQLITE:
         return "a file on this node, which knows no other node"
-    if store.command and not os.access(store.command[0], os.X_OK):
+    if store.command and not shutil.which(store.command[0]):
         raise EnforcerError(f"{store.command[0]} is no program")
     if store.socket and not Path(store.socket).is_socket():
         raise EnforcerError(f"{store.socket} is no socket")

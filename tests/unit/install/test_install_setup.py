@@ -94,3 +94,16 @@ def test_doctor_sees_a_log_that_is_mounted_after_the_daemon_has_started(
     (file := tmp_path / "enforcer.toml").write_text(f'[paths]\nlog_dir = "/proc/log"\npolicy_dirs = ["{tmp_path}/p"]\n')
     found = [each for each in node_checks.check(file, Client(tmp_path / "none")) if each.name == "start order"]
     assert [(each.ok, "/proc/log" in each.sentence) for each in found] == [(False, True)] * wrong
+
+
+@pytest.mark.parametrize(
+    ("store", "told"),
+    [
+        ('kind = "external"\ncommand = ["{}"]', "{} is no program"),
+        ('kind = "sanlock"\nhost_id = 1\ndevice = "{}/nope"', "{}/nope: No such file or directory"),
+    ],
+)
+def test_doctor_names_a_store_that_is_not_there(tmp_path: Path, store: str, told: str) -> None:
+    (file := tmp_path / "enforcer.toml").write_text(f"[store]\n{store.format(tmp_path)}\n")
+    (found,) = (each for each in node_checks.check(file, Client(tmp_path / "none")) if each.name == "lease store")
+    assert (found.ok, found.sentence) == (False, told.format(tmp_path))
