@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import shlex
+import sys
 from argparse import Namespace
 from enum import Enum, StrEnum
 from pathlib import Path
@@ -40,9 +41,20 @@ def run(options: Namespace, output: Output) -> int:
 
 
 def _load(places: list[Path] | None) -> Policy:
+    """Without places, the policy that the daemon would read."""
+    from enforcer import settings
     from enforcer.policy.parse import DIRECTORIES, load
 
-    return load(places or DIRECTORIES, named=bool(places))
+    if places:
+        return load(places, named=True)
+    try:
+        directories = settings.load(fencing=False).paths.policy_dirs
+    except settings.SettingsErrors:  # a user may not be allowed to read them
+        print(
+            "enforcer: the settings cannot be used, so policy_dirs is ignored: enforcer config check", file=sys.stderr
+        )
+        directories = DIRECTORIES
+    return load(directories)
 
 
 def _check(options: Namespace, output: Output) -> int:

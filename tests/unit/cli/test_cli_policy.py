@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from cli_samples import printed
 
+from enforcer import settings
 from enforcer.cli.main import main
 from enforcer.model.errors import Exit
 
@@ -24,6 +25,17 @@ def test_policy_check_names_file_and_line(policy: Path, capsys: pytest.CaptureFi
     assert json.loads(printed(capsys))["errors"][0]["line"] == 4
     assert main(["policy", "show", "--dir", str(policy)]) == Exit.NOT_CONFIGURED
     assert "60-bad.toml:4: " in capsys.readouterr().err
+
+
+def test_without_a_place_the_policy_is_the_one_that_the_settings_name(policy, tmp_path, capsys, monkeypatch) -> None:
+    file = tmp_path / "enforcer.toml"
+    monkeypatch.setattr(settings, "DEFAULT_PATH", str(file))
+    file.write_text(f'[paths]\npolicy_dirs = ["{policy}"]\n')
+    assert main(["policy", "check", "--json"]) == 0
+    assert [Path(name).parent for name in json.loads(printed(capsys))["files"]] == [policy]
+    file.write_text("[paths")
+    main(["policy", "check"])
+    assert "policy_dirs is ignored" in capsys.readouterr().err
 
 
 def test_a_place_without_a_policy_file_is_not_one_without_mistakes(
