@@ -122,24 +122,26 @@ class Parts:
     reload: Reload
 
 
-@dataclass(frozen=True, slots=True)
 class _Base:
     """What is there before the gate."""
 
-    settings: Settings
-    me: Holder
-    policy: CurrentPolicy
-    store: LeaseStore
-    recorder: Recorder
-    disks: DiskAccess
-    news: News
-    lease_news: LeaseNews
-    reserved: ReservedLuns
-
-    @property
-    def volume_maps(self) -> VolumeMaps:
-        whole = self.settings.lvm.whole_groups if self.settings.store.knows_extents else ("*",)
-        return VolumeMaps(self.disks, whole, self.reserved.named)
+    def __init__(
+        self,
+        settings: Settings,
+        me: Holder,
+        policy: CurrentPolicy,
+        store: LeaseStore,
+        recorder: Recorder,
+        disks: DiskAccess,
+    ) -> None:
+        self.settings, self.me, self.policy = settings, me, policy
+        self.store, self.recorder, self.disks = store, recorder, disks
+        self.store_state, self.news = StoreState(), News(me.node)
+        self.lease_news = LeaseNews(self.news)
+        patterns = settings.lost.reservation if settings.store.renews else ()
+        self.reserved = ReservedLuns(patterns, Path(settings.paths.run_dir), me.boot_id)
+        whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
+        self.volume_maps = VolumeMaps(disks, whole, self.reserved.named)
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +151,6 @@ class _Leasing:
     leases: Leases
     promises: Promises
     session: OwnSession
-    store_state: StoreState
     uncounted: UncountedUses
     client: LeaseClient
     volumes: Volumes
@@ -183,7 +184,7 @@ async def put_together(
     agreement = Agreement(consent, LeaseStage(me.node, devices, leases, consent, fencings, fences))
     judge = await stack.enter_async_context(_judging(base, devices, leasing, kernel.tables, agreement))
     reactions = Reactions(devices, leases, policy, recorder, store.name, hotplug.look_soon)
-    mounts = _make_mounts(base, devices, kernel.tables, leasing.store_state, start.root)
+    mounts = _make_mounts(base, devices, kernel.tables, start.root)
     requests = PendingRequests(kernel.tables, judge, leases, recorder, kernel.answer)
     stack.push_async_callback(requests.close)
     stack.push_async_callback(tasks.close)
@@ -206,7 +207,7 @@ async def put_together(
         view,
         partial(status.of_daemon, me, policy, devices, audit_only=start.audit_only),
         naming.status,
-        partial(status.of_store, store, leasing.store_state, conflicts),
+        partial(status.of_store, store, base.store_state, conflicts),
         partial(status.of_counters, requests, reactions, recorder.log, kernel.tables),
         recorder.tally.status,
         kernel.status,
@@ -249,10 +250,7 @@ def _make_base(start: Start, configuration: Configuration, guarantees: Guarantee
     _make_directories(settings.paths)
     recorder = stack.enter_context(recording(settings, me, pinned=start.pinned))
     disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
-    news = News(me.node)
-    patterns = settings.lost.reservation if settings.store.renews else ()
-    reserved = ReservedLuns(patterns, Path(settings.paths.run_dir), me.boot_id)
-    return _Base(settings, me, policy, store, recorder, disks, news, LeaseNews(news), reserved)
+    return _Base(settings, me, policy, store, recorder, disks)
 
 
 def _make_names(base: _Base, leasing: _Leasing, in_the_way: InTheWay, guarantees: Guarantees) -> NamedLeases:
@@ -322,9 +320,9 @@ async def _find_devices(base: _Base, kernel: Gate) -> tuple[Devices, DiskNaming]
 def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     settings, store, me, disks = base.settings, base.store, base.me, base.disks
     run_dir, host = Path(settings.paths.run_dir), os.uname().nodename
-    session, state, uses = OwnSession(settings, tables), StoreState(), Uses(tables, disks)
+    session, uses = OwnSession(settings, tables), Uses(tables, disks)
     reservations = Reservations(devices, store, me, disks, base.reserved, uses.of)
-    promises = Promises(devices, run_dir, store=state, reserved=reservations.promised)
+    promises = Promises(devices, run_dir, store=base.store_state, reserved=reservations.promised)
     client = LeaseClient(
         store,
         me,
@@ -337,15 +335,15 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     tell = to_all(promises.tell, base.lease_news.hear, LeaseRecords(base.recorder.notice).hear)
     leases = Leases(client, devices, uses, disks, reservations, tell)
     volumes = Volumes(client, devices, leases, base.volume_maps, base.recorder.notice)
-    return _Leasing(leases, promises, session, state, UncountedUses(devices, uses, disks), client, volumes)
+    return _Leasing(leases, promises, session, UncountedUses(devices, uses, disks), client, volumes)
 
 
-def _make_mounts(base: _Base, devices: Devices, tables: Tables, state: StoreState, root: Path) -> ClusterMounts:
+def _make_mounts(base: _Base, devices: Devices, tables: Tables, root: Path) -> ClusterMounts:
     memory = MountMemory(Path(base.settings.paths.run_dir) / "mounts.json", base.me.boot_id)
     own = Mounts(devices, tables, base.policy, base.news, memory, root)
     base.recorder.judged = own.judged
     own.changed = RuleCommands(base.me.node, base.policy, base.recorder.notice).hear
-    return ClusterMounts(base.me, base.store, own, state)
+    return ClusterMounts(base.me, base.store, own, base.store_state)
 
 
 @asynccontextmanager
@@ -390,7 +388,7 @@ def _make_reconciler(
         session=leasing.session.facts,
         cache=_seen(base),
     )
-    reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, leasing.store_state)
+    reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, base.store_state)
     neighbours.old_maps = lambda: leasing.volumes.old_maps.names
     reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear]
     return reconciler

@@ -16,12 +16,8 @@ from enforcer.workflow.requests.judge import VolumeStages
 from enforcer.workflow.requests.volume_changes import VolumeChanges
 from enforcer.workflow.requests.volume_tables import VolumeTables
 from enforcer.workflow.requests.volume_uses import VolumeUses
-from enforcer.workflow.volumes.groups import Groups
 from enforcer.workflow.volumes.handovers import Handovers
-from enforcer.workflow.volumes.old_maps import OldMaps
 from enforcer.workflow.volumes.parts import VolumeParts
-from enforcer.workflow.volumes.upkeep import Upkeep
-from enforcer.workflow.volumes.wishes import Wishes
 
 
 class Volumes:
@@ -35,11 +31,9 @@ class Volumes:
         maps: VolumeMaps,
         notice: Callable[[str, str], None],
     ) -> None:
-        groups, wishes = Groups(devices, maps.disks), Wishes(client)
-        self.old_maps = OldMaps(devices, maps, groups, leases.uses, notice)
-        self._me = client.me
-        self._parts = VolumeParts(devices, leases, maps, groups, self.old_maps, wishes, Upkeep(devices, leases))
-        self.handovers = Handovers(client.me, devices, leases, wishes, maps.disks)
+        self._me, self._parts = client.me, VolumeParts(client, devices, leases, maps, notice)
+        self.old_maps = self._parts.old_maps
+        self.handovers = Handovers(client.me, devices, leases, self._parts.wishes, maps.disks)
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

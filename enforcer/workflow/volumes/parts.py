@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
 
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.volumes.groups import Groups
 from enforcer.workflow.volumes.old_maps import OldMaps
@@ -14,14 +15,17 @@ from enforcer.workflow.volumes.upkeep import Upkeep
 from enforcer.workflow.volumes.wishes import Wishes
 
 
-@dataclass(frozen=True, slots=True)
 class VolumeParts:
-    """One of each for a daemon."""
+    """One of each for a daemon. ``notice(kind, sentence)`` writes to the audit log."""
 
-    devices: Devices
-    leases: Leases
-    maps: VolumeMaps
-    groups: Groups
-    old_maps: OldMaps
-    wishes: Wishes
-    upkeep: Upkeep
+    def __init__(
+        self,
+        client: LeaseClient,
+        devices: Devices,
+        leases: Leases,
+        maps: VolumeMaps,
+        notice: Callable[[str, str], None],
+    ) -> None:
+        self.devices, self.leases, self.maps = devices, leases, maps
+        self.groups, self.wishes, self.upkeep = Groups(devices, maps.disks), Wishes(client), Upkeep(devices, leases)
+        self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
