@@ -28,7 +28,7 @@ class Grip:
     stale: bool = False  # cached blocks of it are not to be trusted yet: whoever comes must ask
     shared: bool = False  # other nodes write there too, so the daemon judges every open
     extents: Extents = ()
-    raw: bool = False  # taken for a program that has opened the device
+    raw: bool = False  # taken for a program that has opened the device, or left over from maps that are gone
 
 
 def reaches(held: ResourceId, grip: Grip, wanted: ResourceId, extents: Extents) -> bool:

@@ -28,7 +28,7 @@ class Held:
     refused: bool = False  # whoever it was granted for was not permitted, so he has written nothing
     looked_ns: int = 0  # for uses that were not counted
     left_over_ns: int = 0  # for counts without a use
-    mapped: bool = False  # a table of device-mapper was permitted under it
+    mapped: bool | None = None  # maps may have taken the device under it; None: its facts say what it is for
     unsaid: bool = False  # ``lease`` has stricter terms than the store has confirmed
 
     @property
@@ -45,7 +45,7 @@ class Held:
     def grip(self) -> Grip:
         """All that the guard table needs."""
         lease = self.lease
-        raw = not self.mapped and lease.facts.get("kind") == UseKind.WRITE_OPEN
+        raw = lease.facts.get("kind") == UseKind.WRITE_OPEN if self.mapped is None else not self.mapped
         return Grip(
             self.hold, lease.token, self.stale, lease.mode is Mode.CW or self.for_one_process, lease.extents, raw
         )
@@ -118,6 +118,14 @@ class Holdings(dict[ResourceId, Held]):
                 extents = union(extents, before) if before else ()
             found.add(Claim(resource, mode, extents, handover))
         return frozenset(found)
+
+    def note_maps(self, resource: ResourceId, *, mapped: bool) -> bool:
+        """A table was permitted under this lease, or no map is left. True if the guard's table must learn that."""
+        held = self[resource]
+        before, held.mapped = held.grip, mapped
+        if held.grip != before:
+            self.changed.add(resource)
+        return held.grip != before
 
     def refused(self, granted: Iterable[ResourceId]) -> None:
         """These were granted anew for somebody who is not permitted to use them."""

@@ -278,9 +278,7 @@ class Leases:
         for lease in leases:
             held = self._held[lease.resource]
             held.refused = False
-            if need.facts.get("kind") == UseKind.DM_LOAD and not held.mapped:
-                held.mapped = True
-                self._held.changed.add(lease.resource)
+            if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
                 self._publish()
             if need.request is not None:
                 held.permits[need.request] = boot_ns() + PERMIT_NS
@@ -417,6 +415,7 @@ class Leases:
     async def _give_back(self, resource: ResourceId) -> None:
         """A task for each: a disk that hangs delays no other."""
         try:
+            self._maps_gone(resource)
             moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
             while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
                 await asyncio.sleep(REOPENED_POLL_S)
@@ -427,6 +426,14 @@ class Leases:
             log.exception("giving back %s failed; it is kept", resource)
         finally:
             self._giving.pop(resource, None)
+
+    def _maps_gone(self, resource: ResourceId) -> None:
+        """Until an unused disk is given back, a use of a volume must not come to stand on its lease, and keep that."""
+        held = self._held.get(resource)
+        if held is None or not (held.mapped or held.readopted) or held.permits or self._has_files(resource):
+            return
+        if self._held.note_maps(resource, mapped=False):
+            self._publish()
 
     async def release_unused(self) -> None:
         """One pass over everything, now. Raises nothing."""

@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_node import ME, OTHER, SAN, SECOND, B, run
+from lab_node import ME, OTHER, SAN, SECOND, B, run, turn
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
@@ -165,3 +166,26 @@ def test_the_leases_of_a_command_that_names_many_volumes_are_not_each_compared_w
     assert Counted.looks < 10 * len(named)
     vg.node.devices.set_grips({inside(B, METADATA): None})
     assert vg.node.devices.counted_for(named[0]) == []
+
+
+def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
+    """As in "vgchange -an; vgchange -ay; mount" after an upgrade. The mount would keep the whole disk."""
+
+    async def scenario():
+        node = vg.node
+        node.store.hold(B, ME)
+        node.count(SECOND, uses=1)
+        await node.leases.adopt()
+        assert node.leases.covered(node.there[X])
+        node.count(SECOND, uses=0)
+        node.close(SECOND, os.getpid())  # so its lease stays for a while
+        giving_back = asyncio.create_task(node.leases.run())
+        await turn(20)
+        await vg.use(X)
+        giving_back.cancel()
+        assert node.store.ours().keys() == {B, resource("x")}
+        node.pass_s(60)
+        await node.leases.release_unused()
+        assert node.store.ours().keys() == {resource("x")}
+
+    run(scenario())
