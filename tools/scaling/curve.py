@@ -12,7 +12,6 @@ import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from itertools import pairwise
 
 Prepare = Callable[[int], Callable[[], object]]  # for a size: everything that does not count, and then the work
 
@@ -29,10 +28,15 @@ class Curve:
 
     @property
     def tenfold(self) -> float:
-        """What ten times the size costs, as a factor of CPU time: the worst step of the curve."""
+        """What ten times the size costs, as a factor of CPU time: the worst step of the curve.
+
+        A step goes from a size to the first one that is at least ten times as large. A shorter step would have to be
+        scaled up, and its noise with it.
+        """
         steps = (
             (after / before) ** (1 / math.log10(large / small))
-            for (small, before), (large, after) in pairwise(self.points)
+            for small, before in self.points
+            for large, after in [point for point in self.points if point[0] >= 10 * small][:1]
         )
         return max(steps, default=1.0)
 

@@ -33,7 +33,7 @@ from tools.scaling import machine
 from tools.scaling.curve import Curve
 from tools.scaling.no_kernel import NoKernel
 
-SIZES = (100, 1000, 3000)
+SIZES = (100, 300, 1000, 3000)
 RUNS = 3
 ROUNDS_S = 6.2  # two rounds of the reconciler
 SETTLE_S = 15.0

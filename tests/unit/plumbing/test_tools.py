@@ -24,6 +24,7 @@ from tools.lab import debian_programs, kernels, story
 from tools.lab.debian import RELEASES
 from tools.lab.story import NotAsTold
 from tools.lab.vm import CommandFailed, LostVM
+from tools.scaling.curve import Curve
 from tools.test import Counts
 
 pytestmark = pytest.mark.thorough
@@ -436,3 +437,9 @@ def test_a_figure_stands_beside_its_counterpart() -> None:
     assert "ext4 MMP's refusal" in {
         str(cell) for column in figures.table([figure], "").columns for cell in column.cells
     }
+
+
+def test_a_curve_says_what_its_worst_tenfold_step_costs() -> None:
+    points = ((100, 1.0), (300, 2.0), (1000, 10.0), (3000, 60.0))
+    assert Curve("work", "LUNs", points).tenfold == pytest.approx(30)
+    assert Curve("work", "LUNs", ((10, 1.0), (1000, 10_000.0))).tenfold == pytest.approx(100)
