@@ -22,6 +22,7 @@ Record = dict[str, Any]
 
 
 REFUSED = ("busy", "in use", "temporarily unavailable", "permission denied", "not permitted")  # what programs say then
+LVM_REFUSED = ("exclusively.  mounted filesystem?", "failed to open rw", "failed to wipe", "failed to write vg")
 
 
 class NotAsTold(Exception):
@@ -79,7 +80,7 @@ class Story:
         outcome = node.run(command, timeout_s)
         if not outcome.ok:
             records = self.cluster.records(node)[-2:]
-            refused = any(words in (outcome.out + outcome.err).lower() for words in REFUSED)
+            refused = any(words in (outcome.out + outcome.err).lower() for words in (*REFUSED, *LVM_REFUSED))
             trouble = RefusedOrLate if refused or outcome.timed_out else NotAsTold
             raise trouble(f"{node.name}: {command}: {_said(outcome)}; last records: {records}")
         return outcome

@@ -10,7 +10,7 @@ from typing import Any
 from tools.lab import lvm, pace
 from tools.lab.cluster import Cluster
 from tools.lab.disk import Request, SharedDisk
-from tools.lab.story import NotAsTold, Story
+from tools.lab.story import NotAsTold, RefusedOrLate, Story
 from tools.lab.vm import Node, Result
 
 METADATA = range(1 << 20)  # bytes of each disk
@@ -20,6 +20,7 @@ id    = "volumes"
 on    = ["mount", "swap", "write-open", "dm-load", "loop"]
 match = { device = ["wwn-0x5000c5*"] }
 """
+NO_STORE = ("store", None)  # source and holder in a record, if the store has not answered
 Place = tuple[str, range]  # name of a disk, and bytes of it
 Marks = dict[str, int]
 
@@ -64,13 +65,19 @@ class Group:
         return self._story.works(node, self.shell(node, command), timeout_s).out
 
     def refused(self, node: Node, command: str) -> str:
-        """Reason and remedy of the first refusal that makes the command fail. Raises NotAsTold."""
+        """Reason and remedy of the first refusal that makes the command fail.
+
+        Raises NotAsTold, which is RefusedOrLate if it was refused only for want of an answer.
+        """
         since_ns = self.cluster.now_ns(node)
         done, limit = self.run(node, command), pace.Limit(5)
         while not done.ok and not limit.over():
             for record in self.cluster.new_records(node, since_ns):
-                if record["effect"] == "refuse":
-                    return f"{record['reason']}: {record['remedy']}"
+                if record["effect"] != "refuse":
+                    continue
+                if record["source"] in ("deadline", "fail-mode") or (record["source"], record["holder"]) == NO_STORE:
+                    raise RefusedOrLate(f"{node.name}: {command}: {record['reason']}")
+                return f"{record['reason']}: {record['remedy']}"
         raise NotAsTold(f"{node.name}: {command} was not refused: {done}")
 
     def make(self, *names: str, mib: int = 8) -> None:

@@ -276,6 +276,7 @@ def test_the_story_has_succeeded_only_if_every_step_was_as_told(
     ("error", "timed_out", "excused"),
     [
         ("/dev/sda1: Device or resource busy", False, True),
+        ("Can't open /dev/sdc exclusively.  Mounted filesystem?", False, True),
         ("", True, True),
         ("mount: /run/m: Structure needs cleaning.", False, False),
     ],
