@@ -21,7 +21,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO
 
-from tools.lab import images, initramfs, network
+from tools.lab import images, initramfs, network, ways
 from tools.lab.disk import SharedDisk
 from tools.lab.etcd import EtcdServer
 from tools.lab.kernels import Kernel, cache_dir, newest
@@ -64,6 +64,8 @@ class Lab:
             raise ValueError(f"{self.workdir}: too long, a unix socket's path has 108 bytes")
         self._lock = _lock(self.workdir)
         self.etcd: EtcdServer | None = EtcdServer(self.workdir, int(etcd)) if etcd else None
+        if etcd:
+            ways.build(self.workdir, network.RELAY)
         self.nodes: list[Node] = []
         for number in range(1, nodes + 1):
             self.nodes.append(
@@ -84,7 +86,8 @@ class Lab:
     def _networks(self, number: int, nodes: int, peer: bool) -> tuple[Network, ...]:
         found: list[Network] = []
         if self.etcd is not None:
-            found.append(network.etcd_network(number, [member.client_port for member in self.etcd.members]))
+            ports = [member.client_port for member in self.etcd.members]
+            found.append(network.etcd_network(number, self.workdir, ports))
         if peer:
             if nodes < 2:
                 raise ValueError("the peer network needs two nodes or more")

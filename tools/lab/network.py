@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-RELAY = Path(__file__).resolve().parent / "relay.py"
+RELAY = "relay"  # the program of relay.c, in the lab's directory
 SUBNET = "10.0.77"
 
 
@@ -23,7 +23,7 @@ class Network:
     name: str
     address: str  # with prefix length
     mac: str
-    forwards: tuple[tuple[str, int], ...] = ()  # ("10.0.77.100:2379", port on the host's loopback)
+    forwards: tuple[tuple[str, str], ...] = ()  # ("10.0.77.100:2379", command that serves a connection to it)
     cables: tuple[tuple[Path, Path], ...] = ()  # the ends of each: ours, theirs
 
     def arguments(self) -> list[str]:
@@ -38,9 +38,8 @@ class Network:
                 hub += ["-netdev", _cable(f"cable{at}", *ends), "-netdev", plug]
         else:
             netdev = f"user,id={self.name},restrict=on,ipv6=off,net={SUBNET}.0/24"
-            for guest, port in self.forwards:
-                command = f"/usr/bin/python3 -I -S -B '{RELAY}' {port}".replace(",", ",,")
-                netdev += f",guestfwd=tcp:{guest}-cmd:{command}"
+            for guest, command in self.forwards:
+                netdev += f",guestfwd=tcp:{guest}-cmd:{command.replace(',', ',,')}"
         return [*hub, "-netdev", netdev, "-device", f"virtio-net-pci,netdev={self.name},mac={self.mac},romfile="]
 
 
@@ -59,9 +58,9 @@ def hardware_address(address: str) -> str:
     return "52:55:" + ":".join(f"{int(number):02x}" for number in numbers)
 
 
-def etcd_network(number: int, ports: list[int]) -> Network:
+def etcd_network(number: int, workdir: Path, ports: list[int]) -> Network:
     """The card of node ``number`` that leads to etcd's members on these ports of the host."""
-    forwards = tuple((etcd_address(index), port) for index, port in enumerate(ports))
+    forwards = tuple((etcd_address(index), f"'{workdir / RELAY}' {port}") for index, port in enumerate(ports))
     return Network("etcd", f"{SUBNET}.{14 + number}/24", f"52:54:00:77:00:{number:02x}", forwards)
 
 

@@ -8,6 +8,7 @@ import json
 import lzma
 import os
 import socket
+import subprocess
 import threading
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from typing import Any
 import pytest
 from lab_waiting import LONG_S
 
-from tools.lab import agent, initramfs, prerequisites, relay
+from tools.lab import agent, initramfs, prerequisites, ways
 from tools.lab.channel import AgentChannel, ChannelLost
 from tools.lab.disk import LogReader
 from tools.lab.kernels import Kernel, KernelError, choose, extract_elf, mirror_of
@@ -155,7 +156,7 @@ def test_a_package_has_the_name_of_its_release() -> None:
 
 
 def test_etcd_network_is_shut_but_for_its_members() -> None:
-    card = etcd_network(1, [1234, 1235])
+    card = etcd_network(1, Path("/lab"), [1234, 1235])
     netdev = card.arguments()[1]
     assert "restrict=on" in netdev
     assert netdev.count("guestfwd=") == 2
@@ -181,26 +182,21 @@ def _echo(server: socket.socket) -> None:
     connection.close()
 
 
-def test_relay_passes_half_closes_on() -> None:
+def test_relay_passes_half_closes_on(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=_echo, args=(server,), daemon=True).start()
         guest, inner = socket.socketpair()
-        host = socket.create_connection(server.getsockname())
-        for side in (inner, host):
-            side.setblocking(False)
-        pumping = threading.Thread(target=relay.pump, args=(inner, host), daemon=True)
-        pumping.start()
+        with inner:
+            relay = subprocess.Popen([ways.build(tmp_path, "relay"), str(server.getsockname()[1])], stdin=inner)
         data = bytes(range(256)) * 4096
-        guest.sendall(data)
-        guest.shutdown(socket.SHUT_WR)
-        received = b""
-        while part := guest.recv(65536):
-            received += part
-        pumping.join(LONG_S)
-        for side in (guest, inner, host):
-            side.close()
+        with guest:
+            guest.sendall(data)
+            guest.shutdown(socket.SHUT_WR)
+            received = b""
+            while part := guest.recv(65536):
+                received += part
     assert received == data[::-1]
-    assert not pumping.is_alive()
+    assert relay.wait(LONG_S) == 0
 
 
 def test_whoever_waits_hears_that_the_channel_is_gone(tmp_path: Path) -> None:
