@@ -135,7 +135,7 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
 def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
-    Several ``pairs`` of nodes share the files if each has a core, also while another suite runs beside this one.
+    Several ``pairs`` of nodes share the files if there are cores for them. Three pairs on two cores starve each other.
     """
     several = ("-n", str(pairs), "--dist", "loadfile", "--no-loadscope-reorder")
 
@@ -145,8 +145,7 @@ def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
-        cores = len(os.sched_getaffinity(0)) - (AT_A_TIME - 1 if terminal.label else 0)
-        share = several if 1 < pairs <= cores and not more else ()
+        share = several if pairs > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
         return pytest("tests/vm", "--kernel", series, "-m", which, *share)(terminal, more)
 
     return suite
@@ -167,7 +166,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     **{f"vm-{series}": in_machines(series, SHARED, 2) for series in OTHERS},
     **{f"labs-{series}": in_machines(series, "own_lab") for series in OTHERS},
-    **{f"story-{series}": in_machines(series, TELLING, 2) for series in kernels.SERIES},
+    **{f"story-{series}": in_machines(series, TELLING) for series in kernels.SERIES},
     "debian": in_machines(MAIN, "debian"),
     "long-volumes": in_machines(MAIN, "long"),
     "cluster": pytest("tests/cluster"),

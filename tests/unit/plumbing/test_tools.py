@@ -135,17 +135,6 @@ def test_what_came_late_while_its_nodes_had_no_cpu_runs_once_more_alone(
     assert "not judged" not in said
 
 
-@pytest.mark.parametrize(
-    ("cores", "label", "shared"), [(1, "", False), (2, "", True), (2, "beside", False), (3, "beside", True)]
-)
-def test_two_pairs_of_nodes_share_the_cases_if_each_has_a_core(monkeypatch, cores, label, shared) -> None:
-    commands = []
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
-    monkeypatch.setattr(kernels, "newest", lambda series: SimpleNamespace(version=series))
-    runner.SUITES["story-6.12"](SimpleNamespace(label=label, say=print, run=commands.append), [])
-    assert ("-n" in commands[0]) == shared
-
-
 def test_slower_cores_have_less_time_for_what_may_be_left_out() -> None:
     times = [runner.time_for_full(slower) for slower in (1.0, 1.5, 2.0, 9.0)]
     assert times == sorted(times, reverse=True) and times[0] > 0 == times[-1]
