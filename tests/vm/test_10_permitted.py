@@ -10,7 +10,7 @@ import pytest
 from enforcer.daemon.reconcile import EVERY_S
 from tools.lab import ways
 from tools.lab.cluster import Cluster
-from tools.lab.story import Story
+from tools.lab.story import NotAsTold, RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.ways import Way
 
@@ -60,7 +60,10 @@ def _works_and_gives_back(story: Story, node: Node, way: Way, dev: str) -> None:
     else:
         writer = node.spawn(f"kill -STOP $$; exec {way.started(dev)}")
         seen = node.py(STOP_WITH_THE_DEVICE_OPEN, 60, pid=writer.pid, dev=dev)
-        assert seen, f"never seen with the device open: {writer.output()!r}, {cluster.new_records(node, since)}"
+        if not seen:
+            records = cluster.new_records(node, since)
+            trouble = RefusedOrLate if any(record["effect"] == "refuse" for record in records) else NotAsTold
+            raise trouble(f"never seen with the device open: {writer.output()!r}, {records}")
         _in_use(story, node, dev)
         writer.kill("CONT")
         assert writer.wait(60) == 0, writer.output()
