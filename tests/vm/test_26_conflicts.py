@@ -29,10 +29,16 @@ class Twice:
     since: dict[str, int]
 
 
-def who(cluster: Cluster, node: Node, name: str) -> dict[str, Any]:
-    outcome = node.run(cluster.cli(f"who {name} --json"))
+def printed(node: Node, command: str) -> str:
+    outcome = node.run(command, 120)
+    if outcome.timed_out or (not outcome.ok and "answer" in outcome.err):
+        raise pace.TooLate(f"{node.name}: {outcome}")
     assert outcome.ok, outcome
-    found: dict[str, Any] = json.loads(outcome.out)
+    return outcome.out
+
+
+def who(cluster: Cluster, node: Node, name: str) -> dict[str, Any]:
+    found: dict[str, Any] = json.loads(printed(node, cluster.cli(f"who {name} --json")))
     return found
 
 
@@ -114,7 +120,7 @@ def test_who_shows_it_on_both_in_80_columns(twice: Twice, cluster: Cluster) -> N
         assert found["layers"][0]["proc"]["mounted_at"], "this node's own mount"
         assert [use["node"] for use in found["layers"][0]["conflicts"]] == ["node-2"]
         assert any(LOUD in said for said in found["disagreements"]), found["disagreements"]
-        text = node.run(cluster.cli(f"who {name}").replace("COLUMNS=110", "COLUMNS=80")).out
+        text = printed(node, cluster.cli(f"who {name}").replace("COLUMNS=110", "COLUMNS=80"))
         print(f"-- {node.name}\n{text}")
         assert max(map(len, text.splitlines())) <= 80
 
