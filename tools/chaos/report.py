@@ -40,6 +40,7 @@ class Result:
         if not self.verdict.violations and self.planned >= len(cells(self.faults)):
             empty = [cell for cell in cells(self.faults) if not self.reached[cell]]
             found += [f"never reached: {fault}, {state}" for fault, state in empty]
+            found += self.missed[-len(empty) :] if empty else ()  # the last tries say why
             if self.verdict.takeovers < LEAST_TAKEOVERS:
                 found.append(f"{self.verdict.takeovers} takeovers, wanted are {LEAST_TAKEOVERS}")
         return found

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 from tools.chaos import uses
 from tools.chaos.faults import ACTS, Scene
-from tools.chaos.plan import Hold, LeaseState, Step, Use
+from tools.chaos.plan import Hold, LeaseState, Step, Use, to_make_up
 from tools.chaos.uses import Missed, Standing, User
 from tools.lab import pace, ways
 from tools.lab.cluster import Cluster
@@ -113,12 +113,16 @@ class Runner:
         self._boots.shutdown(wait=True)
 
     def run(self, steps: Sequence[Step], well: Callable[[], bool]) -> None:
-        """All steps, in order; ends early as soon as ``well()``, asked now and then, says no."""
+        """All steps in order, and then those that were missed. Ends as soon as ``well()``, asked at times, says no."""
         for step in steps:
             self._one(step)
             self.tally.steps += 1
             if (step.outlasts or step.number % CHECK_EVERY == 0) and not well():
                 return
+        for step in to_make_up(steps, self.tally.cells):
+            for machine in self.machines.values():
+                self._booted(machine)
+            self._one(step)
         for machine in self.machines.values():
             self._booted(machine)
             self._leave_home(machine)

@@ -90,7 +90,9 @@ class Guest:
     def wait_writing(self, node: Node) -> None:
         marks = self._group.marks()
         pace.until(
-            40, lambda: len(self._group.data_writes(node, marks)) > 2, f"the guest does not write on {node.name}"
+            40,
+            lambda: len(self._group.data_writes(node, marks)) > 2,
+            lambda: f"the guest does not write on {node.name}; {self._state()}",
         )
 
     def writes(self) -> list[Request]:
@@ -112,6 +114,16 @@ class Guest:
         if self._group.disks[0].read(start + 512, len(expected)) != expected:
             raise NotAsTold("the disk does not hold what the guest has written")
         return [after.at_s - before.at_s for before, after in pairwise(writes) if before.node != after.node]
+
+    def _state(self) -> str:
+        """What each QEMU says, and what the gate has decided last."""
+        cluster = self._group.cluster
+        return "; ".join(
+            f"{node.name}: {self.ask(node, 'query-status')} {self.ask(node, 'query-migrate')}"
+            f" {self.qemus[node.name].output()} {cluster.records(node)[-2:]}"
+            for node in cluster.nodes
+            if node.alive and node.name in self.qemus
+        )
 
     def _address(self, node: Node) -> str:
         return f"tcp:192.0.2.{self._group.cluster.nodes.index(node) + 1}:4444"

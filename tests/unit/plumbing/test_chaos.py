@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tools.chaos.check import Verdict, Violation, check, time_line
 from tools.chaos.faults import ACTS
 from tools.chaos.history import Change, Clock, Won, Write, tenures
-from tools.chaos.plan import BOOT_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan
+from tools.chaos.plan import BOOT_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan, to_make_up
 from tools.chaos.report import Result, summary
 from tools.chaos.uses import CLOSING, LIVE, Standing
 from tools.lab.disk import LogReader
@@ -44,6 +44,18 @@ def test_every_fault_meets_every_state_once_in_each_deal(seed: int, deals: int) 
     for deal in range(deals):
         seen = [step.cell for step in steps[deal * len(wanted) : (deal + 1) * len(wanted)]]
         assert sorted(seen) == sorted(wanted)
+
+
+def test_a_missed_cell_is_tried_again_at_the_end_until_it_is_reached_or_three_times() -> None:
+    steps = plan(138, 45)
+    late, never = steps[14], steps[20]
+    reached = {step.cell for step in steps} - {late.cell, never.cell}
+    tried = []
+    for step in to_make_up(steps, reached):
+        tried.append(step)
+        if tried.count(late) == 2:
+            reached.add(late.cell)
+    assert tried == [late, never, late, never, never]
 
 
 def test_a_fault_that_is_added_to_the_table_is_planned() -> None:
@@ -222,6 +234,7 @@ def test_a_good_run_prints_every_figure() -> None:
     ("bad", "what"),
     [
         (result(44), f"never reached: {', '.join(plan(7, 45)[44].cell)}"),
+        (replace(result(44), missed=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
         (result(takeovers=9), "9 takeovers, wanted are 10"),
         (result(idle="node-2"), "a node wrote nothing, so nothing is proven"),
         (replace(result(), failed="node-1 has not recovered"), "node-1 has not recovered"),
