@@ -115,6 +115,19 @@ def test_an_old_map_is_not_written_through(vg, cluster, one, two):
     print(vg.works(two, cluster.cli("who vg:vg")))
 
 
+def test_a_volume_that_became_part_of_a_pool_is_not_written_through_its_old_map(vg, one, two):
+    vg.make("data", "meta")
+    vg.works(two, "modprobe dm_thin_pool && lvconvert -qy --type thin-pool --poolmetadata vg/meta vg/data")
+    vg.works(two, "lvcreate -qy -V 4M -T vg/data -n thin && lvrename -q vg/data pool && vgchange -qan vg")
+    vg.wait_free()
+    marks = vg.marks()
+    for name in ("data", "meta"):
+        assert f"the map of vg/{name} is older than its group" in vg.refused(one, WRITE.format(name))
+    assert vg.refused(one, WRITE.format("meta")).endswith(": dmsetup remove vg-meta")
+    assert not vg.writes(one, marks)
+    vg.works(two, "lvchange -qay vg/thin && " + WRITE.format("thin"))
+
+
 def test_a_map_in_use_gets_no_table_that_nobody_has_judged(vg, cluster, one, two):
     vg.make("x", "y")
     vg.works(one, MOUNT)

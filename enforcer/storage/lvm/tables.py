@@ -7,6 +7,7 @@ Documentation/admin-guide/device-mapper/ and drivers/md/dm-raid1.c of Linux. All
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -19,6 +20,10 @@ from enforcer.storage.names import LvmUuid
 
 _NOWHERE = frozenset({"error", "zero"})
 _PASSIVE = _NOWHERE | {"linear", "striped"}
+# What LVM keeps for the names of hidden parts: lvm(8), "valid names", and lib/misc/lvm-string.c
+_PART = re.compile(
+    r"_(cdata|cmeta|corig|cpool|cvol|wcorig|mimage|mlog|rimage|rmeta|tdata|tmeta|vdata|imeta|iorig|pmspare|vorigin)"
+)
 
 
 class Stretch(NamedTuple):
@@ -96,6 +101,17 @@ def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Gr
         if on_disks and not _described(Segment(each.start, each.length, each.chunk, areas), volume.segments):
             return False
     return True
+
+
+def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
+    """True if a volume that was activated with the name ``mapped_as`` is a hidden part of another one now.
+
+    lvconvert leaves the UUID and the sectors of a volume as they are when it makes it part of a pool or a cache.
+    """
+    volume = group.by_uuid.get(uuid.lv)
+    if volume is None or volume.visible or uuid.layer:
+        return False
+    return mapped_as != volume.name and not _PART.search(mapped_as)  # lvrename renames the parts, too
 
 
 def _described(mapped: Segment, segments: Sequence[Segment]) -> bool:

@@ -68,7 +68,7 @@ class OldMaps:
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
         volume = group.by_uuid.get(table.uuid.lv) if group else None
         remedy = f"dmsetup remove {table.map_name}"
-        if group and volume:
+        if group and volume and not tables.became_part(_volume(table), table.uuid, group):
             remedy = f"lvchange --refresh {group.name}/{volume.name}"
         return Denied(Standing.UNKNOWN, f"the map of {_name(table)} is older than its group", remedy=remedy, veto=MARK)
 
@@ -133,7 +133,15 @@ class OldMaps:
 
 def _fits(table: VolumeTable, seen: Seen) -> bool:
     disks = {dev: seen.disks.get(dev) or "no label" for dev in table.disks}
-    return any(tables.fits(table.stretches, table.uuid, disks, group) for group in seen.states)
+    return any(
+        tables.fits(table.stretches, table.uuid, disks, group)
+        and not tables.became_part(_volume(table), table.uuid, group)
+        for group in seen.states
+    )
+
+
+def _volume(table: VolumeTable) -> str:
+    return _name(table).rpartition("/")[2]
 
 
 def _name(table: VolumeTable) -> str:

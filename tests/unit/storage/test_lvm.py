@@ -96,6 +96,23 @@ def test_a_snapshot_is_visible_under_the_name_of_its_store():
     assert [name for name, each in metadata.parse(hidden).volumes.items() if not each.visible] == ["snapshot0", "data"]
 
 
+@pytest.mark.parametrize(
+    ("name", "hidden", "mapped_as", "layer", "old"),
+    [
+        ("pool_tmeta", True, "meta", "", True),
+        ("fast_cvol", True, "fast", "", True),
+        ("pool_tmeta", True, "pool_tmeta", "tmeta", False),
+        ("new_rimage_0", True, "old_rimage_0", "", False),
+        ("pvmove0", True, "pvmove0", "", False),
+        ("new", False, "old", "", False),
+    ],
+)
+def test_the_map_of_a_volume_is_old_once_the_volume_is_a_hidden_part(name, hidden, mapped_as, layer, old):
+    written = text(**{name: linear(0, 1, 0)})
+    group = metadata.parse(written.replace(b', "VISIBLE"', b"") if hidden else written)
+    assert tables.became_part(mapped_as, LvmUuid("g1", f"{name}id", layer), group) is old
+
+
 def test_a_thin_volume_is_made_of_its_pool():
     assert [part.name for part in GROUP.parts(GROUP.volumes["thin"])] == ["thin", "pool", "data"]
 
