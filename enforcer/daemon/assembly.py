@@ -99,6 +99,7 @@ from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.resolver import Resolver
+from enforcer.workflow.volumes.parts import VolumeParts
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,7 +335,7 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     )
     tell = to_all(promises.tell, base.lease_news.hear, LeaseRecords(base.recorder.notice).hear)
     leases = Leases(client, devices, uses, disks, reservations, tell)
-    volumes = Volumes(client, devices, leases, base.volume_maps, base.recorder.notice)
+    volumes = Volumes(client, VolumeParts(client, devices, leases, base.volume_maps, base.recorder.notice))
     return _Leasing(leases, promises, session, UncountedUses(devices, uses, disks), client, volumes)
 
 

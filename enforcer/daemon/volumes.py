@@ -4,13 +4,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from enforcer.daemon.volume_verbs import VolumeVerbs
-from enforcer.storage.lvm.maps import VolumeMaps
-from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.judge import VolumeStages
 from enforcer.workflow.requests.volume_changes import VolumeChanges
@@ -21,19 +18,11 @@ from enforcer.workflow.volumes.parts import VolumeParts
 
 
 class Volumes:
-    """``notice(kind, sentence)`` writes to the audit log."""
+    """The stages for requests, the verbs of the control socket, and the work beside them."""
 
-    def __init__(
-        self,
-        client: LeaseClient,
-        devices: Devices,
-        leases: Leases,
-        maps: VolumeMaps,
-        notice: Callable[[str, str], None],
-    ) -> None:
-        self._me, self._parts = client.me, VolumeParts(client, devices, leases, maps, notice)
-        self.old_maps = self._parts.old_maps
-        self.handovers = Handovers(client.me, devices, leases, self._parts.wishes, maps.disks)
+    def __init__(self, client: LeaseClient, parts: VolumeParts) -> None:
+        self._me, self._parts, self.old_maps = client.me, parts, parts.old_maps
+        self.handovers = Handovers(client.me, parts.devices, parts.leases, parts.wishes, parts.maps.disks)
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

@@ -90,7 +90,7 @@ PERMITTED_MUTANTS = (
     Mutant(
         "mount-kept",
         "The lease of a free device is given back after the last use.",
-        "enforcer/workflow/leasing/leases.py",
+        "enforcer/workflow/leasing/releases.py",
         "        if held.permits or (",
         '        if held.permits or held.lease.facts.get("kind") == "mount" or (',
         f"{PERMITTED}::test_a_free_filesystem_mounts_at_the_first_try",

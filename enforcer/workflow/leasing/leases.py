@@ -1,31 +1,26 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Leases of this node: taken before the first use, kept as long as anything uses them, given back after the last.
 
-Giving back is the delicate half. First the guard table says CLOSING, so nothing new can start; then the kernel's
-counts are read again, because an open may have slipped in before; then every device of the resource must let itself
-be opened exclusively; only then is the store told. Any doubt on the way leads back to LIVE, never forward.
-
 What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores. Here it
-is done: the store asked, devices looked at, the table written.
+is done: the store asked, devices looked at, the table written. ``releases.py`` does the giving back.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError, LeaseLost
+from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.lease_names import is_name
 from enforcer.model.lifecycle import Action, step
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId, Resources, UseKind
-from enforcer.model.volumes import CHANGE, WISHES, is_change
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
+from enforcer.model.volumes import CHANGE, WISHES
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
@@ -33,22 +28,20 @@ from enforcer.workflow.disks.grips import Hold, most_specific, reaches
 from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
-from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
+from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
-from enforcer.workflow.leasing.holdings import Held, Holdings, forgetful, grows
+from enforcer.workflow.leasing.holdings import Held, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.ledger import Ledger, Tell
 from enforcer.workflow.leasing.lun_locks import Turns
-from enforcer.workflow.leasing.others_leases import OnLun, OthersLeases
+from enforcer.workflow.leasing.others_leases import OnLun
+from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, Sharing, Want, covers, want_in_use
 from enforcer.workflow.portions import PORTION, in_portions
 
 log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
-LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
-RESCAN_USES_NS = 5_000_000_000  # how often uses that the kernel did not count are looked for
 RESTATE_S = 3.0
-ALL_S = 1.0  # how often everything is looked at that is held
-REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,23 +69,17 @@ class Leases:
         uses: Uses,
         disks: DiskAccess,
         reservations: Reservations,
-        tell: Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None] = lambda *_: None,
+        tell: Tell = lambda *_: None,
     ) -> None:
-        """``tell`` hears of all that is held, and what of it has changed, before the guard's table does."""
-        store, node = client.store, client.me.node
-        self._client, self._store, self._devices, self._uses = client, store, devices, uses
-        self._reservations, self._tell = reservations, tell
-        self._held = Holdings()
-        self._others = OthersLeases()
-        self._turns = Turns(lambda: boot_ns())
-        self._wake, self._giving = asyncio.Event(), dict[ResourceId, asyncio.Task[None]]()
-        self._ended: set[ResourceId] | None = set()  # whose uses may have ended; None: of everything
+        self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
+        self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
+        self._held, self._others, self._turns = ledger.held, ledger.others, ledger.turns
         self._sharing = Sharing(self._held, devices, uses)
         # what is done with the disks themselves
         self._partitions = PartitionTables(devices, disks)
         self._freshness = Freshness(devices, uses, self._partitions, disks)
-        self._vetoes = Vetoes(store, devices, uses, node, disks)
-        self._vacancy = Vacancy(devices, uses, disks)
+        self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
+        self._releases = Releases(ledger, uses, self._partitions, Vacancy(devices, uses, disks))
 
     @property
     def partitions(self) -> PartitionTables:
@@ -135,14 +122,14 @@ class Leases:
                 return Denied(Standing.UNKNOWN, "its lease or its use has just changed", remedy="try again")
             for claim in claims:
                 self._held.tighten(claim)
-            self._publish()
+            self._ledger.publish()
             facts = live[0].lease.facts
             outcome = await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=RESTATE_S)
             if isinstance(outcome, Denied):
                 return outcome
             for lease in outcome.leases:
                 self._held.happened(lease.resource, lifecycle.Granted(lease.token, fresh=False, idle=False), lease)
-            self._publish()
+            self._ledger.publish()
             return None
 
     def holds_part(self, disk: Device, number: int) -> bool:
@@ -152,15 +139,7 @@ class Leases:
     def use_ended(self, dev: DevNum) -> None:
         """Something may have let go of a device: look soon whether its lease can go."""
         known = self._devices.known.get(dev)
-        self._look_soon(known.device.resources if known is not None else None)
-
-    def _look_soon(self, resources: Iterable[ResourceId] | None) -> None:
-        """``None``: at everything."""
-        if resources is None:
-            self._ended = None
-        elif self._ended is not None:
-            self._ended.update(h for r in resources if (h := most_specific(self._held, r)) is not None)
-        self._wake.set()
+        self._releases.look_soon(known.device.resources if known is not None else None)
 
     async def acquire(
         self,
@@ -189,7 +168,7 @@ class Leases:
         outcome = await self._take(_Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
-        self._look_soon(device.resources)
+        self._releases.look_soon(device.resources)
         if device.in_use:
             self.mark_uncounted(device)
         return None
@@ -198,7 +177,7 @@ class Leases:
         wanted, want, asked_ns = frozenset(need.device.resources), need.want, boot_ns()
         for resource in self._sharing.left_over(wanted, want):
             with contextlib.suppress(EnforcerError, OSError, TimeoutError):
-                await self._try_release(resource)
+                await self._releases.try_release(resource)
         ours = self._ours(wanted, need)
         if ours is not None:
             return ours
@@ -206,7 +185,7 @@ class Leases:
             settled = self._ours(wanted, need) or self._sharing.in_the_way(need.device, want)
             if settled is not None:
                 return settled
-            await self._reservations.look(wanted, in_use=need.in_use)
+            await self._ledger.reservations.look(wanted, in_use=need.in_use)
             left_s = budget_s - (boot_ns() - asked_ns) / 1e9
             outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s)
             if isinstance(outcome, Denied):
@@ -233,27 +212,28 @@ class Leases:
             alone = not late and self._sharing.converts(lease.resource, want)  # others wrote, and the caller waits
             # whoever comes must ask until the map has passed the check, also if the lease was live before
             anew = alone or (want.check is not None and before is not None and grows(before.lease, lease))
-            idle = before is None or anew or self._idle(lease.resource, before)
+            idle = before is None or anew or self._releases.idle(lease.resource, before)
             reserves = lease.guarantee is Guarantee.RESERVATION
             event = lifecycle.Granted(lease.token, outcome.fresh or anew, idle, reserves)
             actions.update(self._held.happened(lease.resource, event, lease))
         denied = forgetful(outcome) if Action.REFUSE in actions else late
         if denied:
-            self._publish()
+            self._ledger.publish()
             return denied
         self._permit(outcome.leases, need)
         granted = {lease.resource for lease in outcome.leases}
-        denied = await self._client.session.until_live(budget_s) or await self._reservations.take(
+        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(
             outcome.leases, counted=want.counted
         )
         denied = denied or (await want.check() if want.check else None)
         denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
-        self._publish()  # what was granted is ours, refused or not: its uses are counted for it, and it is promised
+        # what was granted is ours, refused or not: its uses are counted for it, and it is promised
+        self._ledger.publish()
         if denied:
             if need.request is not None:
                 self._held.refused(new)
                 self.permit_over(need.request)
-            self._look_soon(granted)
+            self._releases.look_soon(granted)
             return denied
         self._permit(outcome.leases, need)
         return outcome
@@ -279,13 +259,13 @@ class Leases:
             held = self._held[lease.resource]
             held.refused = False
             if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
-                self._publish()
+                self._ledger.publish()
             if need.request is not None:
                 held.permits[need.request] = boot_ns() + PERMIT_NS
 
     def permit_over(self, request: int) -> None:
         """The permitted use has begun (and is counted now) or has failed."""
-        self._look_soon([r for r, held in self._held.items() if held.permits.pop(request, None) is not None])
+        self._releases.look_soon([r for r, held in self._held.items() if held.permits.pop(request, None) is not None])
 
     async def adopt(self) -> list[str]:
         """At start: take up what this node held before (same boot), drop what an earlier boot held.
@@ -309,13 +289,13 @@ class Leases:
         new = [lease for lease in leases if lease.resource not in self._held]  # somebody may have asked meanwhile
         for lease in leases:
             self._held.happened(lease.resource, lifecycle.Adopted(lease.token, idle=True), lease)
-        self._publish()
+        self._ledger.publish()
         for held in (self._held[lease.resource] for lease in leases):
             held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
         for resource in (lease.resource for lease in new):
             if any(self._uses.seems_used(dev) for dev in self._devices.counted_for(resource)):
                 self._held.happened(resource, lifecycle.Freshened())  # it never was out of our hands
-        self._publish()
+        self._ledger.publish()
         return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
 
     def covered(self, device: Device) -> bool:
@@ -340,7 +320,7 @@ class Leases:
                 self._held[held].uncounted, self._held[held].refused = True, False
             if held == resource:  # in use all the time, so never out of our hands
                 self._held.happened(resource, lifecycle.Freshened())
-        self._publish()
+        self._ledger.publish()
 
     async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
         """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable.
@@ -368,9 +348,9 @@ class Leases:
             if _tokens(before) - _tokens(there):
                 self._freshness.outdated({lun})
             if len(self._others.changed) >= PORTION:
-                self._publish()
+                self._ledger.publish()
         self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
-        self._publish()
+        self._ledger.publish()
         return everything
 
     async def _reconcile(self, resource: ResourceId) -> None:
@@ -387,145 +367,15 @@ class Leases:
             elif lease is None and held is not None and held.life.live:
                 log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
             self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
-            self._publish()
+            self._ledger.publish()
 
     async def run(self) -> None:
         """Give back what is no longer used; runs until it is cancelled."""
-        clock = asyncio.get_running_loop().time
-        all_at = clock()  # an event may be lost, so everything is looked at again and again
-        while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(all_at):
-                    await self._wake.wait()
-            self._wake.clear()
-            ended, self._ended = self._ended, set()
-            if ended is None or clock() >= all_at:
-                ended, all_at = self._held.keys() | self._reservations.left_by_earlier_boots(), clock() + ALL_S
-            async for resource in in_portions(ended - self._giving.keys()):
-                if resource not in self._giving and not self._has_files(resource):
-                    self._giving[resource] = asyncio.create_task(self._give_back(resource))
-
-    def _has_files(self, resource: ResourceId) -> bool:
-        """True if it is held, and programs or filesystems plainly have it open."""
-        held, devices = self._held.get(resource), self._devices.counted_for(resource)
-        if held is not None and held.for_one_process:
-            return any(map(self._uses.permitted, devices))
-        return held is not None and any(self._uses.of(dev)[0] for dev in devices)
-
-    async def _give_back(self, resource: ResourceId) -> None:
-        """A task for each: a disk that hangs delays no other."""
-        try:
-            self._maps_gone(resource)
-            moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
-            while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
-                await asyncio.sleep(REOPENED_POLL_S)
-            await self._try_release(resource)
-        except EnforcerError as error:
-            log.warning("%s cannot be given back yet: %s", resource, error)
-        except Exception:
-            log.exception("giving back %s failed; it is kept", resource)
-        finally:
-            self._giving.pop(resource, None)
-
-    def _maps_gone(self, resource: ResourceId) -> None:
-        """Until an unused disk is given back, a use of a volume must not come to stand on its lease, and keep that."""
-        held = self._held.get(resource)
-        if held is None or not (held.mapped or held.readopted) or held.permits or self._has_files(resource):
-            return
-        if self._held.note_maps(resource, mapped=False):
-            self._publish()
+        await self._releases.run()
 
     async def release_unused(self) -> None:
-        """One pass over everything, now. Raises nothing."""
-        for resource in list(self._held):
-            with contextlib.suppress(EnforcerError, OSError, TimeoutError):
-                await self._try_release(resource)
-
-    async def _try_release(self, resource: ResourceId) -> None:
-        held = self._held.get(resource)
-        if held is None:
-            await self._reservations.end_earlier(resource.lun, self._turns.of({resource}), self._held)
-        if held is None or not (self._idle(resource, held) or self._only_in_flight(resource, held)):
-            return
-        async with self._turns.of(frozenset({resource})):
-            if self._held.get(resource) is not held:
-                return
-            devices = self._devices.counted_for(resource)
-            if not held.uncounted:
-                held.uncounted = self._devices.used_uncounted(devices) or await self._part_strays(resource)
-            if held.uncounted and not await self._counted_again(resource, held, devices):
-                return
-            left_over = self._uses.in_flight(devices)
-            if left_over and not await self._uses.unopened(left_over):
-                return
-            if held.permits:
-                return
-            if Action.LOOK not in self._held.happened(resource, lifecycle.Unused()):
-                return
-            self._publish()
-            devices = self._devices.counted_for(resource)  # a grant whose request was cancelled is not published yet
-            looked = released = False
-            try:
-                if left_over and await self._uses.unopened(left_over):  # once more: nothing new passes now
-                    self._uses.write_off(left_over)
-                sure = self._idle(resource, held) and not self._devices.used_uncounted(devices)
-                sure = sure and not await self._part_strays(resource)  # nobody writes a partition table now
-                sure = sure and await self._vacancy.sure(resource, devices, self._held, wrote=not held.refused)
-                unused = sure and self._idle(resource, held)
-                looked = True
-                if Action.RELEASE not in self._held.happened(resource, lifecycle.Looked(unused)):
-                    return
-                try:
-                    await self._reservations.give_up(held.lease)
-                    await self._store.release(frozenset({resource}), held.lease.token)
-                except LeaseLost as lost:
-                    log.info("%s: given back already: %s", resource, lost)
-                released = True
-            finally:
-                if released:
-                    self._held.happened(resource, lifecycle.Released())
-                    if not resource.path:  # partitions may have got other sizes under it
-                        self._devices.unsettled.update(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
-                elif not looked:
-                    self._held.happened(resource, lifecycle.Looked(unused=False))
-                # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
-                self._publish()
-
-    def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
-        """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""
-        if held.permits or boot_ns() - held.left_over_ns < LEFT_OVER_NS:
-            return False
-        if not self._uses.in_flight(self._devices.counted_for(resource)):
-            return False
-        held.left_over_ns = boot_ns()
-        return True
-
-    def _idle(self, resource: ResourceId, held: Held) -> bool:
-        now = boot_ns()
-        for request, until_ns in list(held.permits.items()):
-            if until_ns < now:
-                del held.permits[request]
-        if held.permits or (held.readopted and self._vacancy.lost_in_use()):  # perhaps for that
-            return False
-        # Who waits for such a lease may wait for it to go, and then has a permit until its file counts as permitted.
-        used = self._uses.seems_used if held.for_one_process else self._uses.busy
-        return not any(map(used, self._devices.counted_for(resource)))
-
-    async def _part_strays(self, resource: ResourceId) -> bool:
-        """True if a part of it is held here, too, and lies elsewhere than its lease says. That uses the whole."""
-        trouble = await self._partitions.strayed(resource, self._held.on(resource.lun))
-        if trouble:
-            log.info("%s is kept: %s", resource, trouble)
-        return bool(trouble)
-
-    async def _counted_again(self, resource: ResourceId, held: Held, devices: list[DevNum]) -> bool:
-        """True once a use that the kernel did not count has ended; looked for every few seconds."""
-        if boot_ns() - held.looked_ns < RESCAN_USES_NS:
-            return False
-        held.looked_ns = boot_ns()
-        strays = await self._partitions.strayed(resource, self._held.on(resource.lun))
-        held.uncounted = bool(strays) or await self._vacancy.used_uncounted(devices)
-        return not held.uncounted
+        """Give back all that is unused, now. Raises nothing."""
+        await self._releases.release_unused()
 
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
@@ -554,18 +404,7 @@ class Leases:
     def _learn(self, denied: Denied) -> None:
         if denied.standing is Standing.ELSEWHERE:
             self._others.learn(denied.blocking)
-            self._publish()
-
-    def _publish(self) -> None:
-        """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""
-        held, changed = self._held, self._held.changed
-        self._tell(held, changed)
-        luns = self._others.changed | {r.lun for r in changed}
-        # what we were granted is newer than what we had read of others
-        mine = Resources(held.on(*(lun for lun in luns if self._others.on(lun))))
-        others = {lun: [r for r in self._others.on(lun) if not mine.meet(r)] for lun in luns}
-        self._devices.set_grips({r: held[r].grip if r in held else None for r in changed}, others)
-        held.changed, self._others.changed = set(), set()
+            self._ledger.publish()
 
 
 def _is_disk(resource: ResourceId) -> bool:

@@ -42,7 +42,7 @@ class Watched:
             "fake",
             self.looks.append,
         )
-        node.leases._wake.clear()
+        node.leases._releases._wake.clear()
 
     def on(self, kind: EventKind, dev: DevNum = SECOND, **more: Any) -> None:
         event = {
@@ -58,7 +58,7 @@ class Watched:
 
     @property
     def woken(self) -> bool:
-        return self.node.leases._wake.is_set()
+        return self.node.leases._releases._wake.is_set()
 
 
 @pytest.fixture
@@ -239,7 +239,7 @@ def test_a_mount_ends_its_permit(watched: Watched) -> None:
     async def scenario() -> None:
         await watched.node.take(watched.node.there[SECOND], 5)
         await watched.node.take(watched.node.there[PART], 6)
-        watched.node.leases._wake.clear()
+        watched.node.leases._releases._wake.clear()
         watched.on(EventKind.MOUNT_DONE, error=-errno.EINVAL)
         assert watched.woken and watched.records == []
         await watched.node.leases.release_unused()

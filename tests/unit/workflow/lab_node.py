@@ -31,7 +31,7 @@ from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing import leases as leases_module
-from enforcer.workflow.leasing import session_life
+from enforcer.workflow.leasing import releases, session_life
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from tools.scaling.no_kernel import DictTables
@@ -355,6 +355,7 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 
     monkeypatch.setattr(veto_checks, "WATCH_S", 0.01)
     monkeypatch.setattr(leases_module, "boot_ns", node.now)
+    monkeypatch.setattr(releases, "boot_ns", node.now)
     monkeypatch.setattr(session_life, "boot_ns", node.now)
     monkeypatch.setattr(use_counts, "boot_ns", node.now)
     return node

@@ -25,6 +25,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.volumes.groups import Groups, Seen
 from enforcer.workflow.volumes.loads import VolumeTable
 from enforcer.workflow.volumes.old_maps import OldMaps
+from enforcer.workflow.volumes.parts import VolumeParts
 
 GROUP = "g" * 32
 X, Y = DevNum(253, 1), DevNum(253, 2)
@@ -54,7 +55,8 @@ class Shared:
         node = self.node
         node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
         client = LeaseClient(node.store, ME, lambda: None)
-        self.volumes = Volumes(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
+        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
+        self.volumes = Volumes(client, parts)
         court.volumes = lambda agreement: self.volumes.stages((), agreement)
         monkeypatch.setattr(dmtable, "named", lambda _disks, table: table)
         monkeypatch.setattr(Groups, "on", self._seen)

@@ -64,7 +64,7 @@ def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node)
     node.disks.targets[SECOND] = Initiator(storage, "node-1")
 
     async def scenario() -> None:
-        node.leases._reservations = node.reservations("wwn-*")
+        node.leases._ledger.reservations = node.reservations("wwn-*")
         later = node.there.pop(SECOND)
         node.devices.reclassify()
         await node.leases.adopt()

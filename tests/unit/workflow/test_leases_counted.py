@@ -198,7 +198,7 @@ def test_one_look_at_the_machine_serves_all_leases_that_go_at_once(node: Node) -
         for device in held:
             node.count(device.dev, uses=0)
         before = node.scans
-        await asyncio.gather(*(node.leases._give_back(r) for device in held for r in device.resources))
+        await asyncio.gather(*(node.leases._releases._give_back(r) for device in held for r in device.resources))
         assert node.store.ours() == {} and node.scans == before + 1
 
     run(scenario())
@@ -221,7 +221,7 @@ def test_a_grant_whose_ask_was_cancelled_is_not_given_back_while_something_claim
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
-        monkeypatch.setattr(node.leases._reservations, "take", lambda *_, **__: asyncio.sleep(60))
+        monkeypatch.setattr(node.leases._ledger.reservations, "take", lambda *_, **__: asyncio.sleep(60))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(0.05):
                 await node.take(node.there[SECOND])
@@ -248,7 +248,7 @@ def test_what_is_granted_while_old_leases_are_taken_up_is_not_called_fresh(
 
     async def scenario() -> None:
         monkeypatch.setattr(node.store, "adopt", adopt)
-        monkeypatch.setattr(node.leases._reservations, "take", lambda *_, **__: asyncio.sleep(60))
+        monkeypatch.setattr(node.leases._ledger.reservations, "take", lambda *_, **__: asyncio.sleep(60))
         node.count(SECOND, inflight=1)
         await node.leases.adopt()
         assert node.store.ours() and node.leases._held[B].stale
@@ -264,7 +264,7 @@ def test_what_was_in_use_before_promises_no_reservation(node: Node, monkeypatch:
         asked.append(in_use)
 
     async def scenario() -> None:
-        monkeypatch.setattr(node.leases._reservations, "look", look)
+        monkeypatch.setattr(node.leases._ledger.reservations, "look", look)
         assert await node.leases.take_in_use(node.there[SECOND], budget_s=LONG_S) is None
         await node.take(node.there[PART])
         assert asked == [True, False]

@@ -52,8 +52,8 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
         return answers.pop()
 
     async def scenario() -> None:
-        monkeypatch.setattr(node.leases._reservations, "take", take)
-        monkeypatch.setattr(node.leases._reservations, "give_up", give_up)
+        monkeypatch.setattr(node.leases._ledger.reservations, "take", take)
+        monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         token = (await node.hold(node.there[SECOND])).token
         await node.leases.release_unused()

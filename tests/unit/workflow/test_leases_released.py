@@ -19,7 +19,8 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Granted
 from enforcer.model.resource import DevNum
 from enforcer.workflow.disks.use_counts import MOMENT_NS, PROGRAM_NS
-from enforcer.workflow.leasing.leases import PERMIT_NS, REOPENED_POLL_S
+from enforcer.workflow.leasing.leases import PERMIT_NS
+from enforcer.workflow.leasing.releases import REOPENED_POLL_S
 
 
 def test_what_is_unused_goes_by_way_of_closing(node: Node) -> None:
@@ -62,7 +63,7 @@ def test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lea
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, os.getpid())
-        giving = asyncio.create_task(node.leases._give_back(B))
+        giving = asyncio.create_task(node.leases._releases._give_back(B))
         node.pass_s(PROGRAM_NS / 1e9 - 1)
         await asyncio.sleep(3 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours() and node.state(SECOND) is GuardState.LIVE
@@ -79,7 +80,7 @@ def test_a_program_that_has_ended_keeps_a_lease_for_a_moment_only(node: Node) ->
     async def scenario(ended: int) -> None:
         await node.hold(node.there[SECOND])
         node.close(SECOND, ended)
-        giving = asyncio.create_task(node.leases._give_back(B))
+        giving = asyncio.create_task(node.leases._releases._give_back(B))
         await asyncio.sleep(2 * REOPENED_POLL_S)
         assert not giving.done() and node.store.ours()
         node.pass_s(MOMENT_NS / 1e9)
@@ -145,14 +146,14 @@ def test_what_does_not_let_itself_be_opened_is_kept(node: Node, answer: int) -> 
 def test_an_open_that_slipped_in_before_closing_is_seen(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
-        publish = node.leases._publish
+        publish = node.leases._ledger.publish
 
         def slip_in() -> None:
             publish()
             if node.state(SECOND) is GuardState.CLOSING:
                 node.count(SECOND, uses=1)
 
-        monkeypatch.setattr(node.leases, "_publish", slip_in)
+        monkeypatch.setattr(node.leases._ledger, "publish", slip_in)
         await node.leases.release_unused()
         assert node.store.calls == ["acquire"] and node.state(SECOND) is GuardState.LIVE
 
@@ -192,7 +193,7 @@ def test_a_permit_that_comes_while_the_release_waits_is_not_disturbed(
     async def scenario() -> None:
         await node.hold(node.there[SECOND])
         closing: list[GuardState] = []
-        publish = node.leases._publish
+        publish = node.leases._ledger.publish
 
         def note() -> None:
             publish()
@@ -203,7 +204,7 @@ def test_a_permit_that_comes_while_the_release_waits_is_not_disturbed(
             await turn()
             asked = asyncio.create_task(node.leases.acquire(node.there[SECOND], 2, {}, budget_s=LONG_S))
             await turn()
-            monkeypatch.setattr(node.leases, "_publish", note)
+            monkeypatch.setattr(node.leases._ledger, "publish", note)
         await asyncio.gather(asked, releasing)
         assert (
             GuardState.CLOSING not in closing

@@ -186,7 +186,7 @@ def test_what_cannot_be_given_back_before_the_mount_leaves_its_caller_a_verdict(
 
     async def all_of_it() -> None:
         await node.hold(node.there[SECOND])
-        monkeypatch.setattr(node.leases._reservations, "give_up", give_up)
+        monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
         (verdict,) = await asyncio.gather(ask(node, SHARED, 2), return_exceptions=True)
         assert isinstance(verdict, Granted | Denied)
 

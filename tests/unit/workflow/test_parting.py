@@ -50,7 +50,7 @@ def test_a_storage_that_does_not_end_its_reservation_keeps_no_other_lease(
             raise error
 
     async def scenario() -> None:
-        monkeypatch.setattr(node.leases._reservations, "give_up", give_up)
+        monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
         monkeypatch.setattr(shutdown, "END_S", 0.3)
         node.store.hold(A, ME)
         await held(node, 0)

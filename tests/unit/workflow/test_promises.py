@@ -143,7 +143,7 @@ def test_a_lease_tells_what_is_closing(node: Node) -> None:
             assert set(changed) <= {B}
             told.append((set(held), {r for r, each in held.items() if each.hold is Hold.CLOSING}))
 
-        node.leases._tell = tell
+        node.leases._ledger.tell = tell
         await node.hold(node.there[SECOND])
         await node.leases.release_unused()
 
@@ -190,7 +190,7 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
         promises.tell(held, changed)
 
     node.store.acquire = acquire
-    node.leases._tell = tell
+    node.leases._ledger.tell = tell
     run(node.take(node.there[SECOND]))
     assert states[:1] == [GuardState.FREE] and node.state(SECOND) is GuardState.LIVE
     assert told(tmp_path) == {"sdb": ("sdb",)}
@@ -198,7 +198,7 @@ def test_the_revoker_hears_before_the_guard_does(node: Node, promises: Promises,
     def cannot(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    node.leases._tell = cannot
+    node.leases._ledger.tell = cannot
     with pytest.raises(OSError):
         run(node.take(node.there[DISK]))
     assert node.state(DISK) is not GuardState.LIVE, "who cannot be told keeps the guard closed"

@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What this node knows of leases, and how that reaches the kernel. Taking and giving back both work on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+
+from enforcer.cluster.store import LeaseStore
+from enforcer.model.resource import ResourceId, Resources
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.lease_reservations import Reservations
+from enforcer.workflow.leasing.holdings import Held, Holdings
+from enforcer.workflow.leasing.lun_locks import Turns
+from enforcer.workflow.leasing.others_leases import OthersLeases
+
+#: Hears of all that is held, and what of it has changed, before the guard's table does.
+Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]
+
+
+@dataclass
+class Ledger:
+    """Who changes ``held`` or ``others`` calls :meth:`publish` afterwards."""
+
+    store: LeaseStore
+    devices: Devices
+    reservations: Reservations
+    turns: Turns
+    tell: Tell
+    held: Holdings = field(default_factory=Holdings)
+    others: OthersLeases = field(default_factory=OthersLeases)
+
+    def publish(self) -> None:
+        """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""
+        held, changed = self.held, self.held.changed
+        self.tell(held, changed)
+        luns = self.others.changed | {r.lun for r in changed}
+        # what we were granted is newer than what we had read of others
+        mine = Resources(held.on(*(lun for lun in luns if self.others.on(lun))))
+        others = {lun: [r for r in self.others.on(lun) if not mine.meet(r)] for lun in luns}
+        self.devices.set_grips({r: held[r].grip if r in held else None for r in changed}, others)
+        held.changed, self.others.changed = set(), set()
