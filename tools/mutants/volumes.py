@@ -33,6 +33,14 @@ MUTANTS = (
         f"{LVM}::test_no_change_of_metadata_is_lost[12]",
     ),
     Mutant(
+        "volumes-part-keeps-its-map",
+        "A volume that became part of a pool is not written through its old map.",
+        "enforcer/storage/lvm/tables.py",
+        "return mapped_as != volume.name and not _PART.search(mapped_as)",
+        "return False",
+        f"{LVM}::test_a_volume_that_became_part_of_a_pool_is_not_written_through_its_old_map",
+    ),
+    Mutant(
         "volumes-refusal-forgotten",
         "A command that was refused once stays refused.",
         "bpf/gate.h",
