@@ -14,7 +14,7 @@ with the end of its boot last.
 from __future__ import annotations
 
 import random
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import count, islice
@@ -71,7 +71,6 @@ FAULTS = (
     Fault("power-off", ends_boot=True),
 )
 TARGETS = 3  # LUNs that steps are about: two raw ones, and the last one with a filesystem
-MAKE_UP_ROUNDS = 3
 BOOT_STEPS = 6  # so many steps a node is left alone after its boot has ended
 
 
@@ -114,14 +113,6 @@ def cells(faults: Sequence[Fault] = FAULTS) -> list[tuple[str, LeaseState]]:
 def plan(seed: int, steps: int, faults: Sequence[Fault] = FAULTS) -> list[Step]:
     """The first ``steps`` steps of a seed. At least one fault must end a boot."""
     return list(islice(_steps(random.Random(seed), faults), steps))
-
-
-def to_make_up(steps: Sequence[Step], reached: Container[tuple[str, LeaseState]]) -> Iterator[Step]:
-    """The steps to do again after the last one, until each cell is in ``reached``, which grows meanwhile.
-
-    Some states last three seconds, and a node can miss them while the other one boots beside it.
-    """
-    return (step for _ in range(MAKE_UP_ROUNDS) for step in steps if step.cell not in reached)
 
 
 def _deal(rng: random.Random, faults: Sequence[Fault]) -> list[Card]:

@@ -28,6 +28,7 @@ class Result:
     verdict: Verdict
     failed: str = ""
     faults: Sequence[Fault] = FAULTS
+    given_up: Sequence[str] = ()  # why steps were not done
 
     def problems(self) -> list[str]:
         """Why it is no good run; empty if it is. A plan too short for every cell need not reach them, nor one that was
@@ -40,7 +41,7 @@ class Result:
         if not self.verdict.violations and self.planned >= len(cells(self.faults)):
             empty = [cell for cell in cells(self.faults) if not self.reached[cell]]
             found += [f"never reached: {fault}, {state}" for fault, state in empty]
-            found += self.missed[-len(empty) :] if empty else ()  # the last tries say why
+            found += self.given_up if empty else ()
             if self.verdict.takeovers < LEAST_TAKEOVERS:
                 found.append(f"{self.verdict.takeovers} takeovers, wanted are {LEAST_TAKEOVERS}")
         return found

@@ -9,6 +9,7 @@ is off, or all its writers have ended but one that is stopped, and its own deadl
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -17,8 +18,8 @@ from dataclasses import dataclass, field
 
 from tools.chaos import uses
 from tools.chaos.faults import ACTS, Scene
-from tools.chaos.plan import Hold, LeaseState, Step, Use, to_make_up
-from tools.chaos.uses import Missed, Standing, User
+from tools.chaos.plan import Hold, LeaseState, Step, Use
+from tools.chaos.uses import Missed, Passed, Standing, User
 from tools.lab import pace, ways
 from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
@@ -79,6 +80,7 @@ class Tally:
     cells: Counter[tuple[str, LeaseState]] = field(default_factory=Counter)
     rivals: Counter[str] = field(default_factory=Counter)  # granted, refused, undecided
     missed: list[str] = field(default_factory=list)
+    given_up: list[str] = field(default_factory=list)  # the last miss of each step that was not done
     notes: list[tuple[float, str]] = field(default_factory=list)
 
 
@@ -113,16 +115,12 @@ class Runner:
         self._boots.shutdown(wait=True)
 
     def run(self, steps: Sequence[Step], well: Callable[[], bool]) -> None:
-        """All steps in order, and then those that were missed. Ends as soon as ``well()``, asked at times, says no."""
+        """All steps, in order; ends early as soon as ``well()``, asked now and then, says no."""
         for step in steps:
             self._one(step)
             self.tally.steps += 1
             if (step.outlasts or step.number % CHECK_EVERY == 0) and not well():
                 return
-        for step in to_make_up(steps, self.tally.cells):
-            for machine in self.machines.values():
-                self._booted(machine)
-            self._one(step)
         for machine in self.machines.values():
             self._booted(machine)
             self._leave_home(machine)
@@ -135,15 +133,20 @@ class Runner:
     # -- one step
 
     def _one(self, step: Step) -> None:
-        for again in (False, True):
+        for tried in itertools.count(1):
             began = time.monotonic()
             try:
                 said = self._try(step)
             except Missed as missed:
+                self.say(f"{step.number:4} {step} (missed: {missed}; {time.monotonic() - began:.0f} s)")
                 self.tally.missed.append(f"step {step.number}, {step}: {missed}")
-                said = f"missed: {missed}"
-            self.say(f"{step.number:4} {step} ({said}; {time.monotonic() - began:.0f} s)")
-            if not said.startswith("missed") or again:
+                if tried >= missed.tries:
+                    self.tally.given_up.append(self.tally.missed[-1])
+                    return
+                for machine in self.machines.values():  # a boot takes the CPU, and its node keeps old leases until then
+                    self._booted(machine)
+            else:
+                self.say(f"{step.number:4} {step} ({said}; {time.monotonic() - began:.0f} s)")
                 return
 
     def _try(self, step: Step) -> str:
@@ -217,7 +220,7 @@ class Runner:
                 return now.state != uses.LIVE and asked > 0
             case LeaseState.EXPIRING:
                 if now.left_s <= 0:
-                    raise Missed("it had expired before anybody looked")
+                    raise Passed("it had expired before anybody looked")
                 return now.expiring(TTL_S, RENEW_S)
             case LeaseState.CLOSING:
                 return now.state == uses.CLOSING

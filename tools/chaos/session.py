@@ -95,6 +95,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple
         missed=tuple(tally.missed),
         verdict=check.check(held, writes, clock),
         failed=failed,
+        given_up=tuple(tally.given_up),
     )
     lines: list[str] = []
     for violation in result.verdict.violations[:3]:

@@ -6,7 +6,9 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
+from concurrent.futures import Future
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -15,9 +17,10 @@ from hypothesis import strategies as st
 from tools.chaos.check import Verdict, Violation, check, time_line
 from tools.chaos.faults import ACTS
 from tools.chaos.history import Change, Clock, Won, Write, tenures
-from tools.chaos.plan import BOOT_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan, to_make_up
+from tools.chaos.plan import BOOT_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan
 from tools.chaos.report import Result, summary
-from tools.chaos.uses import CLOSING, LIVE, Standing
+from tools.chaos.runner import Runner
+from tools.chaos.uses import CLOSING, LIVE, Missed, Passed, Standing
 from tools.lab.disk import LogReader
 
 RES = "/enforcer/lab/res/"
@@ -44,18 +47,6 @@ def test_every_fault_meets_every_state_once_in_each_deal(seed: int, deals: int) 
     for deal in range(deals):
         seen = [step.cell for step in steps[deal * len(wanted) : (deal + 1) * len(wanted)]]
         assert sorted(seen) == sorted(wanted)
-
-
-def test_a_missed_cell_is_tried_again_at_the_end_until_it_is_reached_or_three_times() -> None:
-    steps = plan(138, 45)
-    late, never = steps[14], steps[20]
-    reached = {step.cell for step in steps} - {late.cell, never.cell}
-    tried = []
-    for step in to_make_up(steps, reached):
-        tried.append(step)
-        if tried.count(late) == 2:
-            reached.add(late.cell)
-    assert tried == [late, never, late, never, never]
 
 
 def test_a_fault_that_is_added_to_the_table_is_planned() -> None:
@@ -234,7 +225,7 @@ def test_a_good_run_prints_every_figure() -> None:
     ("bad", "what"),
     [
         (result(44), f"never reached: {', '.join(plan(7, 45)[44].cell)}"),
-        (replace(result(44), missed=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
+        (replace(result(44), given_up=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
         (result(takeovers=9), "9 takeovers, wanted are 10"),
         (result(idle="node-2"), "a node wrote nothing, so nothing is proven"),
         (replace(result(), failed="node-1 has not recovered"), "node-1 has not recovered"),
@@ -257,6 +248,23 @@ def test_a_lease_expires_once_every_renewal_that_may_fail_has_failed() -> None:
     state = {left_s: Standing(LIVE, 7, left_s).expiring(ttl_s, renew_s) for left_s in (9.4, 3.5, 3.4, 0.1, 0.0, -1.0)}
     assert state == {9.4: False, 3.5: False, 3.4: True, 0.1: True, 0.0: False, -1.0: False}
     assert not Standing(CLOSING, 7, 1.0).expiring(ttl_s, renew_s)
+
+
+@pytest.mark.parametrize(("miss", "tries"), [(Missed("no lease"), 2), (Passed("too late"), 5)])
+def test_a_missed_step_is_tried_again_after_the_boot_beside_it_and_then_given_up(miss, tries, monkeypatch) -> None:
+    monkeypatch.setattr("tools.lab.ways.build", Mock())
+    runner, beside_a_boot = Runner(Mock(nodes=[Mock(), Mock()]), lambda _: None), []
+    runner.machines[2].booting = boot = Future()
+    boot.set_result(None)
+
+    def missing(_step):
+        beside_a_boot.append(not runner.machines[2].up)
+        raise miss
+
+    monkeypatch.setattr(runner, "_try", missing)
+    runner.run(plan(138, 15)[-1:], lambda: False)
+    assert beside_a_boot == [True] + [False] * (tries - 1)
+    assert [why.rpartition(": ")[2] for why in runner.tally.given_up] == [str(miss)]
 
 
 def test_every_fault_of_the_plan_can_be_done() -> None:
