@@ -125,7 +125,33 @@ def test_a_volume_that_became_part_of_a_pool_is_not_written_through_its_old_map(
         assert f"the map of vg/{name} is older than its group" in vg.refused(one, WRITE.format(name))
     assert vg.refused(one, WRITE.format("meta")).endswith(": dmsetup remove vg-meta")
     assert not vg.writes(one, marks)
-    vg.works(two, "lvchange -qay vg/thin && " + WRITE.format("thin"))
+    vg.works(one, "modprobe dm_thin_pool && dmsetup remove vg-data vg-meta")
+    vg.works(one, "lvchange -qay vg/thin && " + WRITE.format("thin"))
+
+
+def test_the_origin_of_a_thin_snapshot_is_not_written_through_its_old_map(vg, one, two):
+    vg.make("x")
+    vg.works(two, "modprobe dm_thin_pool && lvcreate -qy -L 8M -T vg/pool && lvchange -qpr vg/x && lvchange -qan vg/x")
+    vg.works(two, "lvcreate -qs vg/x --thinpool vg/pool -n snap && mount /dev/vg/snap /run/m && umount /run/m")
+    vg.works(two, "vgchange -qan vg")
+    vg.wait_free()
+    marks = vg.marks()
+    assert "the map of vg/x is older than its group" in vg.refused(one, WRITE.format("x"))
+    assert not vg.writes(one, marks)
+
+
+@pytest.mark.parametrize(
+    ("create", "attach"),
+    [("--type cache-pool --poolmetadatasize 4M", "-Zy --cachepool"), ("-an -Zn", "--cachevol")],
+    ids=["pool", "volume"],
+)
+def test_a_cache_is_put_before_a_volume_in_use_and_taken_away(vg, one, two, create, attach):
+    vg.make("x")
+    written = vg.works(one, f"modprobe -a dm_cache dm_cache_smq && {MOUNT}")
+    vg.works(one, f"lvcreate -qy {create} -L 16M -n fast vg && lvconvert -qy --type cache {attach} vg/fast vg/x")
+    assert "node-1" in vg.refused(two, "lvchange --refresh vg/x")
+    vg.works(one, "lvconvert -qy --uncache vg/x")
+    assert vg.works(one, READ_ANEW) == written
 
 
 def test_a_map_in_use_gets_no_table_that_nobody_has_judged(vg, cluster, one, two):

@@ -68,7 +68,7 @@ class Group:
     disks: frozenset[str]  # UUIDs
     volumes: Mapping[str, Volume]  # by name
     by_uuid: Mapping[str, Volume]
-    in_snapshots: frozenset[str]  # names of the origins of thick snapshots, and of their stores
+    in_snapshots: frozenset[str]  # names: origins and stores of thick snapshots, external origins of thin ones
 
     def parts(self, volume: Volume) -> list[Volume]:
         """The volume, and all that it is made of."""
@@ -113,11 +113,12 @@ def _uuid(section: Section) -> str:
 def _group(name: str, body: Section) -> Group:
     disks = {key: (_uuid(disk), int(disk["pe_start"])) for key, disk in body["physical_volumes"].items()}
     written, extent = body.get("logical_volumes", {}), int(body["extent_size"])
-    volumes = dict[str, Volume]()
+    volumes, external = dict[str, Volume](), set[str]()
     for key, volume in written.items():
         parts = [part for part in volume.values() if isinstance(part, dict)]
         segments = sorted(filter(None, (_segment(part, extent, disks) for part in parts)))
         others = frozenset(each for part in parts for each in _named(part) if each in written and each not in disks)
+        external.update(part["external_origin"].strip('"') for part in parts if "external_origin" in part)
         visible = '"VISIBLE"' in volume["status"] and _kind(parts[0]) != "snapshot"
         volumes[key] = Volume(key, _uuid(volume), visible, _kind(parts[0]), tuple(segments), others)
     in_snapshots = frozenset(each for v in volumes.values() if v.kind == "snapshot" for each in v.made_of)
@@ -130,7 +131,7 @@ def _group(name: str, body: Section) -> Group:
         frozenset(uuid for uuid, _ in disks.values()),
         volumes,
         {volume.uuid: volume for volume in volumes.values()},
-        in_snapshots,
+        in_snapshots | external,
     )
 
 

@@ -20,7 +20,7 @@ from enforcer.storage.names import LvmUuid
 
 _NOWHERE = frozenset({"error", "zero"})
 _PASSIVE = _NOWHERE | {"linear", "striped"}
-# What LVM keeps for the names of hidden parts: lvm(8), "valid names", and lib/misc/lvm-string.c
+# Strings that LVM reserves for the names of hidden parts: lvm(8), "valid names", and lib/misc/lvm-string.c
 _PART = re.compile(
     r"_(cdata|cmeta|corig|cpool|cvol|wcorig|mimage|mlog|rimage|rmeta|tdata|tmeta|vdata|imeta|iorig|pmspare|vorigin)"
 )
@@ -95,6 +95,9 @@ def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Gr
         return False
     if volume.name in group.in_snapshots and not uuid.layer:
         return False  # a write would pass the snapshot by
+    if volume.kind == "cache-pool" and not any(volume.name in other.made_of for other in group.volumes.values()):
+        # To wipe an unused cache pool, LVM maps its metadata under the pool's UUID (lib/activate/dev_manager.c).
+        volume = next((part for part in group.parts(volume) if part.name.endswith("_cmeta")), volume)
     for each in table:
         areas = tuple((disks[dev], first) if dev in disks else ("", 0) for dev, first in each.areas)
         on_disks = any(dev in disks for dev, _ in each.areas)
@@ -106,12 +109,13 @@ def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Gr
 def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
     """True if a volume that was activated with the name ``mapped_as`` is a hidden part of another one now.
 
-    lvconvert leaves the UUID and the sectors of a volume as they are when it makes it part of a pool or a cache.
+    lvconvert can make a volume part of a pool or a cache, and leave its UUID and its sectors as they are.
     """
     volume = group.by_uuid.get(uuid.lv)
     if volume is None or volume.visible or uuid.layer:
         return False
-    return mapped_as != volume.name and not _PART.search(mapped_as)  # lvrename renames the parts, too
+    # A map that has the name of a part already is of the same part, which lvrename has renamed.
+    return mapped_as != volume.name and not _PART.search(mapped_as)
 
 
 def _described(mapped: Segment, segments: Sequence[Segment]) -> bool:

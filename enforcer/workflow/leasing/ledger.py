@@ -20,7 +20,7 @@ Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]
 
 @dataclass
 class Ledger:
-    """Who changes ``held`` or ``others`` calls :meth:`publish` afterwards."""
+    """Whoever changes ``held`` or ``others`` calls :meth:`publish` afterwards."""
 
     store: LeaseStore
     devices: Devices

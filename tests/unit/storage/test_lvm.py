@@ -113,6 +113,20 @@ def test_the_map_of_a_volume_is_old_once_the_volume_is_a_hidden_part(name, hidde
     assert tables.became_part(mapped_as, LvmUuid("g1", f"{name}id", layer), group) is old
 
 
+@pytest.mark.parametrize(("used", "first", "fits"), [(False, 100, True), (False, 110, False), (True, 100, False)])
+def test_the_map_of_an_unused_cache_pool_leads_to_its_metadata(used, first, fits):
+    pool = segment(0, 1, 'type = "cache-pool"\ndata = "fast_cdata"\nmetadata = "fast_cmeta"')
+    user = {"x": segment(0, 1, 'type = "cache"\ncache_pool = "fast"')} if used else {}
+    group = metadata.parse(text(fast=pool, fast_cmeta=linear(0, 1, 0), fast_cdata=linear(0, 1, 1), **user))
+    assert tables.fits(table(f"0 10 linear 8:0 {first}"), LvmUuid("g1", "fastid", ""), {A: "aa"}, group) is fits
+
+
+@pytest.mark.parametrize(("layer", "fits"), [("", False), ("real", True)])
+def test_the_external_origin_of_a_thin_snapshot_is_mapped_only_as_a_layer(layer, fits):
+    group = metadata.parse(text(x=linear(0, 1, 0), snap=segment(0, 1, 'type = "thin"\nexternal_origin = "x"')))
+    assert tables.fits(table("0 10 linear 8:0 100"), LvmUuid("g1", "xid", layer), {A: "aa"}, group) is fits
+
+
 def test_a_thin_volume_is_made_of_its_pool():
     assert [part.name for part in GROUP.parts(GROUP.volumes["thin"])] == ["thin", "pool", "data"]
 
