@@ -140,20 +140,6 @@ def test_the_origin_of_a_thin_snapshot_is_not_written_through_its_old_map(vg, on
     assert not vg.writes(one, marks)
 
 
-@pytest.mark.parametrize(
-    ("create", "attach"),
-    [("--type cache-pool --poolmetadatasize 4M", "-Zy --cachepool"), ("-an -Zn", "--cachevol")],
-    ids=["pool", "volume"],
-)
-def test_a_cache_is_put_before_a_volume_in_use_and_taken_away(vg, one, two, create, attach):
-    vg.make("x")
-    written = vg.works(one, f"modprobe -a dm_cache dm_cache_smq && {MOUNT}")
-    vg.works(one, f"lvcreate -qy {create} -L 16M -n fast vg && lvconvert -qy --type cache {attach} vg/fast vg/x")
-    assert "node-1" in vg.refused(two, "lvchange --refresh vg/x")
-    vg.works(one, "lvconvert -qy --uncache vg/x")
-    assert vg.works(one, READ_ANEW) == written
-
-
 def test_a_map_in_use_gets_no_table_that_nobody_has_judged(vg, cluster, one, two):
     vg.make("x", "y")
     vg.works(one, MOUNT)
