@@ -29,6 +29,8 @@ TTL_S, RENEW_S = 10, 2.0
 CHECK_EVERY = 15  # steps
 HURT_S = 1.0  # how long a fault lasts; under a live lease so long that a renewal falls into it
 PATIENCE_S = 20.0  # for a state to come about, and for a store that was just silent
+TRIES = 2  # of a step that misses its state; more would hide a fault of the product
+BUSY_TRIES = 6  # with those in which the nodes had no CPU, or the lab looked too late
 WWN = 0x5000C50015EA7200
 MORE_DISKS = tuple(SharedDisk(f"chaos{n}", 16 << 20, wwn=WWN + n, serial=f"CHAOS{n}") for n in range(1, 6))
 JOBS = SharedDisk("jobs", 16 << 20, wwn=WWN + 6, serial="JOBS")  # kept by the lease of a name, and by nothing else
@@ -133,14 +135,16 @@ class Runner:
     # -- one step
 
     def _one(self, step: Step) -> None:
+        unexcused = 0
         for tried in itertools.count(1):
-            began = time.monotonic()
+            began, case = time.monotonic(), pace.Case()
             try:
                 said = self._try(step)
             except Missed as missed:
                 self.say(f"{step.number:4} {step} (missed: {missed}; {time.monotonic() - began:.0f} s)")
                 self.tally.missed.append(f"step {step.number}, {step}: {missed}")
-                if tried >= missed.tries:
+                unexcused += not (isinstance(missed, Passed) or case.starved())
+                if unexcused == TRIES or tried == BUSY_TRIES:
                     self.tally.given_up.append(self.tally.missed[-1])
                     return
                 for machine in self.machines.values():  # a boot takes the CPU, and its node keeps old leases until then

@@ -56,13 +56,9 @@ result = {
 class Missed(Exception):
     """A lease did not come into the state that a step names, in time."""
 
-    tries = 2  # of the step; more would hide a fault of the product
-
 
 class Passed(Missed):
     """The state was over before anybody looked. That is the lab's fault: a busy node answers late."""
-
-    tries = 5
 
 
 @dataclass(frozen=True, slots=True)

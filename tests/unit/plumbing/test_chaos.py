@@ -250,8 +250,12 @@ def test_a_lease_expires_once_every_renewal_that_may_fail_has_failed() -> None:
     assert not Standing(CLOSING, 7, 1.0).expiring(ttl_s, renew_s)
 
 
-@pytest.mark.parametrize(("miss", "tries"), [(Missed("no lease"), 2), (Passed("too late"), 5)])
-def test_a_missed_step_is_tried_again_after_the_boot_beside_it_and_then_given_up(miss, tries, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("miss", "starved", "tries"),
+    [(Missed("no lease"), False, 2), (Missed("no lease"), True, 6), (Passed("too late"), False, 6)],
+)
+def test_a_missed_step_is_tried_again_after_a_boot_and_more_often_without_a_cpu(miss, starved, tries, monkeypatch):
+    monkeypatch.setattr("tools.lab.pace.Case.starved", lambda _: starved)
     monkeypatch.setattr("tools.lab.ways.build", Mock())
     runner, beside_a_boot = Runner(Mock(nodes=[Mock(), Mock()]), lambda _: None), []
     runner.machines[2].booting = boot = Future()
