@@ -17,6 +17,7 @@ from tools.lab.volumes import Group
 
 SIZES = (50, 500)
 ROUNDS = 7
+_REMOVE_MAPS = "dmsetup remove_all --noudevsync; dmsetup mknodes; rm -rf /dev/vg"  # else vgcreate refuses the name
 _VOLUME = """v{0} {{ id = "{0:032}" status = ["READ", "WRITE", "VISIBLE"] segment_count = 1
 segment1 {{ start_extent = 0 extent_count = 1 type = "striped" stripe_count = 1 stripes = ["pv0", {0}] }} }}
 """
@@ -24,7 +25,8 @@ segment1 {{ start_extent = 0 extent_count = 1 type = "striped" stripe_count = 1 
 
 def fill(group: Group, node: Node, count: int) -> None:
     """In one change of the group, which is much faster than an lvcreate for each."""
-    text = group.works(node, "wipefs -qa $A; vgcreate -qqy -s 512k vg $A; vgcfgbackup -qqf /run/vg vg; cat /run/vg")
+    group.works(node, "wipefs -qa $A && vgcreate -qqy -s 512k vg $A")
+    text = group.works(node, "vgcfgbackup -qqf /run/vg vg && cat /run/vg")
     volumes = "".join(map(_VOLUME.format, range(count - 1)))
     node.put("/run/vg", f"{text.rpartition('}')[0]}logical_volumes {{\n{volumes}}}\n}}\n")
     group.works(node, "vgcfgrestore -qf /run/vg vg && lvcreate -qy -L 8M -n x vg && mkfs.ext4 -q /dev/vg/x")
@@ -49,7 +51,7 @@ def measure(group: Group, count: int) -> dict[str, float]:
             ("lvcreate", "lvcreate -qy -l 1 -n new vg", "lvremove -qy vg/new; sleep 2"),
         ):
             found[what] = median(seconds(group, nodes[0], command, then) for _ in range(ROUNDS))
-        list(pool.map(lambda node: group.works(node, "dmsetup remove_all --noudevsync; dmsetup mknodes", 1800), nodes))
+        list(pool.map(lambda node: group.works(node, _REMOVE_MAPS, 1800), nodes))
     return found
 
 
