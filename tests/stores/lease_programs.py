@@ -38,7 +38,7 @@ class Deadlines(DictTable):
 def daemon(file: str) -> None:
     chosen = settings.load(Path(file))
     gate, run_dir = NoKernel(), Path(chosen.paths.run_dir)
-    gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]
+    gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]  # stands in for the kernel's table
     service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force())
 
     async def run() -> None:

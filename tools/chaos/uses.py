@@ -58,7 +58,7 @@ class Missed(Exception):
 
 
 class Passed(Missed):
-    """The state was over before anybody looked. That is the lab's fault: a busy node answers late."""
+    """The state was over before anybody looked. A busy node answers late, and some states last only seconds."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -114,7 +114,7 @@ def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
     volume = group.by_uuid.get(uuid.lv)
     if volume is None or volume.visible or uuid.layer:
         return False
-    # A map that has the name of a part already is of the same part, which lvrename has renamed.
+    # If the map already had the name of a part, lvrename has only renamed that part.
     return mapped_as != volume.name and not _PART.search(mapped_as)
 
 

@@ -79,6 +79,7 @@ class Releases:
         try:
             self._maps_gone(resource)
             moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
+            # It polls, because no event tells when the program that has closed the device ends.
             while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
                 await asyncio.sleep(REOPENED_POLL_S)
             await self.try_release(resource)

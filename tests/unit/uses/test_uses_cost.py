@@ -28,7 +28,7 @@ def calls(root: Path) -> int:
         answer = uses.look(root)
     finally:
         sys.setprofile(None)
-        threading.setprofile(None)  # type: ignore[arg-type]
+        threading.setprofile(None)  # type: ignore[arg-type]  # None switches it off
     assert sum(owner.count("writing") for owner in answer.owners) == len(list((root / "proc").glob("[0-9]*")))
     return counted
 
