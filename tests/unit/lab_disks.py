@@ -8,6 +8,7 @@ import ctypes
 import errno
 import os
 import struct
+import subprocess
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -77,6 +78,11 @@ class LabDisks(DiskAccess):
             self._files[dev] = os.memfd_create(f"disk-{dev}")
             os.truncate(self._files[dev], SIZE)
         os.pwrite(self._files[dev], data, at)
+
+    def load(self, dev: DevNum, image: Path) -> None:
+        """A disk with the contents of a sparse file. Its holes stay holes, which cost nothing."""
+        self.write(dev, 0, b"")
+        subprocess.run(["cp", "--sparse=always", image, self.path(dev)], check=True)
 
     def peek(self, dev: DevNum, at: int, length: int) -> bytes:
         return os.pread(self._files[dev], length, at)

@@ -114,8 +114,10 @@ def imports(file: Path) -> tuple[Import, ...]:
             elif isinstance(child, ast.ImportFrom):
                 assert child.level == 0, f"{file}: imports are absolute"
                 yield from ((f"{child.module}.{alias.name}", top) for alias in child.names)
+            elif isinstance(child, ast.expr):  # it holds no statement
+                continue
             elif not (isinstance(child, ast.If) and getattr(child.test, "id", "") == "TYPE_CHECKING"):
-                inner = isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
+                inner = isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef)
                 yield from walk(child, top and not inner)
 
     return tuple(walk(ast.parse(file.read_text()), True))
@@ -132,21 +134,25 @@ def part_imported(module: str) -> str | None:
 FILES = sorted(PACKAGE.rglob("*.py"))
 
 
-@pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(PACKAGE)))
-def test_imports_go_one_way(file: Path) -> None:
+def wrong_imports(file: Path) -> Iterator[str]:
+    """One sentence for each import of a file that breaks a rule."""
     part = part_of(file)
     for module, top in imports(file):
-        target = part_imported(module)
-        if target is None:
-            outside = module.split(".")[0]
-            if outside not in sys.stdlib_module_names:
-                assert outside in THIRD_PARTY.get(part, ()), f"{outside} is not of the standard library"
-                assert not top or (part, outside) not in LAZY, f"{module} is imported where it is needed, not before"
-        elif target != part:
-            assert target in MAY[part], f"{part} may not import {module}"
-            assert not top or (part, target) not in LAZY, f"{module} is imported where it is needed, not before"
-            if part in SMALL:
-                assert module.startswith(tuple(SMALL[part])), f"{part} imports little, and not {module}"
+        target, outside = part_imported(module), module.split(".")[0]
+        if target == part or (target is None and outside in sys.stdlib_module_names):
+            continue
+        if target is None and outside not in THIRD_PARTY.get(part, ()):
+            yield f"{outside} is not of the standard library"
+        if target is not None and target not in MAY[part]:
+            yield f"{part} may not import {module}"
+        if top and (part, outside if target is None else target) in LAZY:
+            yield f"{module} is imported where it is needed, not before"
+        if target is not None and part in SMALL and not module.startswith(tuple(SMALL[part])):
+            yield f"{part} imports little, and not {module}"
+
+
+def test_imports_go_one_way() -> None:
+    assert [f"{file.relative_to(PACKAGE)}: {why}" for file in FILES for why in wrong_imports(file)] == []
 
 
 @pytest.mark.parametrize("part", FOLDERS)
@@ -203,6 +209,7 @@ def after_importing(modules: str) -> dict[str, str]:
     return {line.split(" ", 1)[0]: line.partition(" ")[2] for line in done.stdout.splitlines()}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "modules", ["enforcer.daemon.main, enforcer.daemon.service", KEEPER, REVOKER, "enforcer.cli.main"]
 )

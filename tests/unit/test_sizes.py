@@ -6,10 +6,13 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 PACKAGE = Path(__file__).resolve().parents[2] / "enforcer"
 MOST_LINES = 80
 
 
+@pytest.mark.thorough
 def test_no_function_is_longer_than_a_screen() -> None:
     long = [
         f"{file.relative_to(PACKAGE)}:{node.lineno}: {node.name}"

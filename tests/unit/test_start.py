@@ -95,6 +95,7 @@ def test_help_loads_next_to_nothing(program: str) -> None:
     assert len(modules) <= HELP + MARGIN
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("verb", VERBS)
 def test_help_of_a_verb_loads_no_verb(verb: str) -> None:
     modules = loaded("enforcer", verb, "--help")
@@ -167,6 +168,7 @@ print(rss, *sys.modules)
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("code", "mib", "without"),
     [

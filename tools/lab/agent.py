@@ -24,6 +24,7 @@ import binascii
 import json
 import os
 import select
+import socket  # noqa: F401 - for the snippets that ask the daemon: each would import it anew
 import sys
 from time import monotonic
 

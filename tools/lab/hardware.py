@@ -13,9 +13,11 @@ from tools.lab.disk import SharedDisk
 from tools.lab.kernels import Kernel
 from tools.lab.network import Network, hardware_address
 
+# norandmaps: QEMU translates code anew for each address at which it runs. With random addresses, a small program needs
+# five times as long to start.
 COMMAND_LINE = (
     "console=ttyS0 quiet panic=-1 oops=panic mitigations=off nokaslr tsc=reliable no_timer_check"
-    " cryptomgr.notests random.trust_cpu=on"
+    " cryptomgr.notests random.trust_cpu=on norandmaps"
 )
 # Vector instructions that a newer model has are emulated one by one: programs get on a tenth slower with "max".
 CPU = "Westmere,+rdrand"

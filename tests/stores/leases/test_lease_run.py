@@ -113,6 +113,7 @@ def test_who_waits_goes_on_waiting_when_the_daemon_is_started_anew(boot: Boot) -
     assert one.times()[-1] < two.times()[0]
 
 
+@pytest.mark.thorough
 def test_without_a_promise_the_command_goes_on_and_nobody_takes_over(boot: Boot) -> None:
     """As with a disk: a store that is away for long ends nothing, and another node needs a fencing."""
     one, two = boot("node-1", cut="0s"), boot("node-2")

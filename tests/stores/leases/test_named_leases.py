@@ -86,6 +86,7 @@ def test_who_goes_away_while_he_waits_gets_nothing(boot: Boot) -> None:
     assert names(node) == {}
 
 
+@pytest.mark.thorough
 def test_all_that_a_command_has_started_ends_before_the_lease_is_given_back(boot: Boot, tmp_path: Path) -> None:
     """What it leaves behind ignores SIGTERM, and has left its session."""
     node, pids = boot("node-1"), tmp_path / "pids"
@@ -110,6 +111,7 @@ def test_the_next_daemon_knows_whose_the_leases_are(boot: Boot) -> None:
     assert not one.writes()
 
 
+@pytest.mark.thorough
 def test_a_daemon_that_cannot_know_whose_they_are_gives_none_back_and_grants_none(boot: Boot) -> None:
     one = boot("node-1", cut="0s")  # or the revoker, which reads the same file, gives no sign of life
     one.run("job")

@@ -85,7 +85,7 @@ def test_btrfs_where_btrfstune_and_the_reader_agree_on_the_metadata_uuid(tmp_pat
     image = sparse(tmp_path / "one", 130)
     tool("mkfs.btrfs", "-q", "-U", UUID, image)
     tool("btrfstune", "-f", "-M", NEW, image)
-    own = superblocks.btrfs(image.read_bytes()[65536:][:4096])
+    own = superblocks.btrfs(Disks().image(A, image).peek(A, 65536, 4096))
     assert own is not None and (own.fsid.hex(), own.metadata_uuid, own.num_devices, own.devid) == (
         NEW.replace("-", ""),
         RAW,

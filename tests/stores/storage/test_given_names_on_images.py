@@ -31,7 +31,7 @@ def name(machine: Machine, image: Path, known_by: str) -> str:
     """The name that a virtio disk with these contents has, if the settings know it so."""
     machine.plain("vdb", str(VDB))
     disks = LabDisks(machine.root)
-    disks.write(VDB, 0, image.read_bytes())
+    disks.load(VDB, image)
     given = find_names(parse(f"[disks]\ndb = '{known_by}'", "f").disks.names, disks, "n1")
     identities = Identities(machine.root, node="n1", given=given)
     identities.learn_all()

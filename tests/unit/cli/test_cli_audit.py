@@ -60,6 +60,7 @@ def test_audit_verify_finds_a_changed_line(log: Path, capsys: pytest.CaptureFixt
     assert json.loads(printed(capsys))["files"][0]["first_break"]["line"] == 4
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "content",
     [
@@ -143,6 +144,7 @@ def enforcer(log: Path, *arguments: str) -> list[str]:
     return [sys.executable, "-m", "enforcer.cli.main", *arguments, "--file", str(log)]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("command", "events"),
     [
@@ -174,6 +176,7 @@ WINDOWS = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("copied", WINDOWS)
 def test_a_copy_made_on_windows_is_the_same_log(log: Path, copied: str, capsys: pytest.CaptureFixture[str]) -> None:
     commands = (

@@ -86,6 +86,7 @@ def test_it_ends_our_uses_and_no_others(tmp_path: Path, monkeypatch: pytest.Monk
     ]
 
 
+@pytest.mark.thorough
 def test_what_does_not_end_holds_up_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(drain, "TRY_S", 1.0)
     running: dict[drain.Command, drain.subprocess.Popen[bytes]] = {}

@@ -48,6 +48,7 @@ def test_the_witness_says_what_to_type(
     assert hint in capsys.readouterr().err
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("more", ["", " --json"])
 def test_a_log_that_is_only_begun_to_be_read(log: Path, more: str) -> None:
     log.write_bytes(log.read_bytes() * 600)

@@ -86,6 +86,7 @@ def test_a_page_has_no_warnings(page: str) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_names_itself_and_the_others_exist(page: str) -> None:
     name, _, section = page.rpartition(".")
@@ -110,6 +111,7 @@ def test_a_daemon_takes_the_options_that_its_page_names(
     assert set(OPTION.findall(told["SYNOPSIS"])) == known - {"-h", "--help"}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("words", [*parsers(cli.parser())], ids=" ".join)
 def test_a_verb_takes_the_options_that_the_page_names(
     words: tuple[str, ...], capsys: pytest.CaptureFixture[str]

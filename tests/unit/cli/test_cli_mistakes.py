@@ -10,6 +10,7 @@ import pytest
 from lab_day import DAY, ONE, ROOT, enforcer
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("typed", "code", "told"),
     [

@@ -195,6 +195,7 @@ def test_which_names_the_rule_its_place_and_why_not_the_others(
     assert f"wwn-0x{DISK}-part1" in text and "enforcerd does not answer" in text
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("name", "device"),
     [

@@ -88,6 +88,7 @@ def test_one_log_tells_of_the_holders_that_refused_its_node():
     assert answer("audit", "timeline", "--file", ONE)["without_log"] == ["node-2"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("older", [False, True])
 @pytest.mark.parametrize(("resource", "overlaps"), [(f"{DB}/p1", 1), (DB, 1), (f"{DB}/p3", 0)])
 def test_a_planted_second_holder_of_the_same_blocks_is_found(tmp_path, resource, overlaps, older):
@@ -151,6 +152,7 @@ def test_the_exception_that_is_offered_lets_that_case_pass_and_no_other(tmp_path
     assert (change["event"], change["after"]) == (case["event"], "permit")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("width", [80, 120, 200])
 def test_each_record_has_one_line_and_each_view_fits(monkeypatch, tmp_path, width):
     monkeypatch.setenv("COLUMNS", str(width))
@@ -171,6 +173,7 @@ def test_a_long_path_keeps_its_end_and_a_conflict_stands_out_without_colours(mon
     assert path in enforcer("audit", "--wide", "--file", log).out
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("filters", "count"),
     [

@@ -63,6 +63,7 @@ def test_the_order_of_the_files_hides_no_overlap(tmp_path):
     assert ([each["overlaps"] for each in found["luns"]], found["since"], found["gaps"]) == ([1], JULY, [])
 
 
+@pytest.mark.thorough
 def test_many_boots_cost_no_more_than_other_records(ask):
     def cost_s(boots):
         some = [use(at, "a", at + 1, boot_id=str(at * boots)) for at in range(6000)]
@@ -135,6 +136,7 @@ def test_a_view_is_filtered_by_what_it_does_not_show(ask, words):
     assert ask([named], "timeline", "vg:db")["luns"]
 
 
+@pytest.mark.thorough
 def test_the_table_costs_the_same_for_each_record_of_a_longer_log(tmp_path):
     def calls(count):
         log, found = log_of([use(at, "a", at) for at in range(count)], tmp_path / str(count)), []

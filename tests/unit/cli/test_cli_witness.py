@@ -48,6 +48,7 @@ def test_calls_are_drawn_or_passed_on(interpreter: Path, capsys: pytest.CaptureF
     assert [json.loads(line) for line in capsys.readouterr().out.splitlines()] == [BEGIN, CALL, END]
 
 
+@pytest.mark.thorough
 def test_a_comparison_follows_the_watch_or_takes_what_was_seen(
     interpreter: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

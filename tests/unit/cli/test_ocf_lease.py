@@ -29,6 +29,7 @@ def agent(daemon: Daemon, name: str = "vip") -> Agent:
     return Agent(name, 0.0, str(daemon.path))
 
 
+@pytest.mark.thorough
 def test_it_describes_itself_as_it_is() -> None:
     done = called("meta-data")
     told = ElementTree.fromstring(done.stdout)
@@ -38,6 +39,7 @@ def test_it_describes_itself_as_it_is() -> None:
         assert called(str(action.get("name")), name="vip").returncode != Status.ERR_UNIMPLEMENTED
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("action", "name", "status", "why"),
     [

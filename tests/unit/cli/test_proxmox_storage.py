@@ -123,6 +123,7 @@ def test_labels_are_read_on_partitions_and_multipath_maps_but_not_on_paths(node)
     assert rules == [{"vg:guests", A, B, C}] and "No rule" not in text
 
 
+@pytest.mark.thorough
 def test_disks_that_hang_fail_or_are_damaged_are_named(node, monkeypatch):
     monkeypatch.setattr("enforcer.cli.survey._READ_WITHIN_S", 1.0)
     node.disks.fail(Does.MARKS, SDA)

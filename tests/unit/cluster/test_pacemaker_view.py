@@ -87,6 +87,7 @@ def test_what_the_programs_say_is_judged(cluster: Cluster) -> None:
     assert cluster.opinion().stance is Stance.VOUCHES
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("program", ["crm_mon", "cibadmin"])
 @pytest.mark.parametrize(
     ("first", "last", "text", "why"),
@@ -113,6 +114,7 @@ def test_a_program_that_hangs_dies_or_talks_nonsense_is_unknown_in_its_time(
     assert why in opinion.reason and time.monotonic() - began < LONG_S
 
 
+@pytest.mark.thorough
 def test_a_program_may_take_as_long_as_whoever_asks_can_wait(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The start of a resource is not refused because crm_mon is slow on a busy machine."""
     monkeypatch.setattr(pacemaker, "ANSWER_S", 0.2)

@@ -133,6 +133,7 @@ def test_an_o2cb_that_is_well_says_nothing(tmp_path: Path, files: Mapping[str, s
     assert asyncio.run(O2cb(tmp_path).state("mg")).trouble == asyncio.run(O2cb(tmp_path).state("")).trouble == ""
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("files", "why"),
     [

@@ -85,6 +85,7 @@ async def lines(node: Node, luns: int, event: Event) -> int:
     return found
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("event", "most"),
     [

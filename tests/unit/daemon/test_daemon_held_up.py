@@ -101,6 +101,7 @@ sys.exit(main.main([]))
 """
 
 
+@pytest.mark.thorough
 def test_a_daemon_ends_although_one_of_its_threads_never_does() -> None:
     done = subprocess.run([sys.executable, "-c", HANGS], cwd=ROOT, capture_output=True, text=True, timeout=LONG_S)
     assert (done.returncode, done.stdout) == (3, "over\n"), done.stderr

@@ -91,6 +91,7 @@ def test_it_shows_the_steps_and_mounts(site: Site) -> None:
     assert site.journal == ["one", "two"], "it is mounted, so nothing is taken back"
 
 
+@pytest.mark.thorough
 def test_a_rule_that_refuses_nobody_lets_it_be_mounted_all_the_same(site: Site) -> None:
     site.program("one", "false")
 
@@ -131,6 +132,7 @@ def test_ctrl_c_takes_back_what_was_begun(site: Site) -> None:
     play(site, scenario)
 
 
+@pytest.mark.thorough
 def test_what_is_typed_wrong_is_told_at_once(site: Site) -> None:
     async def scenario() -> None:
         code, said = await site.says("/no/such/place")

@@ -117,6 +117,7 @@ def test_a_daemon_that_begins_need_not_answer_yet(tmp_path: Path, monkeypatch: p
     assert watch.check() and watch.check() and lock.exists()
 
 
+@pytest.mark.thorough
 def test_an_error_after_an_answer_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lock: Path) -> None:
     watch = Progress(tmp_path, (), 0.5)  # a busy machine takes a while to start a thread that answers
     answers(watch, monkeypatch)

@@ -31,6 +31,7 @@ def process() -> Iterator[subprocess.Popen[bytes]]:
         made.kill()
 
 
+@pytest.mark.thorough
 def test_the_look_at_it_holds_up_no_renewal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """/proc of a process that hangs may hang as well."""
     looked, let_go, in_time = threading.Event(), threading.Event(), list[bool]()

@@ -63,6 +63,7 @@ def test_constants() -> None:
     }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("old", "new", "names"),
     [

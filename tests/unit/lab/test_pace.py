@@ -49,6 +49,7 @@ def test_on_slower_cores_a_limit_is_longer() -> None:
     assert 20 < limit.left_s() <= 30
 
 
+@pytest.mark.thorough
 def test_time_in_which_the_lab_got_no_cpu_does_not_count(starved: None) -> None:
     limit = pace.Limit(0.3)
     time.sleep(0.32)
@@ -65,6 +66,7 @@ def test_what_is_waited_for_is_returned() -> None:
     assert pace.until(5, lambda: next(answers), "never", every_s=0) == "here"
 
 
+@pytest.mark.thorough
 def test_too_slow_is_too_slow_unless_the_cpu_was_missing(starved: None) -> None:
     during = pace.Watch()
     assert pace.judged(0.9, 1.0, during)

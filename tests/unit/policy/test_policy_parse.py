@@ -192,6 +192,7 @@ BAD: list[tuple[str, int, str, str]] = [
 ]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("text", "line", "word", "remedy"), BAD, ids=[f"{i}-{b[2][:20]}" for i, b in enumerate(BAD)])
 def test_bad(text: str, line: int, word: str, remedy: str) -> None:
     with pytest.raises(PolicyErrors) as caught:

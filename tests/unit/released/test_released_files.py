@@ -119,6 +119,7 @@ def test_the_table_shows_the_events_that_it_showed() -> None:
     assert now == before != []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("command", [each for each in RELEASED["commands"] if each != TABLE])
 def test_a_command_answers_as_it_did(command: str) -> None:
     before = corrected(RELEASED["commands"][command])
@@ -159,6 +160,7 @@ def test_the_daemons_understand_each_other_while_one_of_them_is_older() -> None:
     assert beat == lost.Beat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "", "sdc has no state")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("verb", RELEASED["options"])
 def test_a_command_takes_the_options_that_it_took(verb: str) -> None:
     name, *words = verb.split()

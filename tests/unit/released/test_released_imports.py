@@ -24,6 +24,7 @@ NAMES = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("path", MODULES)
 def test_every_released_module_is_found_by_its_path(path: str) -> None:
     module = importlib.import_module(path)

@@ -117,6 +117,7 @@ def test_a_promise_without_a_session_is_kept_at_once(machine: Machine, lost: str
     assert machine.state("sda") == "offline" and not machine.resets
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("busy", "inflight"), [("1", "0 0"), ("0", "0 1"), ("0", "2 0")])
 def test_what_is_still_on_its_way_at_the_end_of_the_budget_resets_the_machine(
     machine: Machine, soon_over: None, busy: str, inflight: str

@@ -26,6 +26,7 @@ async def held(node: Node, uses: int) -> None:
     node.count(SECOND, uses=uses)
 
 
+@pytest.mark.thorough
 def test_what_was_just_unmounted_is_waited_for(node: Node) -> None:
     """It could not go at once: a permit that was not over yet, a store that was slow."""
 

@@ -178,6 +178,7 @@ def test_a_rule_that_refuses_nobody_does_not_refuse_for_a_step_either(site: Site
 HOSTILE = ["a\nb", "$(reboot)", "'; reboot; '", "%s%n", "../../etc", "x" * 900, "\udcff", "{source}", "*"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", HOSTILE)
 def test_names_stay_data(site: Site, name: str) -> None:
     program = site.where / "program"

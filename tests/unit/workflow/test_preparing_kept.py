@@ -26,6 +26,7 @@ from enforcer.workflow.requests import callers
 AFTER_USE = "undo_after_use = true"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("first", [0, 1])
 def test_what_two_volumes_share_is_taken_back_after_the_last_one(site: Site, first: int, restarted: bool) -> None:

@@ -54,6 +54,7 @@ async def used(world: World, node: Reservations, lease: Lease, name: str, times:
     return denied
 
 
+@pytest.mark.thorough
 def test_a_node_that_was_paused_anywhere_writes_nothing_after_its_successor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

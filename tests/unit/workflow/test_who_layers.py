@@ -134,6 +134,7 @@ def test_a_disk_that_cannot_be_read_says_why(disks: LabDisks) -> None:
     assert run(Looking("node-1", disks).disks([ONE]))[ONE.dev].unread == "Input/output error"
 
 
+@pytest.mark.thorough
 def test_a_disk_that_hangs_delays_nobody_and_is_not_asked_twice(
     disks: LabDisks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
