@@ -21,7 +21,7 @@ run: root packages-build ready ## Watch mounts on this machine, or, where its ke
 	@exec $(VENV)/bin/python -m tools.run
 
 unit: packages-build tested ## Tests that need no root, no emulator, no server
-	@exec $(VENV)/bin/python -m tools.test unit
+	@exec $(VENV)/bin/python -m tools.test quick-unit
 
 test: root tested ## Lint, unit tests, real lease stores, one pair of virtual machines; ALL=1 for what CI runs
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(EVERYTHING),,build story stores)

@@ -20,24 +20,20 @@ import argparse
 import os
 import signal
 import sys
-import tempfile
 import time
-import xml.etree.ElementTree as ElementTree
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import NamedTuple
 
-from tools.children import Children, Terminal
+from tools.children import ROOT, Children, Terminal
 from tools.lab import debian_programs, kernels, pace
 from tools.lab.debian import RELEASES
+from tools.suites import Counts, Suite, case_of, in_shares, pytest
 
 WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls silent and comes back
-UNIT_WORKERS = "4"  # these wait less, and each process has to load them all
+UNIT_WORKERS = 4  # these wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
-STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
 UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no case marked "full" begins later
 ALL_S = 45 * 60  # the tier "all" is to take no longer, also on a slow machine; CI ends it after 90 minutes
 BESIDES_S = 8 * 60  # on quick cores: installing before it, and what still runs when no case marked "full" begins
@@ -65,18 +61,6 @@ class Outcome:
     again: tuple[str, ...] = ()  # those that ran once more, alone
 
 
-class Counts(NamedTuple):
-    """What a suite has counted."""
-
-    passed: int
-    failed: tuple[str, ...]
-    skipped: tuple[str, ...] = ()
-    starved: tuple[str, ...] = ()  # cases that failed because their nodes waited for a CPU, perhaps
-
-
-Suite = Callable[[Terminal, Sequence[str]], Counts]
-
-
 def lint(terminal: Terminal, _more: Sequence[str]) -> Counts:
     """The suite is one test."""
     failed = []
@@ -85,43 +69,6 @@ def lint(terminal: Terminal, _more: Sequence[str]) -> Counts:
         if terminal.run(command):
             failed.append(name)
     return Counts(0, (", ".join(failed),)) if failed else Counts(1, ())
-
-
-def counted(report: bytes) -> Counts:
-    """Those of a JUnit report; an error in a fixture is a failure."""
-    passed, failed, skipped, starved = 0, list[str](), list[str](), list[str]()
-    for case in ElementTree.fromstring(report).iter("testcase"):
-        wrong = [*case.iterfind("failure"), *case.iterfind("error")]
-        left = case.find("skipped")
-        found = wrong[0] if wrong else left
-        why = " ".join(found.get("message", "").split()) if found is not None else ""
-        name = f"{case.get('classname')}::{case.get('name')}: {why}"
-        if wrong:
-            failed.append(name)
-            if case.find(f"properties/property[@name='{STARVED}']") is not None:
-                starved.append(_case(name))
-        elif left is not None:
-            skipped.append(name)
-        else:
-            passed += 1
-    return Counts(passed, tuple(failed), tuple(skipped), tuple(starved))
-
-
-def pytest(*what: str) -> Suite:
-    """A suite that pytest runs. One that could not run, or holds no test at all, has failed."""
-
-    def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
-        with tempfile.TemporaryDirectory() as place:
-            report = Path(place) / "report.xml"
-            code = terminal.run(["-m", "pytest", *what, f"--junitxml={report}", *more])
-            ended = (f"pytest {' '.join(what)} ended with exit code {code}",)
-            try:
-                found = counted(report.read_bytes())
-            except (OSError, ElementTree.ParseError):
-                return Counts(0, ended)
-        return found._replace(failed=found.failed or ended) if code else found
-
-    return suite
 
 
 def model(terminal: Terminal, more: Sequence[str]) -> Counts:
@@ -156,10 +103,16 @@ SHARED = "not own_lab and not debian and not long"
 MAIN, *OTHERS = kernels.SERIES
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
+STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal")  # sanlock's daemons have times to keep
+QUICK: dict[str, Suite] = {
+    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough"),
+    "quick-stores": pytest(*STORES, "-m", "not thorough"),
+}
 ALONE: dict[str, Suite] = {
     "lint": lint,
-    "unit": pytest("tests/unit", "-n", UNIT_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"),
-    "stores": pytest("tests/stores", "-n", WORKERS, "--dist", "worksteal"),  # sanlock's daemons have times to keep
+    **QUICK,
+    "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), "--dist", "loadfile", "--no-loadscope-reorder"),
+    "stores": pytest(*STORES),
 }
 SIDE_BY_SIDE: dict[str, Suite] = {
     "chaos": pytest("tests/chaos"),
@@ -180,9 +133,9 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "labs": in_machines(MAIN, "own_lab"),
 }
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
-IN_OTHERS = ("chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
+IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
 TIERS: dict[str, tuple[str, ...]] = {
-    "quick": ("lint", "unit", "stores", f"story-{MAIN}"),
+    "quick": ("lint", *QUICK, f"story-{MAIN}"),
     "all": (
         *("lint", "unit", "stores", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),
@@ -246,9 +199,9 @@ def alone(first: Outcome, terminal: Terminal) -> Outcome:
     terminal.say(f"\n=== {first.suite}, with the machine to itself: {', '.join(files)}")
     began = time.monotonic()
     second = SUITES[first.suite](terminal, ["-n", "0", "-k", " or ".join(files)])
-    sure = [what for what in first.failed if _case(what) not in first.starved]
-    known = {_case(what) for what in sure}
-    failed = (*sure, *(what for what in second.failed if _case(what) not in known))
+    sure = [what for what in first.failed if case_of(what) not in first.starved]
+    known = {case_of(what) for what in sure}
+    failed = (*sure, *(what for what in second.failed if case_of(what) not in known))
     skipped = tuple(what for what in first.skipped if not {*_files([what])} & {*files}) + second.skipped
     return replace(
         first,
@@ -263,11 +216,6 @@ def alone(first: Outcome, terminal: Terminal) -> Outcome:
 def _files(cases: Iterable[str]) -> tuple[str, ...]:
     """The modules of cases, without their packages."""
     return tuple(sorted({case.partition("::")[0].rpartition(".")[2] for case in cases}))
-
-
-def _case(what: str) -> str:
-    """The name of a case, from what is said of it."""
-    return what.partition(": ")[0]
 
 
 def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
@@ -323,12 +271,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         names = chosen(parser.parse_args(own).suites)
     except ValueError as error:
         parser.error(str(error))
-    if names == ["unit"] and not more:
-        more = ["-m", "not thorough"]  # somebody waits for it after each change
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background jobs begin with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
-    if names == list(TIERS["quick"]):  # not in ``more``, which would replace the story's own choice
-        os.environ["PYTEST_ADDOPTS"] = f"-m 'not thorough' {os.environ.get('PYTEST_ADDOPTS', '')}"
     if names == list(TIERS["all"]):
         os.environ.setdefault(EXAMPLES, "all")
         os.environ.setdefault(UNTIL, str(time.time() + time_for_full(min(pace.slower_here() for _ in range(3)))))

@@ -28,7 +28,8 @@ from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.volumes import Group, volume_group
-from tools.test import STARVED, UNTIL
+from tools.suites import STARVED
+from tools.test import UNTIL
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()

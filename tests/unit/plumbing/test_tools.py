@@ -25,7 +25,7 @@ from tools.lab.debian import RELEASES
 from tools.lab.story import NotAsTold
 from tools.lab.vm import CommandFailed, LostVM
 from tools.scaling.curve import Curve
-from tools.test import Counts
+from tools.suites import Counts, counted, in_shares
 
 pytestmark = pytest.mark.thorough
 
@@ -60,7 +60,7 @@ def test_a_report_is_counted() -> None:
       <testcase classname="tests.test_b" name="five"><skipped message="no root"/></testcase>
     </testsuite></testsuites>"""
     failed = ("tests.test_a::three: assert 1 == 2 + where", "tests.test_b::four: no lab")
-    assert runner.counted(report) == Counts(2, failed, ("tests.test_b::five: no root",), ("tests.test_b::four",))
+    assert counted(report) == Counts(2, failed, ("tests.test_b::five: no root",), ("tests.test_b::four",))
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_a_report_is_counted() -> None:
         ),
         ("", 0, "pytest .* ended with exit code 5", 0),  # nothing was tested
         ("import nothing_of_this_name\n", 0, "::test_made: collection failure", 0),
-        ("import os\nos._exit(7)\n", 0, "pytest .* ended with exit code 7", 0),
+        ("import os\nos._exit(7)\n", 0, "pytest ended with exit code 7, and without a report", 0),
     ],
 )
 def test_a_suite_of_pytest(tmp_path: Path, body: str, passed: int, failed: str, skipped: int) -> None:
@@ -83,6 +83,29 @@ def test_a_suite_of_pytest(tmp_path: Path, body: str, passed: int, failed: str, 
     good, (wrong,), left, _ = suite(children.Terminal(), [])
     assert (good, len(left)) == (passed, skipped)
     assert re.fullmatch(failed, wrong)
+
+
+GOOD = "def test_it(): pass\n"
+
+
+@pytest.mark.parametrize(
+    ("bodies", "passed", "failed"),
+    [
+        ([GOOD] * 5, 5, ""),  # each file runs once
+        ([GOOD], 1, ""),
+        ([GOOD, ""], 1, ""),
+        ([GOOD, "def test_it(): assert 0\n", GOOD], 2, "test_1::test_it: assert 0"),
+        ([GOOD, "import os\nos._exit(0)\n"], 1, ".* without a report"),
+        (["", ""], 0, ".* ended with exit code 5"),
+        ([], 0, ".* ended with exit code 5"),
+    ],
+)
+def test_shares_of_a_suite_count_as_one(tmp_path: Path, bodies: list[str], passed: int, failed: str) -> None:
+    for number, body in enumerate(bodies):
+        (tmp_path / f"test_{number}.py").write_text(body)
+    suite = in_shares(tmp_path, 2, "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null")
+    found = suite(children.Terminal(), [])
+    assert found.passed == passed and re.fullmatch(failed, "\n".join(found.failed))
 
 
 def test_a_model_that_finds_something_fails_its_suite(monkeypatch: pytest.MonkeyPatch) -> None:

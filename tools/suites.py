@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Suites that pytest runs, and what they count."""
+
+from __future__ import annotations
+
+import tempfile
+import xml.etree.ElementTree as ElementTree
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from tools.children import Terminal
+
+STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
+NO_TESTS = 5  # an exit code of pytest
+
+
+class Counts(NamedTuple):
+    """What a suite has counted."""
+
+    passed: int
+    failed: tuple[str, ...]
+    skipped: tuple[str, ...] = ()
+    starved: tuple[str, ...] = ()  # cases that failed because their nodes waited for a CPU, perhaps
+
+
+Suite = Callable[[Terminal, Sequence[str]], Counts]
+
+
+def case_of(what: str) -> str:
+    """The name of a case, from what is said of it."""
+    return what.partition(": ")[0]
+
+
+def counted(report: bytes) -> Counts:
+    """Those of a JUnit report; an error in a fixture is a failure."""
+    passed, failed, skipped, starved = 0, list[str](), list[str](), list[str]()
+    for case in ElementTree.fromstring(report).iter("testcase"):
+        wrong = [*case.iterfind("failure"), *case.iterfind("error")]
+        left = case.find("skipped")
+        found = wrong[0] if wrong else left
+        why = " ".join(found.get("message", "").split()) if found is not None else ""
+        name = f"{case.get('classname')}::{case.get('name')}: {why}"
+        if wrong:
+            failed.append(name)
+            if case.find(f"properties/property[@name='{STARVED}']") is not None:
+                starved.append(case_of(name))
+        elif left is not None:
+            skipped.append(name)
+        else:
+            passed += 1
+    return Counts(passed, tuple(failed), tuple(skipped), tuple(starved))
+
+
+def pytest(*what: str) -> Suite:
+    """A suite that pytest runs. One that could not run, or holds no test at all, has failed."""
+    return lambda terminal, more: _whole([_run(terminal, [*what, *more])], " ".join(what))
+
+
+def in_shares(directory: Path, shares: int, *what: str) -> Suite:
+    """A suite of many short tests, whose files are dealt out to several runs of pytest.
+
+    With pytest-xdist each process would load every file, and report each test to one more process. For short tests
+    that is a third of the work.
+    """
+
+    def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
+        files = sorted(map(str, directory.rglob("test_*.py")))
+
+        def share(number: int) -> tuple[int, Counts]:
+            own = replace(terminal, label=f"{number + 1} of {shares}")
+            return _run(own, ["-q", *files[number::shares], *what, *more])
+
+        with ThreadPoolExecutor(shares) as pool:
+            return _whole(list(pool.map(share, range(min(shares, len(files))))), str(directory))
+
+    return suite
+
+
+def _run(terminal: Terminal, arguments: Sequence[str]) -> tuple[int, Counts]:
+    """Exit code and counts of one run. Raises Interrupted."""
+    with tempfile.TemporaryDirectory() as place:
+        report = Path(place) / "report.xml"
+        code = terminal.run(["-m", "pytest", f"--junitxml={report}", *arguments])
+        try:
+            return code, counted(report.read_bytes())
+        except (OSError, ElementTree.ParseError):
+            return code, Counts(0, (f"pytest ended with exit code {code}, and without a report",))
+
+
+def _whole(runs: Sequence[tuple[int, Counts]], name: str) -> Counts:
+    """The sum of several runs. One of them may have had no test if another had one."""
+    whole = Counts(0, ())
+    for code, found in [run for run in runs if run[0] != NO_TESTS] or [(NO_TESTS, whole)]:
+        ended = (f"pytest {name} ended with exit code {code}",) if code else ()
+        whole = Counts(
+            whole.passed + found.passed,
+            whole.failed + (found.failed or ended),
+            whole.skipped + found.skipped,
+            whole.starved + found.starved,
+        )
+    return whole
