@@ -127,6 +127,7 @@ def test_a_daemon_that_starts_without_its_store_says_so_and_refuses(stopped: Nod
         while not (status.get("enforcing") and status["store"]["detail"]):
             if limit.over():
                 raise pace.TooLate(status, stopped.run("tail -n 20 /run/enforcerd.log").out)
+            time.sleep(0.2)
             status = cluster.ask(stopped, "status")
         assert not status["store"]["reachable"], status
         before = cluster.now_ns(stopped)

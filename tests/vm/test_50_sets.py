@@ -94,10 +94,7 @@ def test_the_foreign_companion_alone_is_enough(made: Set, story: Story, one: Nod
     story.works(two, made.scan)
     holder = one.spawn(f"exec sleep 600 9<>{theirs['other']}")
     try:
-        limit = pace.Limit(30)
-        while cluster.state_of(one, theirs["other"]).get("state") != "live":
-            if limit.over():
-                raise pace.TooLate(holder.output())
+        pace.until(30, lambda: cluster.state_of(one, theirs["other"]).get("state") == "live", holder.output)
         marks = {disk.name: disk.mark() for disk in _disks(cluster)}
         for _ in ("before this node has heard of it", "afterwards"):
             before = cluster.now_ns(two)
@@ -107,10 +104,11 @@ def test_the_foreign_companion_alone_is_enough(made: Set, story: Story, one: Nod
             assert record["effect"] == "refuse", record
             assert record["holder"]["node"] == "node-1", record
             assert [w for disk in _disks(cluster) for w in disk.writes_of(two, since=marks[disk.name])] == []
-            limit = pace.Limit(30)
-            while cluster.state_of(two, names["other"]).get("state") != "elsewhere":
-                if limit.over():
-                    raise pace.TooLate(cluster.state_of(two, names["other"]))
+            pace.until(
+                30,
+                lambda: cluster.state_of(two, names["other"]).get("state") == "elsewhere",
+                lambda: cluster.state_of(two, names["other"]),
+            )
     finally:
         holder.kill()
         cluster.wait_free(one, theirs["other"])

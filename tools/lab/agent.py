@@ -24,9 +24,9 @@ import binascii
 import json
 import os
 import select
-import socket  # noqa: F401 - for the snippets that ask the daemon: each would import it anew
+import socket
 import sys
-from time import monotonic
+from time import CLOCK_BOOTTIME, clock_gettime_ns, monotonic
 
 TYPE_CHECKING = False  # what type checkers take for typing.TYPE_CHECKING
 if TYPE_CHECKING:
@@ -208,6 +208,35 @@ def await_exit(pid: int, timeout_s: float) -> int | None:
     return _exits.get(pid)
 
 
+def call(path: str, line: str, timeout_s: float) -> str:
+    """One line to a unix socket, and its answer; empty if there is none.
+
+    Whoever waits for a daemon asks again and again. A fork each time would take much of the CPU that the daemon needs.
+    """
+    try:
+        with socket.socket(socket.AF_UNIX) as peer:
+            peer.settimeout(timeout_s)
+            peer.connect(path)
+            peer.sendall(line.encode() + b"\n")
+            with peer.makefile("rb") as answers:
+                return answers.readline().decode()
+    except OSError:
+        return ""
+
+
+def disks(wwid: str) -> list[str]:
+    """The devices that have this identity."""
+    found = []
+    for name in sorted(os.listdir("/sys/block")):
+        try:
+            with open(f"/sys/block/{name}/device/wwid", "rb") as file:
+                if file.read().strip() == wwid.encode():
+                    found.append("/dev/" + name)
+        except OSError:  # it is no SCSI disk, or has just gone
+            continue
+    return found
+
+
 def work(rounds: int) -> float:
     """Seconds that a fixed piece of work takes here and now: how fast this machine gets on."""
     began = monotonic()
@@ -215,6 +244,20 @@ def work(rounds: int) -> float:
     for number in range(rounds):
         total += number * number % 7
     return monotonic() - began
+
+
+def look(request: Request) -> Request:
+    """The answer to a request that needs no process of its own."""
+    if "call" in request:
+        return {"line": call(request["call"], request["line"], request["within_s"])}
+    if "disks" in request:
+        return {"devices": disks(request["disks"])}
+    if "work" in request:
+        return {"seconds": work(request["work"])}
+    if "ping" in request:
+        with open("/proc/sys/kernel/random/boot_id") as file:
+            return {"boot_id": file.read().strip(), "boot_ns": clock_gettime_ns(CLOCK_BOOTTIME)}
+    return {}
 
 
 def accept(port: int, request: Request) -> None:
@@ -251,11 +294,8 @@ def handle(port: int, request: Request) -> None:
                 file.seek(request.get("offset", 0))
                 data = file.read(request.get("count", -1))
             answer = {"data": binascii.b2a_base64(data, newline=False).decode()}
-        elif "work" in request:
-            answer = {"seconds": work(request["work"])}
-        elif "ping" in request:
-            with open("/proc/sys/kernel/random/boot_id") as file:
-                answer = {"boot_id": file.read().strip()}
+        else:
+            answer = look(request)
     except BaseException as error:
         answer = failure(error)
     send(port, {"id": request["id"]} | answer)

@@ -18,6 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from enforcer.model.places import CONTROL_SOCKET
 from tools.lab import pace, ways
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT as CHECKOUT
@@ -266,19 +267,8 @@ class Cluster:
 
     def ask(self, node: Node, verb: str, /, **fields: object) -> dict[str, Any]:
         """One request to the daemon's control socket, without the cost of starting the CLI; {} if it is not there."""
-        source = """
-import json, socket
-result = {}
-try:
-    with socket.socket(socket.AF_UNIX) as s:
-        s.settimeout(20)
-        s.connect("/run/enforcer/control.sock")
-        s.sendall(request.encode() + b"\\n")
-        result = json.loads(s.makefile("rb").readline() or b"{}")
-except OSError:
-    pass
-"""
-        reply = node.py(source, timeout_s=30, request=json.dumps({"schema": 1, "verb": verb, **fields}))
+        request = json.dumps({"schema": 1, "verb": verb, **fields})
+        reply = json.loads(node.ask({"call": str(CONTROL_SOCKET), "line": request, "within_s": 20}, 30)["line"] or "{}")
         found: dict[str, Any] = reply.get("data") or {}
         if reply and not reply.get("ok"):
             found = {"error": reply.get("error"), "hint": reply.get("hint"), "exit": reply.get("exit")}
@@ -297,7 +287,7 @@ except OSError:
 
     def now_ns(self, node: Node) -> int:
         """The node's boot clock."""
-        return int(node.py("import time\nresult = time.clock_gettime_ns(time.CLOCK_BOOTTIME)"))
+        return int(node.ask({"ping": 1}, 60)["boot_ns"])
 
     def new_records(self, node: Node, since_ns: int, *, least: int = 1, timeout_s: float = 5.0) -> list[dict[str, Any]]:
         """Records of what was asked since then, by the node's boot clock; waits until there are ``least`` of them.

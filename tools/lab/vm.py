@@ -25,15 +25,6 @@ from tools.lab.hardware import Hardware
 
 CHUNK = 384 << 10
 
-FIND_DISK = """
-import os
-result = []
-for name in sorted(os.listdir("/sys/block")):
-    path = f"/sys/block/{name}/device/wwid"
-    if os.path.exists(path) and open(path).read().strip() == wwid:
-        result.append("/dev/" + name)
-"""
-
 
 class LostVM(Exception):
     """QEMU or the way to the agent is gone, or the agent is silent."""
@@ -302,7 +293,7 @@ class Node(Hardware):
 
     def paths(self, disk: SharedDisk) -> list[str]:
         """All names that the guest has for a disk now."""
-        found: list[str] = self.py(FIND_DISK, wwid=disk.wwid)
+        found: list[str] = self.ask({"disks": disk.wwid}, 60)["devices"]
         return found
 
     def unplug(self, disk: SharedDisk, timeout_s: float = 20.0) -> None:
