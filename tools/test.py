@@ -105,8 +105,9 @@ HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal")  # sanlock's daemons have times to keep
 QUICK: dict[str, Suite] = {
-    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough"),
+    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough and not hypothesis"),
     "quick-stores": pytest(*STORES, "-m", "not thorough"),
+    "quick-story": in_machines(MAIN, f"{TELLING} and not thorough"),
 }
 ALONE: dict[str, Suite] = {
     "lint": lint,
@@ -135,7 +136,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
 TIERS: dict[str, tuple[str, ...]] = {
-    "quick": ("lint", *QUICK, f"story-{MAIN}"),
+    "quick": ("lint", *QUICK),
     "all": (
         *("lint", "unit", "stores", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),

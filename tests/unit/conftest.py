@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 ANY_SPEED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
-settings.register_profile("quick", max_examples=10, **ANY_SPEED)
+settings.register_profile("quick", max_examples=25, **ANY_SPEED)
 settings.register_profile("all", max_examples=100, **ANY_SPEED)
 settings.register_profile("soak", max_examples=5000, **ANY_SPEED)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))

@@ -15,6 +15,8 @@ from lab_waiting import LONG_S
 
 from enforcer.cli.arguments import VERBS
 
+pytestmark = pytest.mark.thorough
+
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = {
     "enforcer": "enforcer.cli.main",
@@ -95,7 +97,6 @@ def test_help_loads_next_to_nothing(program: str) -> None:
     assert len(modules) <= HELP + MARGIN
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("verb", VERBS)
 def test_help_of_a_verb_loads_no_verb(verb: str) -> None:
     modules = loaded("enforcer", verb, "--help")
@@ -141,7 +142,6 @@ print(*sys.modules)
 """
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("kind", STORES)
 def test_the_daemon_loads_the_store_that_is_set_and_no_other(kind: str, tmp_path: Path) -> None:
     text = f'[store]\n{STORES[kind]}\n[paths]\nstate_dir = "{tmp_path}"\nrun_dir = "{tmp_path}"\n'
@@ -168,7 +168,6 @@ print(rss, *sys.modules)
 """
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("code", "mib", "without"),
     [
@@ -185,7 +184,6 @@ def test_what_is_locked_into_memory_is_small_when_it_serves(code: str, mib: int,
     assert (without | never) & {*modules} == set()
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("program", "arguments"),
     [

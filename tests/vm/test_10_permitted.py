@@ -78,6 +78,7 @@ def test_a_free_filesystem_mounts_at_the_first_try(story: Story, two: Node, way:
     _works_and_gives_back(story, two, way, story.part(two))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("fstype", "option"), [("ext4", "ro"), ("xfs", ""), ("xfs", "ro")])  # ext4 "" is above
 @pytest.mark.parametrize("api", ["mount", "fsconfig"])
 def test_each_api_mounts_a_free_filesystem(
@@ -100,6 +101,7 @@ def test_a_free_device_can_be_swap(story: Story, two: Node) -> None:
     _works_and_gives_back(story, two, ways.SWAP, dev)
 
 
+@pytest.mark.thorough
 def test_swap_under_a_lease_leaves_the_rest_of_the_disk_guarded(story: Story, two: Node, cluster: Cluster) -> None:
     dev = story.part(two, 2)
     story.works(two, ways.SWAP.started(dev))

@@ -14,6 +14,8 @@ from tools.lab.disk import SharedDisk
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass(frozen=True)
 class Set:

@@ -27,6 +27,8 @@ from enforcer.model.lease import Denied, Holder
 from tools.lab.etcd import EtcdServer as Members
 from tools.scaling.traffic import CountingClient, Traffic
 
+pytestmark = pytest.mark.thorough
+
 KIB = 1024
 FEW, MANY = 10, 300  # nodes
 LUNS = frozenset(f"wwn-0x5000c500a{number:07x}" for number in range(100))

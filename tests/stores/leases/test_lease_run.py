@@ -14,6 +14,8 @@ from lab_lease_nodes import Node, until
 from enforcer.cli.client import Client
 from enforcer.model.errors import EnforcerError
 
+pytestmark = pytest.mark.thorough
+
 Boot = Callable[..., Node]
 Faults = list[tuple[str, signal.Signals]]
 STOP, KILL = signal.SIGSTOP, signal.SIGKILL
@@ -43,7 +45,6 @@ def named(faults: Faults) -> str:
     return "-".join(f"{program}-{number.name[3:].lower()}" for program, number in faults)
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     "faults",
     [
@@ -57,7 +58,6 @@ def test_the_command_is_dead_before_another_node_begins(boot: Boot, faults: Faul
     befalls(*both(boot), faults)
 
 
-@pytest.mark.thorough
 @pytest.mark.timeout(0)  # what hangs has limits of its own
 def test_and_so_it_is_every_time(boot: Boot, pytestconfig: pytest.Config) -> None:
     """Each node takes over from the one before. ``pytest --lease-runs 100`` is the long run."""
@@ -113,7 +113,6 @@ def test_who_waits_goes_on_waiting_when_the_daemon_is_started_anew(boot: Boot) -
     assert one.times()[-1] < two.times()[0]
 
 
-@pytest.mark.thorough
 def test_without_a_promise_the_command_goes_on_and_nobody_takes_over(boot: Boot) -> None:
     """As with a disk: a store that is away for long ends nothing, and another node needs a fencing."""
     one, two = boot("node-1", cut="0s"), boot("node-2")

@@ -97,6 +97,7 @@ def test_all_that_a_command_has_started_ends_before_the_lease_is_given_back(boot
     assert names(node) == {} and read_named(node.where / "run") == ()
 
 
+@pytest.mark.thorough
 def test_the_next_daemon_knows_whose_the_leases_are(boot: Boot) -> None:
     one = boot("node-1")
     client(one).lease("stays", stay=True)
@@ -156,6 +157,7 @@ def test_ctrl_c_ends_a_command_and_a_second_one_does_not_wait_for_it(boot: Boot,
     print(f"ended after {time.monotonic() - began:.1f} s of {GRACE_S:g} s")
 
 
+@pytest.mark.thorough
 def test_what_the_caller_ignores_ends_no_command(boot: Boot, tmp_path: Path) -> None:
     """As under nohup, or in the background of a script."""
     node, began, goes_on = boot("node-1"), tmp_path / "began", tmp_path / "go-on"

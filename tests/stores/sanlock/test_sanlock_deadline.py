@@ -19,6 +19,8 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Holder
 from enforcer.settings import Store, StoreKind
 
+pytestmark = pytest.mark.thorough
+
 SECOND = 1_000_000_000
 
 
@@ -58,7 +60,6 @@ def test_the_deadline_follows_a_real_daemon_and_stands_still_when_that_does(tmp_
     asyncio.run(scenario())
 
 
-@pytest.mark.thorough
 def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the_settings(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -93,7 +94,6 @@ def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the
     assert "with an io_timeout of 1 s, which counts, and not 20 s" in caplog.text
 
 
-@pytest.mark.thorough
 def test_the_io_timeout_of_who_joined_first_counts_after_every_start_of_ours(tmp_path: Path) -> None:
     """Another program has joined the lock space before; ours finds this host in it, with other settings."""
     (tmp_path / "hosts").mkdir()

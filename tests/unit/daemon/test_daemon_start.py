@@ -15,6 +15,8 @@ import pytest
 from enforcer.daemon.main import kernel_switch
 from enforcer.model.errors import Exit
 
+pytestmark = pytest.mark.thorough
+
 ROOT = Path(__file__).resolve().parents[3]
 MAIN = {
     "enforcerd": "enforcer.daemon.main",
@@ -79,7 +81,6 @@ def test_not_root(program: str, hint: str) -> None:
     assert said[1].startswith(f"  hint: {hint}") and len(said) == 2
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("program", ["enforcerd", "enforcer-keeper", "enforcer-revoker"])
 def test_bad_settings(program: str, settings: Path) -> None:
     settings.write_text(settings.read_text() + '[store]\nkind = "sqlight"\n')
@@ -89,7 +90,6 @@ def test_bad_settings(program: str, settings: Path) -> None:
     assert f"{program}: {settings}:{line}: " in done.stderr and "Traceback" not in done.stderr
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("program", ["enforcerd", "enforcer-keeper", "enforcer-revoker"])
 def test_no_such_settings(program: str, tmp_path: Path) -> None:
     done = run(program, "--config", str(tmp_path / "none.toml"), before=ABLE)
@@ -112,7 +112,6 @@ def test_missing_prerequisite(settings: Path) -> None:
     assert done.stderr.splitlines() == ["enforcerd: cannot enforce: /dev/fuse is not there", "  hint: modprobe fuse"]
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("program", "lock", "sentence"),
     [
@@ -133,7 +132,6 @@ def test_a_second_one(program: str, lock: str, sentence: str, settings: Path, tm
     assert (tmp_path / "run" / lock).read_text() == "4711\n"
 
 
-@pytest.mark.thorough
 def test_detach(settings: Path, tmp_path: Path) -> None:
     done = run("enforcerd", "--config", str(settings), "--detach", before=ROOT_HERE)
     assert (done.returncode, done.stdout) == (0, "enforcerd: no gate was in force\n")

@@ -106,7 +106,7 @@ def shared_names(devices: Iterator[Device]) -> set[str]:
 
 
 @given(st.lists(LUNS, min_size=1, max_size=6))
-@settings(max_examples=max(10, settings.default.max_examples // 2))
+@settings(max_examples=max(25, settings.default.max_examples // 2))
 def test_one_lun_never_has_two_shared_names_and_two_luns_of_a_node_never_have_one(world: list[Lun]) -> None:
     with tempfile.TemporaryDirectory() as directory:
         names: list[dict[int, set[str]]] = []

@@ -11,7 +11,7 @@ import lab_dead_server
 import lab_uses
 import pytest
 
-pytestmark = pytest.mark.skipif(not lab_uses.possible(), reason="only root may mount")
+pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not lab_uses.possible(), reason="only root may mount")]
 WAYS = ("writes", "reads", "directory", "root", "maps", "binds", "elsewhere", "detached", "program")
 
 
@@ -29,7 +29,6 @@ def pids(answer: dict[str, Any]) -> set[int]:
     return {pid for owner in answer["owners"] for pid in owner["pids"]}
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize("way", WAYS)
 def test_each_way_of_using_a_filesystem_is_found(each_way: dict[str, Any], way: str) -> None:
     assert each_way["pids"][way] in pids(each_way["json"])
@@ -83,7 +82,6 @@ def test_who_is_not_root_hears_what_was_not_seen(each_way: dict[str, Any]) -> No
     assert "processes belong to others: only root may look at them" in each_way["nobody"]
 
 
-@pytest.mark.thorough
 def test_a_loop_device_an_overlay_and_who_uses_them_are_found(stacked: dict[str, Any]) -> None:
     answer = stacked["json"]
     assert {(use["kind"], use["name"]) for use in answer["kernel"]} >= {("loop", stacked["loop"])}
