@@ -25,6 +25,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PATIENCE_S = 60.0  # a suite that was interrupted powers its virtual machines off first
+AGAIN_S = 2.0  # until a child without virtual machines is told once more: the code under test may catch Ctrl-C
 
 
 class Interrupted(Exception):
@@ -61,15 +62,20 @@ def environment(place: Path) -> dict[str, str]:
 class Children:
     """Those that run now. Any number of threads may start them."""
 
-    _running: set[subprocess.Popen[str]] = field(default_factory=set)
-    _stopped: bool = False
+    stopped: bool = False
+    _running: dict[subprocess.Popen[str], bool] = field(default_factory=dict)  # child -> it is told again
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @contextlib.contextmanager
-    def one(self, command: Sequence[str], env: dict[str, str], *, heard: bool) -> Iterator[subprocess.Popen[str]]:
-        """A child while it runs; if ``heard``, its output is to be read. Raises Interrupted."""
+    def one(
+        self, command: Sequence[str], env: dict[str, str], *, heard: bool, again: bool = False
+    ) -> Iterator[subprocess.Popen[str]]:
+        """A child while it runs. Raises Interrupted.
+
+        ``heard``: its output is to be read. ``again``: Ctrl-C is repeated until it ends.
+        """
         with self._lock:
-            if self._stopped:
+            if self.stopped:
                 raise Interrupted
             child = subprocess.Popen(
                 command,
@@ -82,27 +88,35 @@ class Children:
                 errors="replace",
                 process_group=0,
             )
-            self._running.add(child)
+            self._running[child] = again
         try:
             yield child
         finally:
             with self._lock:
-                self._running.discard(child)
+                del self._running[child]
 
     def interrupt(self) -> None:
-        """Tell each once, as Ctrl-C would, and wait; kill what does not end."""
+        """Tell each, as Ctrl-C would, and wait; kill what does not end."""
         with self._lock:
-            self._stopped, running = True, list(self._running)
+            self.stopped, running = True, dict(self._running)
         for child in running:
             child.send_signal(signal.SIGINT)
         end = time.monotonic() + PATIENCE_S
         try:
-            for child in running:
+            for child, again in running.items():
+                while again and time.monotonic() < end and not _ends_within(child, AGAIN_S):
+                    child.send_signal(signal.SIGINT)
                 child.wait(max(0.0, end - time.monotonic()))
         except (subprocess.TimeoutExpired, KeyboardInterrupt):
             for child in running:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(child.pid, signal.SIGKILL)
+
+
+def _ends_within(child: subprocess.Popen[str], seconds: float) -> bool:
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        child.wait(seconds)
+    return child.returncode is not None
 
 
 @dataclass(frozen=True)
@@ -111,6 +125,7 @@ class Terminal:
 
     children: Children = field(default_factory=Children)
     label: str = ""
+    abrupt: bool = False  # the child has nothing to switch off: Ctrl-C is repeated, and its last words are not shown
 
     def say(self, text: str) -> None:
         """One line, written at once: another suite writes too."""
@@ -120,7 +135,11 @@ class Terminal:
     def run(self, arguments: Sequence[str]) -> int:
         """Run this Python with ``arguments``; returns its exit code. Raises Interrupted."""
         command = [sys.executable, *arguments]
-        with own_caches() as place, self.children.one(command, environment(place), heard=bool(self.label)) as child:
+        with (
+            own_caches() as place,
+            self.children.one(command, environment(place), heard=bool(self.label), again=self.abrupt) as child,
+        ):
             for line in child.stdout or ():
-                self.say(line.rstrip("\n"))
+                if not (self.abrupt and self.children.stopped):
+                    self.say(line.rstrip("\n"))
             return child.wait()

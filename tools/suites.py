@@ -35,7 +35,7 @@ def case_of(what: str) -> str:
 
 
 def counted(report: bytes) -> Counts:
-    """Those of a JUnit report; an error in a fixture is a failure."""
+    """The counts in a JUnit report; an error in a fixture is a failure."""
     passed, failed, skipped, starved = 0, list[str](), list[str](), list[str]()
     for case in ElementTree.fromstring(report).iter("testcase"):
         wrong = [*case.iterfind("failure"), *case.iterfind("error")]
@@ -67,11 +67,13 @@ def in_shares(directory: Path, shares: int, *what: str) -> Suite:
     """
 
     def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
+        if more:  # they may name a file, which each share would run
+            return pytest(str(directory), *what)(terminal, more)
         files = sorted(map(str, directory.rglob("test_*.py")))
 
         def share(number: int) -> tuple[int, Counts]:
-            own = replace(terminal, label=f"{number + 1} of {shares}")
-            return _run(own, ["-q", *files[number::shares], *what, *more])
+            own = replace(terminal, label=f"{number + 1} of {shares}", abrupt=True)
+            return _run(own, ["-q", *files[number::shares], *what])
 
         with ThreadPoolExecutor(shares) as pool:
             return _whole(list(pool.map(share, range(min(shares, len(files))))), str(directory))
@@ -91,10 +93,11 @@ def _run(terminal: Terminal, arguments: Sequence[str]) -> tuple[int, Counts]:
 
 
 def _whole(runs: Sequence[tuple[int, Counts]], name: str) -> Counts:
-    """The sum of several runs. One of them may have had no test if another had one."""
+    """The sum of several runs. A run without tests fails only if no run had any."""
+    fine = (0, NO_TESTS) if any(code != NO_TESTS for code, _ in runs) else (0,)
     whole = Counts(0, ())
-    for code, found in [run for run in runs if run[0] != NO_TESTS] or [(NO_TESTS, whole)]:
-        ended = (f"pytest {name} ended with exit code {code}",) if code else ()
+    for code, found in runs or [(NO_TESTS, whole)]:
+        ended = () if code in fine else (f"pytest {name} ended with exit code {code}",)
         whole = Counts(
             whole.passed + found.passed,
             whole.failed + (found.failed or ended),

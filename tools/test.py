@@ -31,7 +31,7 @@ from tools.lab.debian import RELEASES
 from tools.suites import Counts, Suite, case_of, in_shares, pytest
 
 WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls silent and comes back
-UNIT_WORKERS = 4  # these wait less
+UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
 UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no case marked "full" begins later

@@ -47,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "full: runs in the whole suite of a kernel only")
-    config.addinivalue_line("markers", "thorough: runs with every kernel in CI, but not in make test")
+    config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")

@@ -14,8 +14,6 @@ from tools.lab.disk import SharedDisk
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.thorough
-
 
 @dataclass(frozen=True)
 class Set:
@@ -49,7 +47,8 @@ SETS = (
 )
 
 
-EVERYWHERE = SETS[:2]  # btrfs opens its members before or after it can be asked about, as the kernel has it
+# These two run with every kernel: btrfs opens its members before or after it can be asked about, as the kernel has it.
+MARKS = {SETS[0]: (), SETS[1]: pytest.mark.thorough}
 
 
 def _disks(cluster: Cluster) -> tuple[SharedDisk, ...]:
@@ -77,9 +76,7 @@ def plain_afterwards(impatient: None, story: Story, cluster: Cluster) -> Iterato
     cluster.wait_free(two, part)
 
 
-@pytest.fixture(
-    params=[pytest.param(made, id=made.name, marks=() if made in EVERYWHERE else pytest.mark.full) for made in SETS]
-)
+@pytest.fixture(params=[pytest.param(made, id=made.name, marks=MARKS.get(made, pytest.mark.full)) for made in SETS])
 def made(request: pytest.FixtureRequest, story: Story, cluster: Cluster, two: Node) -> Iterator[Set]:
     """The filesystem made on node-2, all of its devices free."""
     chosen: Set = request.param
@@ -116,6 +113,7 @@ def test_the_foreign_companion_alone_is_enough(made: Set, story: Story, one: Nod
         cluster.wait_free(one, theirs["other"])
 
 
+@pytest.mark.thorough
 def test_a_free_set_mounts_at_the_first_try_under_one_token(
     made: Set, story: Story, two: Node, cluster: Cluster
 ) -> None:

@@ -8,7 +8,7 @@ goes to files and not to pipes (a daemon that keeps its standard output open wou
 waiting is done on a pidfd with a limit, and a child that no signal ends (state D) is left behind and reported
 as such.
 
-An interpreter's start costs half a second and more on an emulated CPU, so: as little as
+An interpreter starts slowly on an emulated CPU, so: as little as
 possible is imported here; children are made by a plain fork; and ``py`` runs a snippet in a fork of this very
 process. (Never vfork: that holds the interpreter's lock while execve() sleeps in the kernel, and sleeping
 there is what the gate does.)
@@ -211,7 +211,7 @@ def await_exit(pid: int, timeout_s: float) -> int | None:
 def call(path: str, line: str, timeout_s: float) -> str:
     """One line to a unix socket, and its answer; empty if there is none.
 
-    Whoever waits for a daemon asks again and again. A fork each time would take much of the CPU that the daemon needs.
+    Tests poll the daemon. A fork each time would take much of the CPU that the daemon needs.
     """
     try:
         with socket.socket(socket.AF_UNIX) as peer:
@@ -219,7 +219,8 @@ def call(path: str, line: str, timeout_s: float) -> str:
             peer.connect(path)
             peer.sendall(line.encode() + b"\n")
             with peer.makefile("rb") as answers:
-                return answers.readline().decode()
+                answer = answers.readline()
+            return answer.decode() if answer.endswith(b"\n") else ""  # else the peer has died meanwhile
     except OSError:
         return ""
 

@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -96,7 +97,8 @@ GOOD = "def test_it(): pass\n"
         ([GOOD, ""], 1, ""),
         ([GOOD, "def test_it(): assert 0\n", GOOD], 2, "test_1::test_it: assert 0"),
         ([GOOD, "import os\nos._exit(0)\n"], 1, ".* without a report"),
-        (["", ""], 0, ".* ended with exit code 5"),
+        ([GOOD, "import os\nos._exit(5)\n"], 1, ".* without a report"),
+        (["", ""], 0, "(.* ended with exit code 5\n?)+"),
         ([], 0, ".* ended with exit code 5"),
     ],
 )
@@ -106,6 +108,32 @@ def test_shares_of_a_suite_count_as_one(tmp_path: Path, bodies: list[str], passe
     suite = in_shares(tmp_path, 2, "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null")
     found = suite(children.Terminal(), [])
     assert found.passed == passed and re.fullmatch(failed, "\n".join(found.failed))
+
+
+def test_ctrl_c_ends_a_share_whose_code_under_test_catches_it(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(
+        "import contextlib, pathlib, time\n"
+        "def test_catches():\n"
+        "    with contextlib.suppress(KeyboardInterrupt):\n"
+        "        pathlib.Path(__file__).with_name('begun').touch()\n"
+        "        time.sleep(600)\n"
+        "def test_next(): time.sleep(600)\n"
+    )
+    terminal = children.Terminal()
+    suite = in_shares(tmp_path, 2, "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null")
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(suite, terminal, [])
+        while not (tmp_path / "begun").exists():
+            assert not running.done()
+        terminal.children.interrupt()
+    assert running.result().failed == (f"pytest {tmp_path} ended with exit code 2",)  # it was not killed
+
+
+def test_ci_and_soak_run_no_short_form_of_a_suite() -> None:
+    assert set(runner.QUICK) < set(runner.TIERS["quick"])
+    for tier in ("all", "soak"):
+        assert {"unit", "stores", "vm-6.12"} <= set(runner.TIERS[tier])
+        assert set(runner.QUICK).isdisjoint(runner.TIERS[tier])
 
 
 def test_a_model_that_finds_something_fails_its_suite(monkeypatch: pytest.MonkeyPatch) -> None:
