@@ -232,7 +232,8 @@ def test_hostile_devices_and_lease_facts_are_shown_escaped_by_every_verb(
         node.put("/run/cli.py", CLI)
         node.run(f"cd /; COLUMNS=150 {sys.executable} /run/cli.py >/run/shown 2>&1", 120)
         _shows_only_text(node.get("/run/shown"), f"{node.name}, pipe")
-        node.run(f"TERM=xterm script -qec '{sys.executable} /run/cli.py' /dev/null </dev/null >/run/shown", 120)
+        terminal = {"TERM": "xterm", "ENFORCER_PAGER": "cat"}  # less would add control sequences of its own
+        node.run(f"script -qec '{sys.executable} /run/cli.py' /dev/null </dev/null >/run/shown", 120, env=terminal)
         shown = node.get("/run/shown")
         assert SGR.search(shown) and b"E-" in shown and b"wwn-" in shown, shown[:2000]
         _shows_only_text(SGR.sub(b"", _lines_of_terminal(shown)), f"{node.name}, terminal")
