@@ -187,6 +187,8 @@ class Mounts:
         before, mounter = self._told.get(block.id), block.mounter
         if block.gone and before is not None:
             return
+        if block.gone and not mounter.target:  # it was unmounted before the first look
+            mounter = replace(mounter, target=block.former_target)
         if not there and not block.gone and not mounter.target and block.looks < LOOKS:
             block.looks += 1
             self._blocks.look_at(block)

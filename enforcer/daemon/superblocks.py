@@ -48,6 +48,7 @@ class Superblock:
     gone: bool = False
     over: bool = False  # its end is told
     looks: int = 0  # for its mount points, in vain
+    former_target: str = ""  # the mounter's, once there was an umount
 
     @property
     def id(self) -> str:
@@ -99,6 +100,7 @@ class Superblocks:
         """One of perhaps several mount points is gone, and perhaps the one that the caller named."""
         if dev in self._on:
             block = self._on[dev]
+            block.former_target = block.former_target or block.mounter.target
             block.mounter = replace(block.mounter, target="")
             self.look_at(block)
 

@@ -117,6 +117,27 @@ def test_a_lazy_umount_takes_the_mount_point_and_not_the_use(mounting: Mounting)
     run(scenario())
 
 
+@pytest.mark.parametrize("look_between", [False, True])
+def test_a_mount_that_ends_before_the_first_look_is_told_with_its_mount_point(
+    mounting: Mounting, look_between: bool
+) -> None:
+    async def scenario() -> None:
+        subscriber = await subscribe(mounting.news)
+        mounting.permit(SECOND, "/srv/db")
+        mounting.superblock(0xA)
+        mounting.tell(EventKind.MOUNT_DONE, SECOND, 0xA)
+        mounting.tell(EventKind.UMOUNT, SECOND, 0)
+        if look_between:
+            await mounting.mounts.look()
+        mounting.tell(EventKind.SB_GONE, SECOND, 0xA)
+        await mounting.mounts.look()
+        await turn(50)
+        assert words(subscriber.told) == ["live", "mounted", "gone"]
+        assert [event["targets"] for event in subscriber.told[1:]] == [["/srv/db"]] * 2
+
+    run(scenario())
+
+
 def test_a_second_mount_point_is_told_as_a_change_of_the_first(mounting: Mounting) -> None:
     async def scenario() -> None:
         await mounting.mount(0xA)
