@@ -20,7 +20,7 @@ FLEETS := $(filter-out 0 no,$(FLEET))
 run: root packages-build ready ## Watch mounts on this machine, or, where its kernel cannot, in virtual machines
 	@exec $(VENV)/bin/python -m tools.run
 
-unit: packages-build tested ## Tests that need no root, no emulator, no server
+unit: packages-build tested ## Quick tests that need no root, no emulator, no server
 	@exec $(VENV)/bin/python -m tools.test quick-unit
 
 test: root tested ## Lint, unit tests, real lease stores, one pair of virtual machines; ALL=1 for what CI runs

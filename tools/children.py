@@ -2,7 +2,8 @@
 """The processes that the suites are, one on the terminal or several side by side, and their common end.
 
 Each has a process group of its own, so that Ctrl-C reaches it once, from here: a second one would cut short what ends
-its virtual machines. Where several run at a time, each line stands behind the name of its suite.
+its virtual machines. Only a child without machines is told again. Where several run at a time, each line stands behind
+the name of its suite.
 
 Every user has caches of his own, because what root's run left in the checkout nobody else can write. Where the
 checkout is not his to write, they last for one tool's run.
