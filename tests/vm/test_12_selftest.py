@@ -3,11 +3,25 @@
 
 from __future__ import annotations
 
+import sys
+
+import pytest
+
 from tools.lab import pace
-from tools.lab.cluster import Cluster
+from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
+MANY_ARRAYS = b"""
+from contextlib import suppress
+from enforcer.kernel.selftest.ways import WAYS, Subject
+from enforcer.model.resource import DevNum
+
+way = next(way for way in WAYS if way.name == "md array member")
+for _ in range(150):
+    with suppress(BlockingIOError):  # md's answer to a member that is not there
+        way.go(Subject(b"", DevNum(4095, 1), b"", b""))
+"""
 
 
 def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster, one: Node) -> None:
@@ -26,3 +40,10 @@ def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: C
 def test_no_disk_can_be_called_a_scratch_device(cluster: Cluster, one: Node) -> None:
     major, minor = map(int, one.run(f"stat -c '%Hr %Lr' {one.device(cluster.ext4)}").out.split())
     assert "no scratch device" in cluster.ask(one, "selftest", major=major, minor=minor, refuse=False)["error"]
+
+
+@pytest.mark.thorough
+def test_its_md_array_goes_away_each_time(one: Node) -> None:
+    """Linux 6.18.15 has a race at the end of an array, and who loses it cannot be killed."""
+    one.run(f"modprobe md_mod && cd {CHECKOUT} && {sys.executable} -", 60, stdin=MANY_ARRAYS, check=True)
+    pace.until(20, lambda: not one.run("ls -d /sys/block/md*").out, "an array is left")

@@ -29,6 +29,8 @@ until grep -ls LIO /sys/block/sd*/device/vendor; do sleep 0.1; done | cut -d/ -f
 NO_EXPORT = f"""T={LOOP}/tpgt_1; rm -f $T/lun/lun_0/lab; rmdir $T/lun/lun_0; echo NULL > $T/nexus
 rmdir $T {LOOP} {STORE} {STORE}/.."""
 ARRAY = "/sys/block/md77/md"
+# By its ioctl, for on Linux 6.18.15 a write of "clear" to array_state can hang.
+STOP_ARRAY = "import fcntl\nwith open('/dev/md77', 'rb') as array:\n    fcntl.ioctl(array, 0x932)"
 
 
 @pytest.fixture(scope="module")
@@ -75,7 +77,8 @@ def array(uring: None, story: Story, two: Node) -> Iterator[str]:
     """An empty array of md; the file that adds a disk to it."""
     story.works(two, f"modprobe md_mod && echo md77 > /sys/module/md_mod/parameters/new_array && test -e {ARRAY}")
     yield f"{ARRAY}/new_dev"
-    story.works(two, f"echo clear > {ARRAY}/array_state; while test -e {ARRAY}; do sleep 0.1; done")
+    two.py(STOP_ARRAY)
+    story.works(two, f"while test -e {ARRAY}; do sleep 0.1; done")
 
 
 @pytest.mark.parametrize("how", HOW)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The ways to bring a device into use. Each raises OSError if it is refused, and ends the use if it is not.
 
-Numbers and layouts are from include/uapi/linux: mount.h, loop.h, dm-ioctl.h and blkpg.h.
+Numbers and layouts are from include/uapi/linux: mount.h, loop.h, dm-ioctl.h, blkpg.h and raid/md_u.h.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ _FSMOUNT_NAMESPACE, _OPEN_TREE_CLONE, _F_EMPTY_PATH = 2, 1, 4
 _LOOP_SET_FD, _LOOP_CLR_FD, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _AUTOCLEAR = 0x4C00, 0x4C01, 0x4C0A, 0x4C82, 4
 _DM_CREATE, _DM_REMOVE, _DM_LOAD, _DM_HEAD = 0xC138FD03, 0xC138FD04, 0xC138FD09, 312
 _FIRST_MD = 700_000  # far from the numbers that mdadm chooses
+_STOP_ARRAY = 0x932
 _BLKPG, _RESIZE = 0x1269, 3
 _OPEN_32, _MOUNT_32, _IOCTL_32 = 5, 21, 54
 TRIES = 3  # the kernel may skip a tracing program, and then one try is refused by another part of the gate
@@ -173,10 +174,13 @@ def _array(it: Subject) -> None:
     name = next(f"md{each}" for each in range(_FIRST_MD, 1 << 20) if not Path(f"/sys/block/md{each}").exists())
     with _absent_on(errno.ENOENT):
         Path("/sys/module/md_mod/parameters/new_array").write_text(name)
-    try:
-        Path(f"/sys/block/{name}/md/new_dev").write_text(str(it.dev))
-    finally:
-        _when_idle(partial(Path(f"/sys/block/{name}/md/array_state").write_text, "clear"))
+    with closed(os.open(f"/dev/{name}", os.O_RDONLY)) as array:
+        try:
+            Path(f"/sys/block/{name}/md/new_dev").write_text(str(it.dev))
+        finally:
+            # Not by "clear" in array_state: that write can hang for ever in kernels without commit 2aa72276fab9
+            # ("md: fix array_state=clear sysfs deadlock"), such as 6.18.15.
+            _when_idle(lambda: fcntl.ioctl(array, _STOP_ARRAY))
 
 
 def _when_idle(remove: Callable[[], object]) -> None:
