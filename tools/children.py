@@ -64,16 +64,16 @@ class Children:
     """Those that run now. Any number of threads may start them."""
 
     stopped: bool = False
-    _running: dict[subprocess.Popen[str], bool] = field(default_factory=dict)  # child -> it is told again
+    _running: dict[subprocess.Popen[str], bool] = field(default_factory=dict)  # child -> abrupt
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @contextlib.contextmanager
     def one(
-        self, command: Sequence[str], env: dict[str, str], *, heard: bool, again: bool = False
+        self, command: Sequence[str], env: dict[str, str], *, heard: bool, abrupt: bool = False
     ) -> Iterator[subprocess.Popen[str]]:
         """A child while it runs. Raises Interrupted.
 
-        ``heard``: its output is to be read. ``again``: Ctrl-C is repeated until it ends.
+        ``heard``: its output is to be read. ``abrupt``: Ctrl-C is repeated until it ends.
         """
         with self._lock:
             if self.stopped:
@@ -89,7 +89,7 @@ class Children:
                 errors="replace",
                 process_group=0,
             )
-            self._running[child] = again
+            self._running[child] = abrupt
         try:
             yield child
         finally:
@@ -104,8 +104,8 @@ class Children:
             child.send_signal(signal.SIGINT)
         end = time.monotonic() + PATIENCE_S
         try:
-            for child, again in running.items():
-                while again and time.monotonic() < end and not _ends_within(child, AGAIN_S):
+            for child, abrupt in running.items():
+                while abrupt and time.monotonic() < end and not _ends_within(child, AGAIN_S):
                     child.send_signal(signal.SIGINT)
                 child.wait(max(0.0, end - time.monotonic()))
         except (subprocess.TimeoutExpired, KeyboardInterrupt):
@@ -138,7 +138,7 @@ class Terminal:
         command = [sys.executable, *arguments]
         with (
             own_caches() as place,
-            self.children.one(command, environment(place), heard=bool(self.label), again=self.abrupt) as child,
+            self.children.one(command, environment(place), heard=bool(self.label), abrupt=self.abrupt) as child,
         ):
             for line in child.stdout or ():
                 if not (self.abrupt and self.children.stopped):

@@ -79,7 +79,7 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
     return found._replace(passed=found.passed + 1)
 
 
-def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
+def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] = ()) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
     Several ``pairs`` of nodes share the files if there are cores for them. Three pairs on two cores starve each other.
@@ -93,13 +93,14 @@ def in_machines(series: str, which: str, pairs: int = 1) -> Suite:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
         share = several if pairs > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
-        return pytest("tests/vm", "--kernel", series, "-m", which, *share)(terminal, more)
+        return pytest("tests/vm", "--kernel", series, "-m", which, *share, *options)(terminal, more)
 
     return suite
 
 
 TELLING = "not own_lab and not debian and not full"  # the story, and the refusals and permits that say most
 SHARED = "not own_lab and not debian and not long"
+ONE_LAB = ("--no-save",)  # no other suite needs the same pair, and the next change outdates a saved one
 MAIN, *OTHERS = kernels.SERIES
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
@@ -107,7 +108,7 @@ STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal")  # sanlock's dae
 QUICK: dict[str, Suite] = {
     "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough and not hypothesis"),
     "quick-stores": pytest(*STORES, "-m", "not thorough"),
-    "quick-story": in_machines(MAIN, f"{TELLING} and not thorough"),
+    "quick-story": in_machines(MAIN, f"{TELLING} and not thorough", options=ONE_LAB),
 }
 ALONE: dict[str, Suite] = {
     "lint": lint,

@@ -100,7 +100,10 @@ def sanlock_hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SanlockH
     hosts.stop()
 
 
-@pytest.fixture(params=["sqlite", "etcd", "etcd-cert", "etcd-password", "external", "sanlock"])
+OVER_TLS = [pytest.param(name, marks=pytest.mark.thorough) for name in ("etcd-cert", "etcd-password")]
+
+
+@pytest.fixture(params=["sqlite", "etcd", *OVER_TLS, "external", "sanlock"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Cluster:
     """A fresh store of each kind, and etcd reached in each way."""
     if request.param == "sqlite":

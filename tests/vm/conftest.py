@@ -43,6 +43,7 @@ ENDING = "test_90"  # this file and those after it leave a node that is off, or 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--kernel", default="6.12", help="series of the guests' kernel: 6.12, 6.18, newest")
+    parser.addoption("--no-save", action="store_true", help="if the pair has to boot, do not save it for later runs")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -113,7 +114,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture(scope="session")
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Two nodes that enforce; their LUNs are free."""
-    with Cluster(request.config.getoption("--kernel")) as made:
+    with Cluster(request.config.getoption("--kernel"), save=not request.config.getoption("--no-save")) as made:
         request.session.stash[PAIR] = made
         yield made
 

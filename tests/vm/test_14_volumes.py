@@ -3,7 +3,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tools.lab.volumes import touches
+
+pytestmark = pytest.mark.thorough
 
 USE = "mount /dev/vg/{} /run/m && head -c 1M /dev/urandom > /run/m/f && sync"
 

@@ -87,7 +87,11 @@ class NotOneRecord(CommandFailed):
 
 
 class Cluster:
-    """A lab whose nodes enforce. ``store``: etcd or sqlite; ``members`` of etcd."""
+    """A lab whose nodes enforce. ``store``: etcd or sqlite; ``members`` of etcd.
+
+    With ``save=False`` it uses a saved state that is there, but makes one only for ``anew``. That is quicker if no
+    other lab follows.
+    """
 
     def __init__(
         self,
@@ -101,8 +105,10 @@ class Cluster:
         members: int = 3,
         say: Callable[[str], None] | None = None,
         workdir: Path | None = None,
+        save: bool = True,
     ) -> None:
         self.store, self.policy, self.ttl_s = store, policy, ttl_s
+        self._save = save
         self._state: SavedState | None = None
         parts = (Made("ext4", 1, 128), Made("ext4", 129, 64))
         table = "".join(f"{made.offset_mib}MiB,{made.size_mib}MiB\n" for made in parts)
@@ -127,16 +133,20 @@ class Cluster:
         try:
             self.lab.prepare()
             self._attempt = ways.build(self.lab.workdir)
-            if os.environ.get("LAB_BOOT"):
+            self._state = None if os.environ.get("LAB_BOOT") else SavedState(self._kind())
+            if self._state is not None and (self._save or self._state.whole):
+                self._go_on(self._state)
+            else:
+                self._say_boot()
                 self.lab.start()
                 self._begin()
-            else:
-                self._state = SavedState(self._kind())
-                self._go_on(self._state)
         except BaseException:
             self.lab.stop()
             raise
         return self
+
+    def _say_boot(self) -> None:
+        self.lab.say(f"{len(self.nodes)} nodes boot and start their daemons, about {pace.here(45)}")
 
     def _kind(self) -> str:
         """Names everything that a saved state depends on. What the programs do depends on the images."""
@@ -152,7 +162,7 @@ class Cluster:
         """From the state in which such nodes were saved when they were ready; the first lab of a kind makes it."""
         with alone():
             if not state.whole:
-                self.lab.say(f"{len(self.nodes)} nodes boot and start their daemons, about {pace.here(45)}")
+                self._say_boot()
                 self.lab.say("(they are saved then: the next time they are there in seconds)")
                 state.clear()
                 for node in self.nodes:
@@ -197,7 +207,7 @@ class Cluster:
     def anew(self) -> None:
         """Nothing is left of what was done in the nodes, to the disks and in the store. Raises CommandFailed, LostVM.
 
-        Without a saved state only the nodes begin anew, by a boot.
+        With ``LAB_BOOT`` only the nodes begin anew, by a boot.
         """
         for node in self.nodes:
             node.kill()
