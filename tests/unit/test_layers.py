@@ -151,6 +151,7 @@ def wrong_imports(file: Path) -> Iterator[str]:
             yield f"{part} imports little, and not {module}"
 
 
+@pytest.mark.thorough
 def test_imports_go_one_way() -> None:
     assert [f"{file.relative_to(PACKAGE)}: {why}" for file in FILES for why in wrong_imports(file)] == []
 
@@ -217,11 +218,13 @@ def test_nothing_of_a_third_party_is_loaded(modules: str) -> None:
     assert after_importing(modules)["third"] == ""
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("modules", "mib"), [(KEEPER, KEEPER_MIB), (REVOKER, REVOKER_MIB)])
 def test_what_is_locked_into_memory_is_small(modules: str, mib: int) -> None:
     assert int(after_importing(modules)["kib"]) < mib * 1024
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("url", "loaded"), [("http://10.0.0.1:2379", False), ("HTTPS://10.0.0.1:2379", True)])
 def test_the_keeper_holds_openssl_in_memory_only_where_it_speaks_tls(url: str, loaded: bool) -> None:
     code = f"""
@@ -235,6 +238,7 @@ print("_ssl" in sys.modules)
     assert done.stdout.strip() == str(loaded)
 
 
+@pytest.mark.thorough
 def test_the_keepers_imports_stay_small() -> None:
     program = (
         "import sys; sys.modules['ssl'] = None\n"  # as the keeper does without TLS

@@ -23,6 +23,8 @@ from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, St
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Standing
 from enforcer.model.resource import ResourceId
 
+pytestmark = pytest.mark.thorough
+
 GEOMETRY = Geometry(8, BODY_BYTES, FIRST_TOKEN, "")
 
 

@@ -70,6 +70,7 @@ LATEST = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("command", LATEST)
 def test_the_latest_records_cost_the_same_in_a_log_of_any_length(command: str, logs: dict[int, Path]) -> None:
     seen = {}
@@ -81,6 +82,7 @@ def test_the_latest_records_cost_the_same_in_a_log_of_any_length(command: str, l
     assert seen[LONG][1] <= 1.2 * seen[SHORT][1]
 
 
+@pytest.mark.thorough
 def test_an_old_event_costs_a_look_at_the_bytes_and_no_parsing(logs: dict[int, Path]) -> None:
     for count, path in logs.items():
         cost = Cost()
