@@ -13,14 +13,14 @@ from tools.lab.vm import Node
 
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
-from contextlib import suppress
-from enforcer.kernel.selftest.ways import WAYS, Subject
+import errno
+from enforcer.kernel.selftest.ways import WAYS, Subject, Way
 from enforcer.model.resource import DevNum
 
-way = next(way for way in WAYS if way.name == "md array member")
+go = next(way.go for way in WAYS if way.name == "md array member")
+unknown = Way("", go, errno.EAGAIN)  # the gate's answer to a member that it does not know
 for _ in range(150):
-    with suppress(BlockingIOError):  # md's answer to a member that is not there
-        way.go(Subject(b"", DevNum(4095, 1), b"", b""))
+    assert unknown.tried(Subject(b"", DevNum(4095, 1), b"", b"")) == errno.EAGAIN
 """
 
 
@@ -43,7 +43,11 @@ def test_no_disk_can_be_called_a_scratch_device(cluster: Cluster, one: Node) -> 
 
 
 @pytest.mark.thorough
-def test_its_md_array_goes_away_each_time(one: Node) -> None:
-    """Linux 6.18.15 has a race at the end of an array, and who loses it cannot be killed."""
-    one.run(f"modprobe md_mod && cd {CHECKOUT} && {sys.executable} -", 60, stdin=MANY_ARRAYS, check=True)
+def test_its_md_array_goes_away_each_time_also_where_dev_gets_no_new_nodes(one: Node) -> None:
+    """On Linux 6.18.15, a process that ends an array through sysfs hangs now and then.
+
+    On a kernel with the fix, only the part about /dev can fail.
+    """
+    inside = f"mount -t tmpfs none /dev && cd {CHECKOUT} && exec {sys.executable} -"
+    one.run(f"modprobe md_mod && unshare -m sh -c '{inside}'", 60, stdin=MANY_ARRAYS, check=True)
     pace.until(20, lambda: not one.run("ls -d /sys/block/md*").out, "an array is left")

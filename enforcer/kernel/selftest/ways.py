@@ -10,6 +10,7 @@ import ctypes as C
 import errno
 import fcntl
 import os
+import stat
 import struct
 import time
 from collections.abc import Callable, Iterator
@@ -29,7 +30,7 @@ _FSMOUNT_NAMESPACE, _OPEN_TREE_CLONE, _F_EMPTY_PATH = 2, 1, 4
 _LOOP_SET_FD, _LOOP_CLR_FD, _LOOP_CONFIGURE, _LOOP_CTL_GET_FREE, _AUTOCLEAR = 0x4C00, 0x4C01, 0x4C0A, 0x4C82, 4
 _DM_CREATE, _DM_REMOVE, _DM_LOAD, _DM_HEAD = 0xC138FD03, 0xC138FD04, 0xC138FD09, 312
 _FIRST_MD = 700_000  # far from the numbers that mdadm chooses
-_STOP_ARRAY = 0x932
+_MD_MAJOR, _STOP_ARRAY = 9, 0x932
 _BLKPG, _RESIZE = 0x1269, 3
 _OPEN_32, _MOUNT_32, _IOCTL_32 = 5, 21, 54
 TRIES = 3  # the kernel may skip a tracing program, and then one try is refused by another part of the gate
@@ -171,16 +172,29 @@ def _map(it: Subject) -> None:
 def _array(it: Subject) -> None:
     """Documentation/admin-guide/md.rst. The kernel opens the member itself, where it cannot ask."""
     # By number: Linux 6.18 and 7.3 keep an array that was made by name. If the number is taken, this fails.
-    name = next(f"md{each}" for each in range(_FIRST_MD, 1 << 20) if not Path(f"/sys/block/md{each}").exists())
-    with _absent_on(errno.ENOENT):
-        Path("/sys/module/md_mod/parameters/new_array").write_text(name)
-    with closed(os.open(f"/dev/{name}", os.O_RDONLY)) as array:
+    number = next(each for each in range(_FIRST_MD, 1 << 20) if not Path(f"/sys/block/md{each}").exists())
+    with _own_node(DevNum(_MD_MAJOR, number)) as node:
+        with _absent_on(errno.ENOENT):
+            Path("/sys/module/md_mod/parameters/new_array").write_text(f"md{number}")
+        array = os.open(node, os.O_RDONLY)
+    with closed(array):
         try:
-            Path(f"/sys/block/{name}/md/new_dev").write_text(str(it.dev))
+            Path(f"/sys/block/md{number}/md/new_dev").write_text(str(it.dev))
         finally:
             # Not by "clear" in array_state: that write can hang for ever in kernels without commit 2aa72276fab9
             # ("md: fix array_state=clear sysfs deadlock"), such as 6.18.15.
             _when_idle(lambda: fcntl.ioctl(array, _STOP_ARRAY))
+
+
+@contextmanager
+def _own_node(dev: DevNum) -> Iterator[Path]:
+    """In a container or a chroot, a new device gets no node in /dev by itself."""
+    node = Path(f"/dev/.{SCRATCH}-{os.urandom(8).hex()}")
+    os.mknod(node, stat.S_IFBLK | 0o600, os.makedev(*dev))
+    try:
+        yield node
+    finally:
+        node.unlink()
 
 
 def _when_idle(remove: Callable[[], object]) -> None:
