@@ -100,7 +100,7 @@ def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] 
 
 TELLING = "not own_lab and not debian and not full"  # the story, and the refusals and permits that say most
 SHARED = "not own_lab and not debian and not long"
-ONE_LAB = ("--no-save",)  # no other suite needs the same pair, and the next change outdates a saved one
+ONE_LAB = ("--no-save",)  # no other suite of its tier needs the pair, and the next change outdates a saved one
 MAIN, *OTHERS = kernels.SERIES
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)

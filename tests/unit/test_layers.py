@@ -151,7 +151,6 @@ def wrong_imports(file: Path) -> Iterator[str]:
             yield f"{part} imports little, and not {module}"
 
 
-@pytest.mark.thorough
 def test_imports_go_one_way() -> None:
     assert [f"{file.relative_to(PACKAGE)}: {why}" for file in FILES for why in wrong_imports(file)] == []
 

@@ -137,9 +137,11 @@ class Cluster:
             if self._state is not None and (self._save or self._state.whole):
                 self._go_on(self._state)
             else:
-                self._say_boot()
-                self.lab.start()
-                self._begin()
+                with alone():
+                    self._say_boot()
+                    self.lab.start()
+                    self._begin()
+                    self._meet()
         except BaseException:
             self.lab.stop()
             raise
