@@ -124,13 +124,13 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     **{f"story-{series}": in_machines(series, TELLING) for series in kernels.SERIES},
     "debian": in_machines(MAIN, "debian"),
     "long-volumes": in_machines(MAIN, "long"),
-    "cluster": pytest("tests/cluster"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),
     "model": model,
     "screens": pytest("tests/screens"),
     "packages": pytest("tests/packages"),
-    # These two can leave cases out, so they come last and take the time that is left.
+    # These three can leave cases out, so they come last and take the time that is left.
+    "cluster": pytest("tests/cluster"),
     f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
     "labs": in_machines(MAIN, "own_lab"),
 }

@@ -39,8 +39,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "telling: runs with the programs of another release, too, in the tier all")
-    config.addinivalue_line("markers", "full: does not begin after the time that a run of the tier all has")
+    config.addinivalue_line("markers", "telling: the tier all runs it however late it is, and with another release too")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -68,7 +67,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("full") and time.time() > float(os.environ.get(UNTIL, "inf")):
+    if not item.get_closest_marker("telling") and time.time() > float(os.environ.get(UNTIL, "inf")):
         pytest.skip("no time left on this machine")
     lab = item.session.stash.get(THREE, None)
     if lab is not None and lab.spoilt and {"three_nodes", "manager"} & set(getattr(item, "fixturenames", ())):

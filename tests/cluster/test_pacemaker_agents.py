@@ -105,7 +105,6 @@ def test_a_filesystem_is_the_clusters_however_its_device_is_written(
     assert three_nodes.refused() == []
 
 
-@pytest.mark.full
 def test_lvm_writes_to_the_disks_of_a_group_for_the_cluster_and_not_for_others(
     three_nodes: Lab, tmp_path: Path
 ) -> None:
@@ -125,7 +124,6 @@ def test_lvm_writes_to_the_disks_of_a_group_for_the_cluster_and_not_for_others(
     assert three_nodes.refused() == []
 
 
-@pytest.mark.full
 def test_a_clone_that_watches_a_disk_on_every_node_is_in_nobodys_way(three_nodes: Lab) -> None:
     """storage-mon names the disk of the filesystem, which still can be moved from node to node."""
     watcher = f"""<clone id="watchers"><primitive id="watcher" class="ocf" provider="heartbeat" type="storage-mon">
@@ -141,7 +139,6 @@ def test_a_clone_that_watches_a_disk_on_every_node_is_in_nobodys_way(three_nodes
     assert three_nodes.refused() == []
 
 
-@pytest.mark.full
 def test_guests_and_bundles_that_are_stopped_stop_nothing(three_nodes: Lab) -> None:
     """Pacemaker lists them as nodes that are offline."""
     off = '<meta_attributes id="{0}-m"><nvpair id="{0}-m1" name="target-role" value="Stopped"/>{1}</meta_attributes>'

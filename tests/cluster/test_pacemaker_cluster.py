@@ -163,7 +163,6 @@ def test_corosync_that_hangs_and_fencing_that_fails_until_it_is_confirmed_by_han
     lab.up([victim])
 
 
-@pytest.mark.full
 def test_a_fencing_whose_asker_was_lost_concerns_nobody_any_more(lab: Lab) -> None:
     """Pacemaker calls it pending until that node is back. Whether its target has to be fenced, the cluster knows."""
     active, target, asking = roles(lab)

@@ -82,7 +82,6 @@ def test_a_node_whose_power_was_taken_loses_its_leases(lab: Lab, leases: Leases)
     assert lab.power.asked == [holder.name]
 
 
-@pytest.mark.full
 def test_a_fencing_is_the_same_in_every_time_zone(lab: Lab) -> None:
     """And the same instant, by this machine's clock."""
     node = lab.nodes[-1]

@@ -56,11 +56,11 @@ def slowness() -> float:
 
 
 def slower_here() -> float:
-    """How many times longer the host's own cores need, measured now, before there is a node to ask."""
-    began, total = time.thread_time(), 0
+    """How many times longer work takes on the host now, for slow or busy cores. It needs no node."""
+    began, total = time.monotonic(), 0
     for number in range(SAMPLE):
         total += number * number % 7
-    return max(1.0, (time.thread_time() - began) / SAMPLE_S)
+    return max(1.0, (time.monotonic() - began) / SAMPLE_S)
 
 
 def here(seconds: float) -> str:

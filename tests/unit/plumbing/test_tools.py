@@ -199,6 +199,17 @@ def test_when_the_time_is_over_no_further_case_of_the_whole_suite_begins() -> No
     assert re.search(r"^\d+ skipped in", said.stdout, re.MULTILINE), said.stdout
 
 
+def test_when_the_time_is_over_only_the_telling_cases_of_the_cluster_begin() -> None:
+    command = [sys.executable, "-m", "pytest", "-q", "--setup-plan", "-p", "no:cacheprovider", "tests/cluster"]
+    around = {**os.environ, runner.UNTIL: "0", "PYTEST_ADDOPTS": ""}
+    said = {
+        marks: subprocess.run([*command, "-m", marks], cwd=ROOT, env=around, capture_output=True, text=True).stdout
+        for marks in ("telling", "not telling")
+    }
+    assert "SETUP" in said["telling"] and "skipped" not in said["telling"]
+    assert "SETUP" not in said["not telling"] and " skipped" in said["not telling"]
+
+
 def test_what_there_may_be_no_time_for_comes_last_and_begins_with_another_file_each_time() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-p", "no:cacheprovider", "tests/vm"]
     around = {**os.environ, runner.UNTIL: "3", "PYTEST_ADDOPTS": "-m 'not own_lab and not debian'"}
