@@ -79,6 +79,11 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
     return found._replace(passed=found.passed + 1)
 
 
+def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
+    """The suite is one test: each pair that the later suites share boots and starts its daemons."""
+    return Counts(0, ("python -m tools.pairs",)) if terminal.run(["-m", "tools.pairs"]) else Counts(1, ())
+
+
 def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] = ()) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
@@ -115,6 +120,7 @@ ALONE: dict[str, Suite] = {
     **QUICK,
     "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), "--dist", "loadfile", "--no-loadscope-reorder"),
     "stores": pytest(*STORES),
+    "pairs": boot_pairs,
 }
 SIDE_BY_SIDE: dict[str, Suite] = {
     "chaos": pytest("tests/chaos"),
@@ -139,7 +145,7 @@ IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they h
 TIERS: dict[str, tuple[str, ...]] = {
     "quick": ("lint", *QUICK),
     "all": (
-        *("lint", "unit", "stores", f"vm-{MAIN}", "labs", "chaos"),
+        *("lint", "unit", "stores", "pairs", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),
         *("cluster", "cluster-other", "model", "screens", "packages"),
     ),

@@ -61,11 +61,16 @@ class Evidence:
         return not check.check(*self.read()).violations
 
 
+def pair(kernel: str, say: Callable[[str], None]) -> Cluster:
+    """The nodes and disks of a run, still switched off."""
+    return Cluster(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say)
+
+
 def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple[report.Result, list[str]]:
     """The result, and the time line of each violation. Raises LostVM, Inconclusive."""
     began, offset_s, failed = time.monotonic(), time.time() - time.monotonic(), ""
     planned = plan(seed, steps)
-    with Cluster(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say) as cluster:
+    with pair(kernel, say) as cluster:
         assert cluster.lab.etcd is not None
         with Watch(cluster.lab.etcd) as watch, Runner(cluster, say) as runner:
             evidence = Evidence(runner, watch)

@@ -167,8 +167,6 @@ class Cluster:
                 self._say_boot()
                 self.lab.say("(they are saved then: the next time they are there in seconds)")
                 state.clear()
-                for node in self.nodes:
-                    node.memory = state.memory(node)
                 self.lab.start()
                 self._begin()
                 state.save(self.lab)

@@ -39,8 +39,7 @@ class Hardware:
     qemu: tuple[str, ...] = ()  # further arguments of QEMU
     accel: str = "tcg,thread=multi"
     images: Mapping[str, Path] = field(default_factory=dict)  # name -> a read-only disk of its own
-    memory: Path | None = None  # a file that holds the guest's memory
-    saved: bool = False  # the memory file belongs to a machine that was saved: it is read, and never written
+    saved: bool = False  # it does not boot, but waits for the state of a machine that was saved
 
     def socket(self, end: str) -> Path:
         """Where QEMU serves ``agent`` or ``qmp``."""
@@ -71,10 +70,6 @@ class Hardware:
         command += ["-machine", "q35,sata=off,smbus=off,usb=off", "-accel", self.accel]
         command += ["-cpu", "host" if self.accel.startswith("kvm") else CPU]
         command += ["-smp", str(self.cpus), "-m", str(self.memory_mib), "-display", "none", "-vga", "none"]
-        if self.memory is not None:
-            backend = f"memory-backend-file,id=ram,size={self.memory_mib}M,mem-path={self.memory}"
-            command += ["-object", f"{backend},share={'off' if self.saved else 'on'}"]
-            command += ["-machine", "memory-backend=ram"]
         if self.saved:
             command += ["-incoming", "defer"]
         command += ["-device", "vmgenid,guid=auto"]  # a restored guest takes new random numbers

@@ -141,9 +141,9 @@ class Lab:
         if self.etcd is not None:
             self.etcd.start()
         for node in self.nodes:
-            node.memory, node.saved = state.memory(node), True
+            node.saved = True
             node.start(wait=False)
-            node.memory, node.saved = None, False  # the next start is a boot
+            node.saved = False  # the next start is a boot
         for node in self.nodes:
             state.restore(node)
         self.say(f"{len(self.nodes)} nodes of {self.kernel.version} go on from a saved state, {self.workdir}")

@@ -3,7 +3,8 @@
 
 A state holds what belongs together at one moment: each machine's memory and devices (QEMU's migration stream), the
 shared disks, and etcd's data. It is made once for each set of images, hardware and settings, and serves any number of
-labs at a time: a restored machine reads its memory from the state's file and keeps what it changes for itself.
+labs at a time. A restored machine gets a copy of the memory. To map the file would spare the copy, but a guest whose
+memory is a file works more slowly, and much more so where the host writes back and reclaims its page cache.
 
 A restored machine has the boot id and the session that it had when it was saved, as if it had stood still meanwhile. A
 machine that is switched off and on again boots, as ever.
@@ -29,8 +30,7 @@ from tools.lab.kernels import cache_dir
 from tools.lab.vm import Node
 
 WHOLE = "whole"  # the file that is written last; it holds what the lab has to know
-# the memory is a file of its own already, which need not be written again
-IGNORE_SHARED = {"capabilities": [{"capability": "x-ignore-shared", "state": True}]}
+UNTHROTTLED = {"max-bandwidth": 1 << 40}  # bytes a second; QEMU's default is 128 MiB
 
 
 class Parts(Protocol):
@@ -66,17 +66,13 @@ class SavedState:
     def whole(self) -> bool:
         return (self.place / WHOLE).exists()
 
-    def memory(self, node: Node) -> Path:
-        """The file with a node's memory."""
-        return self.place / f"{node.name}.memory"
-
     def save(self, lab: Parts) -> None:
         """Take a lab as it stands; its machines do not go on. Raises StateError."""
         for node in lab.nodes:
             node.pause()
         for node in lab.nodes:
-            node.qmp("migrate-set-capabilities", IGNORE_SHARED)
-            node.qmp("migrate", {"uri": f"exec:cat >'{self.place / node.name}.devices'"})
+            node.qmp("migrate-set-parameters", UNTHROTTLED)
+            node.qmp("migrate", {"uri": f"exec:cat >'{self.place / node.name}.machine'"})
             _finished(node)
         if lab.etcd is not None:
             lab.etcd.kill()
@@ -104,8 +100,7 @@ class SavedState:
     def restore(self, node: Node) -> None:
         """Let a machine that was started with ``saved`` go on. Raises StateError, LostVM."""
         node.connect(pace.Limit(60))
-        node.qmp("migrate-set-capabilities", IGNORE_SHARED)
-        node.qmp("migrate-incoming", {"uri": f"exec:cat '{self.place / node.name}.devices'"})
+        node.qmp("migrate-incoming", {"uri": f"exec:cat '{self.place / node.name}.machine'"})
         _finished(node)
         node.resume()
         node.greet()

@@ -154,7 +154,7 @@ class Node(Hardware):
         """Learn which boot this is, and how fast the guest gets on. Raises LostVM."""
         self.boot_id = str(self.ask({"ping": 1}, 30)["boot_id"])
         measured = []
-        for _ in range(2):  # a restored guest first reads its memory back
+        for _ in range(2):  # the emulator first translates the code
             during = pace.Watch()
             took_s = float(self.ask({"work": pace.WORK}, 60)["seconds"])
             measured.append(took_s - during.starved_s(self._process.pid if self._process is not None else 0))
