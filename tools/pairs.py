@@ -1,28 +1,41 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.pairs``: boot and save the pairs of nodes that the suites use, one after the other.
+"""``python -m tools.pairs``: boot and save the pairs of the chaos run and of each kernel series, one after the other.
 
 A pair that boots keeps two cores busy. On slow cores, a pair beside it would not reach its lease store in time.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
+
 from tools.chaos import session
 from tools.lab import kernels
 from tools.lab.cluster import Cluster
+from tools.lab.saved import StateError
+from tools.lab.vm import CommandFailed, LostVM
 
 
 def _say(line: str) -> None:
     print(f"  {line}", flush=True)
 
 
+def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> None:
+    """Start and stop each pair. One that does not come up is named; its suite tries again, and judges that."""
+    for name, pair in pairs.items():
+        try:
+            with pair():
+                _say(f"{name}: saved")
+        except (kernels.KernelError, CommandFailed, LostVM, StateError) as error:
+            _say(f"{name}: not saved, so its suite will boot it: {error}")
+
+
 def main() -> None:
-    """The pair that is needed last is saved last, for the oldest saved state is the first to be removed."""
-    newer, first = kernels.SERIES[1:], kernels.SERIES[0]
-    with session.pair(first, _say):
-        pass
-    for series in (*newer, first):
-        with Cluster(series, say=_say):
-            pass
+    """In the order in which the suites need them."""
+    first, *newer = kernels.SERIES
+    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in (*newer, first)}
+    save({"chaos": partial(session.pair, first, _say), **plain})
 
 
 if __name__ == "__main__":

@@ -2,16 +2,16 @@
 """``python -m tools.test [TIER|SUITE]...``: the suites in the order in which a failure is cheapest to see.
 
 A tier is a list of suites: ``quick`` while something is being changed, ``all`` in CI, ``soak`` before a release.
-Lint, the unit tests and those of the stores keep every CPU busy and run alone. A lab of virtual machines mostly keeps
-one busy, so the suites after them run two at a time, those that may be cut short last. What failed is told once more at
-the end, for it was said among the lines of others long ago. The last line is the whole outcome, alone: ``N passed, N
-failed``.
+Lint, the unit tests, those of the stores and the boots of the pairs keep every CPU busy and run alone. A lab of virtual
+machines mostly keeps one busy, so the suites after them run two at a time, those that may be cut short last. What
+failed is told once more at the end, for it was said among the lines of others long ago. The last line is the whole
+outcome, alone: ``N passed, N failed``.
 
 A slow machine must not fail a case. So each pair of nodes has a core. And when something came late, or was refused
 without need, while the nodes were waiting for a CPU, the file runs once more after everything else, with the machine to
 itself: that result counts. The end says which files needed it, and which cases could not be judged or did not run.
 The tier ``all`` is to end in a time that one waits for. What is marked ``full`` and has not begun by then is left out,
-another part each time, and named; the most telling cases always run.
+another part each time, and named. The suite ``cluster`` then runs only what is marked ``telling``.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
-UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no case marked "full" begins later
+UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: from then on, cases are left out
 ALL_S = 45 * 60  # the tier "all" is to take no longer, also on a slow machine; CI ends it after 90 minutes
 BESIDES_S = 8 * 60  # on quick cores: installing before it, and what still runs when no case marked "full" begins
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
@@ -80,8 +80,8 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
 
 
 def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
-    """The suite is one test: each pair that the later suites share boots and starts its daemons."""
-    return Counts(0, ("python -m tools.pairs",)) if terminal.run(["-m", "tools.pairs"]) else Counts(1, ())
+    """The suite prepares others, and counts no test."""
+    return Counts(0, ("python -m tools.pairs",) if terminal.run(["-m", "tools.pairs"]) else ())
 
 
 def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] = ()) -> Suite:
@@ -284,6 +284,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if names == list(TIERS["all"]):
         os.environ.setdefault(EXAMPLES, "all")
         os.environ.setdefault(UNTIL, str(time.time() + time_for_full(min(pace.slower_here() for _ in range(3)))))
+        print(f"after {(float(os.environ[UNTIL]) - time.time()) / 60:.0f} minutes, cases are left out", flush=True)
     outcomes, began = list[Outcome](), time.monotonic()
     try:
         run(names, more, outcomes)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -19,7 +20,7 @@ from lab_waiting import LONG_S
 from enforcer import settings
 from enforcer.kernel.prerequisites import Prerequisite
 from enforcer.policy import parse
-from tools import bench, children, figures, run
+from tools import bench, children, figures, pairs, run
 from tools import test as runner
 from tools.lab import debian_programs, kernels, story
 from tools.lab.debian import RELEASES
@@ -200,14 +201,23 @@ def test_when_the_time_is_over_no_further_case_of_the_whole_suite_begins() -> No
 
 
 def test_when_the_time_is_over_only_the_telling_cases_of_the_cluster_begin() -> None:
-    command = [sys.executable, "-m", "pytest", "-q", "--setup-plan", "-p", "no:cacheprovider", "tests/cluster"]
+    command = [sys.executable, "-m", "pytest", "-qrs", "--setup-plan", "-p", "no:cacheprovider", "tests/cluster"]
     around = {**os.environ, runner.UNTIL: "0", "PYTEST_ADDOPTS": ""}
     said = {
         marks: subprocess.run([*command, "-m", marks], cwd=ROOT, env=around, capture_output=True, text=True).stdout
         for marks in ("telling", "not telling")
     }
-    assert "SETUP" in said["telling"] and "skipped" not in said["telling"]
-    assert "SETUP" not in said["not telling"] and " skipped" in said["not telling"]
+    assert "deselected" in said["telling"] and "no time left" not in said["telling"]
+    assert "SETUP" not in said["not telling"] and "no time left" in said["not telling"]
+
+
+def test_a_pair_that_does_not_come_up_is_named_and_the_others_are_saved(capsys: pytest.CaptureFixture[str]) -> None:
+    def late():
+        raise CommandFailed("enforcerd is not ready")
+
+    pairs.save({"one": late, "two": nullcontext})
+    first, second = capsys.readouterr().out.splitlines()
+    assert "one: not saved" in first and "enforcerd is not ready" in first and "two: saved" in second
 
 
 def test_what_there_may_be_no_time_for_comes_last_and_begins_with_another_file_each_time() -> None:
