@@ -3,8 +3,8 @@
 
 A state holds what belongs together at one moment: each machine's memory and devices (QEMU's migration stream), the
 shared disks, and etcd's data. It is made once for each set of images, hardware and settings, and serves any number of
-labs at a time. A restored machine gets a copy of the memory. To map the file would spare the copy, but a guest whose
-memory is a file works more slowly, and much more so where the host writes back and reclaims its page cache.
+labs at a time. A restored machine gets a copy of the memory. Mapping the file would spare the copy, but a guest whose
+memory is a file takes longer to boot, most of all on slow cores.
 
 A restored machine has the boot id and the session that it had when it was saved, as if it had stood still meanwhile. A
 machine that is switched off and on again boots, as ever.
