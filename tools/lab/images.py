@@ -35,7 +35,8 @@ NOT_IN_USR = (
 )
 NOT_IN_CHECKOUT = (
     *(".git", "build", "dist", "docs", "tests"),
-    *("tools/chaos", "tools/model", "tools/mutants", "tools/suites.py", "tools/test.py"),
+    *("tools/chaos", "tools/model", "tools/mutants"),
+    *("tools/budget.py", "tools/children.py", "tools/pairs.py", "tools/suites.py", "tools/test.py"),
 )
 VENV_PACKAGES = ("rich", "elftools", "markdown_it", "mdurl", "pygments")  # all that the programs import from it
 
@@ -55,12 +56,16 @@ def digest(parts: Iterable[object]) -> str:
 
 
 def listing(top: Path, leave: Sequence[str] = ()) -> list[tuple[str, int, int]]:
-    """Path, size and time of every file below a directory."""
+    """Path, size and time of every file below a directory, but for those to ``leave``.
+
+    Compiled modules are left out too. They follow from their sources, and pytest adds some while a lab runs.
+    """
     found = list[tuple[str, int, int]]()
     for place, directories, files in os.walk(top):
         here = os.path.relpath(place, top)
-        directories[:] = sorted(name for name in directories if os.path.normpath(f"{here}/{name}") not in leave)
-        for name in sorted(files):
+        left = {name for name in (*directories, *files) if os.path.normpath(f"{here}/{name}") in leave}
+        directories[:] = sorted(set(directories) - left - {"__pycache__"})
+        for name in sorted(set(files) - left):
             about = os.lstat(f"{place}/{name}")
             found.append((f"{here}/{name}", about.st_size, about.st_mtime_ns))
     return found

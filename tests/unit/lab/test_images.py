@@ -22,7 +22,7 @@ time.sleep(60)
 
 
 def made_of(top: Path) -> str:
-    return images.digest([images.listing(top, ["left/out"])])
+    return images.digest([images.listing(top, ["left/out", "left/file"])])
 
 
 def test_another_file_content_or_time_makes_another_image(tmp_path: Path) -> None:
@@ -37,7 +37,16 @@ def test_another_file_content_or_time_makes_another_image(tmp_path: Path) -> Non
     seen.append(made_of(tmp_path))
     assert len(set(seen)) == 4
     (tmp_path / "left/out/c").write_text("of no use to a guest")
+    (tmp_path / "left/file").write_text("nor is this")
     assert made_of(tmp_path) == seen[-1]
+
+
+def test_a_module_that_pytest_compiles_does_not_outdate_the_saved_pairs(tmp_path: Path) -> None:
+    (tmp_path / "self_test.py").write_text("")
+    before = made_of(tmp_path)
+    (tmp_path / "__pycache__").mkdir()
+    (tmp_path / "__pycache__/self_test.cpython-311-pytest-9.2.0.pyc").write_text("")
+    assert made_of(tmp_path) == before
 
 
 def test_only_the_newest_images_stay_and_those_in_use(tmp_path: Path) -> None:
