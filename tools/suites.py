@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tools.children import Terminal
 
 STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
+LEFT_OUT = "left out"  # the property of a case that passed without some part of it; its value says which, and why
 NO_TESTS = 5  # an exit code of pytest
 
 
@@ -51,6 +52,7 @@ def counted(report: bytes) -> Counts:
             skipped.append(name)
         else:
             passed += 1
+            skipped += [name + part.get("value", "") for part in case.iterfind(f"*/property[@name='{LEFT_OUT}']")]
     return Counts(passed, tuple(failed), tuple(skipped), tuple(starved))
 
 

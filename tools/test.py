@@ -3,20 +3,19 @@
 
 A tier is a list of suites: ``quick`` while something is being changed, ``all`` in CI, ``soak`` before a release.
 Lint, the unit tests, those of the stores and the boots of the pairs keep every CPU busy and run alone. A lab of virtual
-machines mostly keeps one busy, so the suites after them run two at a time, those that may be cut short last. What
-failed is told once more at the end, for it was said among the lines of others long ago. The last line is the whole
-outcome, alone: ``N passed, N failed``.
+machines mostly keeps one busy, so the suites after them run two at a time. What failed is told once more at the end,
+for it was said among the lines of others long ago. The last line is the whole outcome, alone: ``N passed, N failed``.
 
 A slow machine must not fail a case. So each pair of nodes has a core. And when something came late, or was refused
 without need, while the nodes were waiting for a CPU, the file runs once more after everything else, with the machine to
 itself: that result counts. The end says which files needed it, and which cases could not be judged or did not run.
-The tier ``all`` is to end in a time that one waits for. What is marked ``full`` and has not begun by then is left out,
-another part each time, and named. The suite ``cluster`` then runs only what is marked ``telling``.
+The tier ``all`` leaves optional cases out when the time is short (``tools/budget.py``).
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import signal
 import sys
@@ -25,6 +24,7 @@ from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 
+from tools.budget import NO_TIME, UNTIL, Budget, optional_s
 from tools.children import ROOT, Children, Terminal
 from tools.lab import debian_programs, kernels, pace
 from tools.lab.debian import RELEASES
@@ -34,9 +34,6 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
-UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: from then on, cases are left out
-ALL_S = 45 * 60  # the tier "all" is to take no longer, also on a slow machine; CI ends it after 90 minutes
-BESIDES_S = 8 * 60  # on quick cores: installing before it, and what still runs when no case marked "full" begins
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
 AT_THE_END = 3600  # characters for the failures, all together: logs are cut at their beginning; all stands above too
 WHY_LENGTHS = (300, 200, 120, 80, 50, 20)  # of a failure's words: as many as there is room for
@@ -72,8 +69,10 @@ def lint(terminal: Terminal, _more: Sequence[str]) -> Counts:
 
 
 def model(terminal: Terminal, more: Sequence[str]) -> Counts:
-    """Short searches that the mutants are held against, and one more test: the whole. One CPU is enough."""
+    """Short searches that the mutants are held against, and one optional test: the whole. One CPU is enough."""
     found = pytest("tests/model")(terminal, more)
+    if terminal.until is not None and time.time() > terminal.until:
+        return found._replace(skipped=(*found.skipped, f"python -m tools.model: {NO_TIME}"))
     if terminal.run(["-m", "tools.model", "--jobs", "1"]):
         return found._replace(failed=(*found.failed, "python -m tools.model"))
     return found._replace(passed=found.passed + 1)
@@ -84,12 +83,13 @@ def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
     return Counts(0, ("python -m tools.pairs",) if terminal.run(["-m", "tools.pairs"]) else ())
 
 
-def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] = ()) -> Suite:
+def in_machines(series: str, which: str, workers: int = 1, options: Sequence[str] = ()) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
-    Several ``pairs`` of nodes share the files if there are cores for them. Three pairs on two cores starve each other.
+    Several ``workers``, each with a pair of nodes, share the files if there are cores for them.
+    Three pairs on two cores starve each other.
     """
-    several = ("-n", str(pairs), "--dist", "loadfile", "--no-loadscope-reorder")
+    several = ("-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
 
     def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
         try:
@@ -97,7 +97,7 @@ def in_machines(series: str, which: str, pairs: int = 1, options: Sequence[str] 
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
-        share = several if pairs > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
+        share = several if workers > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
         return pytest("tests/vm", "--kernel", series, "-m", which, *share, *options)(terminal, more)
 
     return suite
@@ -123,6 +123,7 @@ ALONE: dict[str, Suite] = {
     "pairs": boot_pairs,
 }
 SIDE_BY_SIDE: dict[str, Suite] = {
+    f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
     "chaos": pytest("tests/chaos"),
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     **{f"vm-{series}": in_machines(series, SHARED, 2) for series in OTHERS},
@@ -135,11 +136,12 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "model": model,
     "screens": pytest("tests/screens"),
     "packages": pytest("tests/packages"),
-    # These three can leave cases out, so they come last and take the time that is left.
     "cluster": pytest("tests/cluster"),
-    f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
-    "labs": in_machines(MAIN, "own_lab"),
+    "labs": in_machines(MAIN, "own_lab"),  # all its cases are optional, so it comes last
 }
+# In the tier "all", how much of their common time the suites get for optional cases. Two run at a time, so they have
+# 2 in all. On quick cores, only the first needs more than its share. A suite that is not named gets what is left.
+SHARES = {f"vm-{MAIN}": 0.5, "chaos": 0.4, **{f"story-{series}": 0.2 for series in OTHERS}, "model": 0.1}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
 TIERS: dict[str, tuple[str, ...]] = {
@@ -187,8 +189,10 @@ def told(failed: Sequence[str]) -> str:
     return "\n\nfailed:\n" + "\n".join(lines + more) if failed else ""
 
 
-def outcome(name: str, terminal: Terminal, more: Sequence[str]) -> Outcome:
+def outcome(name: str, terminal: Terminal, more: Sequence[str], budget: Budget | None = None) -> Outcome:
     """Run one suite. Raises Interrupted."""
+    if budget is not None:
+        terminal = replace(terminal, until=budget.until(SHARES.get(name, 1.0), time.time()))
     terminal.say(f"=== {name}")
     began = time.monotonic()
     found = SUITES[name](terminal, more)
@@ -226,18 +230,22 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({case.partition("::")[0].rpartition(".")[2] for case in cases}))
 
 
-def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
-    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises."""
+def run(names: Sequence[str], more: Sequence[str], done: list[Outcome], ends: float | None = None) -> None:
+    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises.
+
+    No optional case begins after ``ends``, in seconds since the epoch.
+    """
     beside = [name for name in SIDE_BY_SIDE if name in names]
     stages = [[name] for name in names if name not in beside] + [beside]
     children = Children()
     with ThreadPoolExecutor(AT_A_TIME) as pool:
         for stage in stages:
             label = len(stage) > 1
+            budget = None if ends is None else Budget(time.time(), ends)
             begun = list[Future[Outcome]]()
             try:
                 for name in stage:
-                    begun.append(pool.submit(outcome, name, Terminal(children, name if label else ""), more))
+                    begun.append(pool.submit(outcome, name, Terminal(children, name if label else ""), more, budget))
                 done.extend(future.result() for future in as_completed(begun))
             except BaseException:
                 for future in begun:
@@ -246,20 +254,14 @@ def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
                 raise
     if more:
         return  # single cases were chosen: who chose them sees how they end
-    if UNTIL in os.environ:
-        os.environ[UNTIL] = "inf"  # a failure is judged, however late it is
+    until = None if ends is None else math.inf  # a failure is judged, however late it is
     try:
         for at, found in enumerate(done):
             if 0 < len(_files(found.starved)) <= SECOND_LOOKS:
-                done[at] = alone(found, Terminal(children))
+                done[at] = alone(found, Terminal(children, until=until))
     except BaseException:
         children.interrupt()
         raise
-
-
-def time_for_full(slower: float) -> float:
-    """Seconds in which cases marked "full" may begin, on cores that need so many times longer than quick ones."""
-    return max(0.0, ALL_S - BESIDES_S * slower)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -281,13 +283,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(str(error))
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background jobs begin with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
+    ends = None
     if names == list(TIERS["all"]):
         os.environ.setdefault(EXAMPLES, "all")
-        os.environ.setdefault(UNTIL, str(time.time() + time_for_full(min(pace.slower_here() for _ in range(3)))))
-        print(f"after {(float(os.environ[UNTIL]) - time.time()) / 60:.0f} minutes, cases are left out", flush=True)
+        left_s = optional_s(min(pace.slower_here() for _ in range(3)))
+        ends = float(os.environ.get(UNTIL, time.time() + left_s))
+        print(f"no optional case begins later than {(ends - time.time()) / 60:.0f} minutes from now", flush=True)
     outcomes, began = list[Outcome](), time.monotonic()
     try:
-        run(names, more, outcomes)
+        run(names, more, outcomes, ends)
     except KeyboardInterrupt:
         ended = {o.suite for o in outcomes}
         print(f"\ninterrupted; not finished: {', '.join(n for n in names if n not in ended)}", file=sys.stderr)

@@ -6,9 +6,7 @@ A test that failed leaves it as it likes, and so do some others: the next one ge
 
 from __future__ import annotations
 
-import os
 import sys
-import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -21,15 +19,16 @@ sys.path.append(str(Path(__file__).parents[1] / "unit/released"))
 
 from lab_pacemaker import Lab, loop_device
 
+from tools import budget
 from tools.at_end import pytest_sessionfinish as pytest_sessionfinish
 from tools.at_end import pytest_terminal_summary as pytest_terminal_summary
 from tools.at_end import pytest_testnodedown as pytest_testnodedown
 from tools.at_end import taken as taken
 from tools.lab import debian_programs
 from tools.lab.debian import RELEASES
-from tools.test import UNTIL
 
 THREE = pytest.StashKey[Lab]()
+LAST_FILE = pytest.StashKey[Path]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -43,7 +42,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """With the programs of a release, only what uses them runs."""
+    """With the programs of a release, only what uses them runs. If time is short, the files take turns to be first."""
+    files = budget.in_turn(list(dict.fromkeys(item.path for item in items)))
+    items.sort(key=lambda item: files.index(item.path))
     if config.getoption("--release"):
         others = [item for item in items if not {"root", "manager"} & set(getattr(item, "fixturenames", ()))]
         config.hook.pytest_deselected(items=others)
@@ -67,9 +68,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if not item.get_closest_marker("telling") and time.time() > float(os.environ.get(UNTIL, "inf")):
-        pytest.skip("no time left on this machine")
     lab = item.session.stash.get(THREE, None)
+    if lab is not None and item.path < item.session.stash[LAST_FILE]:
+        lab.spoilt = True  # no file has to cope with what the files after it leave behind
+    item.session.stash[LAST_FILE] = item.path
+    if budget.over() and not item.get_closest_marker("telling"):
+        pytest.skip(budget.NO_TIME)
     if lab is not None and lab.spoilt and {"three_nodes", "manager"} & set(getattr(item, "fixturenames", ())):
         lab.close()
         lab.__enter__()

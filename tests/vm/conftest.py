@@ -5,19 +5,19 @@ The files run in the order of their names, and each leaves the LUNs free for the
 one powers a node off. A test that failed leaves them as it likes, so the next one gets everything as it was at the
 beginning: one fault fails no more than its file. With ``-n N`` each of N processes has a pair of its own.
 What is marked ``full`` belongs to the whole suite of a kernel; the rest, the story with the refusals and permits that
-say most, is run alone, too. Where the time has an end (``UNTIL``), the rest comes first, and the other files begin with
-another one each time: so what was left out today is tried another day.
+say most, is run alone, too. Where the time has an end (``tools/budget.py``), what is marked ``full`` or ``thorough`` is
+optional. The rest comes first then, and the other files begin with another one each time.
 """
 
 from __future__ import annotations
 
-import os
-import time
+import math
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
+from tools import budget
 from tools.at_end import pytest_sessionfinish as pytest_sessionfinish
 from tools.at_end import pytest_terminal_summary as pytest_terminal_summary
 from tools.at_end import pytest_testnodedown as pytest_testnodedown
@@ -29,7 +29,6 @@ from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.volumes import Group, volume_group
 from tools.suites import STARVED
-from tools.test import UNTIL
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
@@ -38,6 +37,7 @@ UNJUDGED = pytest.StashKey[set[Path]]()
 # Without a CPU the gate refuses what it should permit, or something comes late. It never permits what it should refuse,
 # so a case that saw that has failed, however busy the machine was.
 LATE = (RefusedOrLate, NotFree, pace.TooLate)
+OPTIONAL = ("full", "thorough")
 ENDING = "test_90"  # this file and those after it leave a node that is off, or does not enforce
 
 
@@ -58,20 +58,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:  # what waits has limits of its own, which follow the machine
         most_s = 7200 if item.get_closest_marker("long") else 1800
         item.add_marker(pytest.mark.timeout(most_s))
-    until = float(os.environ.get(UNTIL, "inf"))
-    if until < float("inf"):
-        items[:] = in_turn(items, int(until))
+    if math.isfinite(budget.until()):
+        items[:] = in_turn(items)
 
 
-def in_turn(items: list[pytest.Item], turn: int) -> list[pytest.Item]:
+def in_turn(items: list[pytest.Item]) -> list[pytest.Item]:
     """Files with a case that always runs come first; of the others, another one comes first in each turn."""
     telling = {item.path for item in items if not item.get_closest_marker("full")}
     files = list(dict.fromkeys(item.path for item in items))
     ending = [path for path in files if path.name >= ENDING]
     others = [path for path in files if path not in telling and path not in ending]
-    at = turn % len(others) if others else 0
     order = [path for path in files if path in telling and path not in ending]
-    order += others[at:] + others[:at] + ending
+    order += budget.in_turn(others) + ending
     return sorted(items, key=lambda item: order.index(item.path))
 
 
@@ -101,8 +99,8 @@ def pytest_runtest_call() -> Generator[None, None, None]:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Before the fixtures of a module, which find the nodes as they are."""
     item.stash[PACE] = pace.Case()
-    if item.get_closest_marker("full") and time.time() > float(os.environ.get(UNTIL, "inf")):
-        pytest.skip("no time left on this machine")
+    if budget.over() and any(map(item.get_closest_marker, OPTIONAL)):
+        pytest.skip(budget.NO_TIME)
     if item.path in item.session.stash.get(UNJUDGED, ()):
         pytest.skip("a case before it in this file had no CPU, and may have left anything")
     stash = item.session.stash

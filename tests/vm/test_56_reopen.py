@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 import pytest
 
+from tools.budget import UNTIL
 from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
-from tools.test import UNTIL
 
 pytestmark = pytest.mark.full
 PROGRAMS = 4

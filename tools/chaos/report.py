@@ -29,16 +29,19 @@ class Result:
     failed: str = ""
     faults: Sequence[Fault] = FAULTS
     given_up: Sequence[str] = ()  # why steps were not done
+    out_of_time: bool = False  # the steps after these were left out
 
     def problems(self) -> list[str]:
         """Why it is no good run; empty if it is. A plan too short for every cell need not reach them, nor one that was
-        ended by what it found."""
+        ended by what it found. A run that was out of time must have done the steps that it began."""
         found = [f"{v.lun}: {v.what}" for v in self.verdict.violations[:5]]
         if not all(self.verdict.writes.get(node, 0) for node in ("node-1", "node-2")):
             found.append("a node wrote nothing, so nothing is proven")
         if self.failed:
             found.append(self.failed)
-        if not self.verdict.violations and self.planned >= len(cells(self.faults)):
+        if self.out_of_time:
+            found += self.given_up
+        elif not self.verdict.violations and self.planned >= len(cells(self.faults)):
             empty = [cell for cell in cells(self.faults) if not self.reached[cell]]
             found += [f"never reached: {fault}, {state}" for fault, state in empty]
             found += self.given_up if empty else ()

@@ -12,7 +12,7 @@ import contextlib
 import itertools
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
@@ -108,7 +108,9 @@ class Runner:
         for machine in self.machines.values():
             ways.bring(machine.node, self._stamp)
         one = self.machines[1].node
-        one.run(f"mkfs.ext4 -qF {one.device(self.cluster.ext4)}", check=True)
+        mkfs = f"mkfs.ext4 -qF {one.device(self.cluster.ext4)}"
+        # A node that has no CPU is refused. That is right, and not what the run is about.
+        pace.until(PATIENCE_S, lambda: one.run(mkfs).ok, f"{one.name}: {mkfs} fails", every_s=1)
         for machine in self.machines.values():
             self._settle_in(machine)
         return self
@@ -116,7 +118,7 @@ class Runner:
     def __exit__(self, *_: object) -> None:
         self._boots.shutdown(wait=True)
 
-    def run(self, steps: Sequence[Step], well: Callable[[], bool]) -> None:
+    def run(self, steps: Iterable[Step], well: Callable[[], bool]) -> None:
         """All steps, in order; ends early as soon as ``well()``, asked now and then, says no."""
         for step in steps:
             self._one(step)

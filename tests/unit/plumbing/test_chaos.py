@@ -226,6 +226,8 @@ def test_a_good_run_prints_every_figure() -> None:
     [
         (result(44), f"never reached: {', '.join(plan(7, 45)[44].cell)}"),
         (replace(result(44), given_up=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
+        (replace(result(9), out_of_time=True, given_up=("step 8: no lease",)), "step 8: no lease"),
+        (replace(result(9, idle="node-1"), out_of_time=True), "a node wrote nothing, so nothing is proven"),
         (result(takeovers=9), "9 takeovers, wanted are 10"),
         (result(idle="node-2"), "a node wrote nothing, so nothing is proven"),
         (replace(result(), failed="node-1 has not recovered"), "node-1 has not recovered"),
@@ -241,6 +243,10 @@ def test_a_run_that_is_no_good_says_why(bad: Result, what: str) -> None:
 
 def test_a_plan_too_short_for_every_cell_need_not_reach_them() -> None:
     assert not result(8, planned=8, takeovers=1).problems()
+
+
+def test_a_run_that_is_out_of_time_need_not_reach_every_cell() -> None:
+    assert not replace(result(9, takeovers=1), out_of_time=True).problems()
 
 
 def test_a_lease_expires_once_every_renewal_that_may_fail_has_failed() -> None:
