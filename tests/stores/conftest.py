@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -27,14 +27,34 @@ from enforcer.cluster.etcd import tls as etcd_tls
 from enforcer.cluster.external import store as external_store
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sqlite_store import SqliteStore
+from enforcer.model.errors import StoreUnavailable
+from tools.lab import pace
 from tools.lab.etcd import EtcdServer as Members
 from tools.lab.process import prefer
+from tools.suites import STARVED
+
+PACE = pytest.StashKey[pace.Case]()
+LATE = (StoreUnavailable, pace.TooLate)  # a wrong answer is a failure, however busy the machine was
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """The servers keep times of their own (sanlock gives a disk one second), so they get a CPU before others."""
     prefer(os.getpid())
     config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    item.stash[PACE] = pace.Case()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    if call.excinfo is not None and isinstance(call.excinfo.value, LATE) and item.stash[PACE].starved():
+        item.user_properties.append((STARVED, ""))  # tools/test.py runs its file once more, alone
+    return (yield)
 
 
 @pytest.fixture(autouse=True)

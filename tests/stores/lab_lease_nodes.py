@@ -20,6 +20,7 @@ from enforcer.lost import groups
 from enforcer.lost.files import revoker_trouble
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
+from tools.lab import pace
 from tools.lab.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -51,10 +52,7 @@ policy_dirs = ["{where}/policy.d"]
 
 
 def until(true: Callable[[], object], what: str) -> None:
-    end = time.monotonic() + LONG_S
-    while not true():
-        assert time.monotonic() < end, what
-        time.sleep(0.02)
+    pace.until(LONG_S, true, what, every_s=0.02)
 
 
 @dataclass
@@ -76,9 +74,13 @@ class Node:
         self.file = self.where / "enforcer.toml"
         told = {"name": self.name, "cluster": self.cluster, "where": self.where, "port": self._port, "cut": self.cut}
         self.file.write_text(SETTINGS.format(ttl=TTL_S, **told))
-        for program in ("link", "revoker", "keeper", "daemon"):
-            self.start(program)
-        until(self.ready, f"{self.name} is not ready: see {self.where}/*.err")
+        try:
+            for program in ("link", "revoker", "keeper", "daemon"):
+                self.start(program)
+            until(self.ready, f"{self.name} is not ready: see {self.where}/*.err")
+        except BaseException:
+            self.end()  # no test gets this node, so none would end its programs
+            raise
 
     def start(self, program: str) -> None:
         """As its unit does."""
