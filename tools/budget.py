@@ -17,12 +17,7 @@ from pathlib import Path
 UNTIL = "MOUNT_ENFORCER_TESTS_UNTIL"  # in the environment, seconds since the epoch: no optional case begins after it
 NO_TIME = "no time left on this machine"
 ALL_S = 45 * 60
-RESERVE_S = 8 * 60  # on quick cores: for installing, for cases that have begun, and for files that run again
-
-
-def optional_s(slower: float) -> float:
-    """Seconds in which optional cases may begin, on cores that need ``slower`` times as long as quick ones."""
-    return max(0.0, ALL_S - RESERVE_S * slower)
+RESERVE_S = 8 * 60  # at least: for installing, for cases that have begun or always run, and for files that run again
 
 
 def until() -> float:
@@ -36,7 +31,7 @@ def over() -> bool:
 
 
 def in_turn(files: Sequence[Path]) -> list[Path]:
-    """If the time has a limit, the files begin with another one in each run. So no file is left out for ever."""
+    """If the time has a limit, a different file comes first in each run. So no file is left out for ever."""
     first = int(until()) % len(files) if files and math.isfinite(until()) else 0
     return [*files[first:], *files[:first]]
 
@@ -48,6 +43,19 @@ class Budget:
     begins: float
     ends: float
 
+    @classmethod
+    def after(cls, began: float, now: float) -> Budget:
+        """What is left of a run that ``began`` then, when the suites that run alone have ended.
+
+        Their time tells how slow or busy the machine is. The reserve needs about as much.
+        """
+        return cls(now, began + ALL_S - max(RESERVE_S, now - began))
+
+    @property
+    def left_s(self) -> float:
+        """Seconds from the beginning to the end; 0 if the time was over before."""
+        return max(0.0, self.ends - self.begins)
+
     def until(self, share: float, now: float) -> float:
         """When the time is over for a suite that begins ``now``. With a ``share`` of 1 it may go on to the end."""
-        return min(self.ends, now + share * max(0.0, self.ends - self.begins))
+        return min(self.ends, now + share * self.left_s)

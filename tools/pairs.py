@@ -32,10 +32,9 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 
 
 def main() -> None:
-    """In the order in which the suites need them."""
-    first, *newer = kernels.SERIES
-    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in (*newer, first)}
-    save({"chaos": partial(session.pair, first, _say), **plain})
+    """The chaos run has the first kernel series."""
+    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in kernels.SERIES}
+    save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain})
 
 
 if __name__ == "__main__":

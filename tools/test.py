@@ -24,9 +24,9 @@ from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 
-from tools.budget import NO_TIME, UNTIL, Budget, optional_s
+from tools.budget import NO_TIME, Budget
 from tools.children import ROOT, Children, Terminal
-from tools.lab import debian_programs, kernels, pace
+from tools.lab import debian_programs, kernels
 from tools.lab.debian import RELEASES
 from tools.suites import Counts, Suite, case_of, in_shares, pytest
 
@@ -124,6 +124,9 @@ ALONE: dict[str, Suite] = {
 }
 SIDE_BY_SIDE: dict[str, Suite] = {
     f"vm-{MAIN}": in_machines(MAIN, SHARED, 2),
+    "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),
+    "screens": pytest("tests/screens"),
+    "packages": pytest("tests/packages"),
     "chaos": pytest("tests/chaos"),
     "long-chaos": pytest("tests/chaos", "--steps", "500"),
     **{f"vm-{series}": in_machines(series, SHARED, 2) for series in OTHERS},
@@ -132,15 +135,12 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "debian": in_machines(MAIN, "debian"),
     "long-volumes": in_machines(MAIN, "long"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
-    "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "telling"),
     "model": model,
-    "screens": pytest("tests/screens"),
-    "packages": pytest("tests/packages"),
     "cluster": pytest("tests/cluster"),
     "labs": in_machines(MAIN, "own_lab"),  # all its cases are optional, so it comes last
 }
-# In the tier "all", how much of their common time the suites get for optional cases. Two run at a time, so they have
-# 2 in all. On quick cores, only the first needs more than its share. A suite that is not named gets what is left.
+# In the tier "all", each share is a fraction of the time that is left when these suites begin. A suite without a share
+# may go on to the end. Two suites run at once, so the shares must add up to less than 2.
 SHARES = {f"vm-{MAIN}": 0.5, "chaos": 0.4, **{f"story-{series}": 0.2 for series in OTHERS}, "model": 0.1}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
@@ -205,12 +205,14 @@ def outcome(name: str, terminal: Terminal, more: Sequence[str], budget: Budget |
 def alone(first: Outcome, terminal: Terminal) -> Outcome:
     """Run the files once more in which cases came late for want of a CPU, perhaps. Raises Interrupted.
 
-    A case of them that failed for another reason has failed.
+    A case of them that failed for another reason has failed. One that there was no time for stays left out.
     """
     files = _files(first.starved)
     terminal.say(f"\n=== {first.suite}, with the machine to itself: {', '.join(files)}")
     began = time.monotonic()
-    second = SUITES[first.suite](terminal, ["-n", "0", "-k", " or ".join(files)])
+    left_out = [case_of(what) for what in first.skipped if what.endswith(NO_TIME) and {*_files([what])} & {*files}]
+    options = [f"--no-time-for={case}" for case in left_out]
+    second = SUITES[first.suite](terminal, ["-n", "0", "-k", " or ".join(files), *options])
     sure = [what for what in first.failed if case_of(what) not in first.starved]
     known = {case_of(what) for what in sure}
     failed = (*sure, *(what for what in second.failed if case_of(what) not in known))
@@ -230,18 +232,18 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({case.partition("::")[0].rpartition(".")[2] for case in cases}))
 
 
-def run(names: Sequence[str], more: Sequence[str], done: list[Outcome], ends: float | None = None) -> None:
-    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises.
-
-    No optional case begins after ``ends``, in seconds since the epoch.
-    """
+def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
+    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises."""
+    began, limited = time.time(), list(names) == list(TIERS["all"])
     beside = [name for name in SIDE_BY_SIDE if name in names]
     stages = [[name] for name in names if name not in beside] + [beside]
     children = Children()
     with ThreadPoolExecutor(AT_A_TIME) as pool:
         for stage in stages:
-            label = len(stage) > 1
-            budget = None if ends is None else Budget(time.time(), ends)
+            label, budget = len(stage) > 1, None
+            if limited and stage is beside:
+                budget = Budget.after(began, time.time())
+                print(f"\noptional cases may begin for {budget.left_s / 60:.0f} more minutes", flush=True)
             begun = list[Future[Outcome]]()
             try:
                 for name in stage:
@@ -254,7 +256,7 @@ def run(names: Sequence[str], more: Sequence[str], done: list[Outcome], ends: fl
                 raise
     if more:
         return  # single cases were chosen: who chose them sees how they end
-    until = None if ends is None else math.inf  # a failure is judged, however late it is
+    until = math.inf if limited else None  # a failure is judged, however late it is
     try:
         for at, found in enumerate(done):
             if 0 < len(_files(found.starved)) <= SECOND_LOOKS:
@@ -283,15 +285,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(str(error))
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background jobs begin with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
-    ends = None
     if names == list(TIERS["all"]):
         os.environ.setdefault(EXAMPLES, "all")
-        left_s = optional_s(min(pace.slower_here() for _ in range(3)))
-        ends = float(os.environ.get(UNTIL, time.time() + left_s))
-        print(f"no optional case begins later than {(ends - time.time()) / 60:.0f} minutes from now", flush=True)
     outcomes, began = list[Outcome](), time.monotonic()
     try:
-        run(names, more, outcomes, ends)
+        run(names, more, outcomes)
     except KeyboardInterrupt:
         ended = {o.suite for o in outcomes}
         print(f"\ninterrupted; not finished: {', '.join(n for n in names if n not in ended)}", file=sys.stderr)

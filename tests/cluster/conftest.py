@@ -43,12 +43,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """With the programs of a release, only what uses them runs. If time is short, the files take turns to be first."""
-    files = budget.in_turn(list(dict.fromkeys(item.path for item in items)))
-    items.sort(key=lambda item: files.index(item.path))
     if config.getoption("--release"):
         others = [item for item in items if not {"root", "manager"} & set(getattr(item, "fixturenames", ()))]
         config.hook.pytest_deselected(items=others)
         items[:] = [item for item in items if item not in others]
+    elif not budget.over():  # else another order would only cost one more start of the cluster
+        files = budget.in_turn(list(dict.fromkeys(item.path for item in items)))
+        items.sort(key=lambda item: files.index(item.path))
 
 
 @pytest.fixture(scope="session")

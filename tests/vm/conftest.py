@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """One pair of nodes for all cases of one kernel series: ``pytest tests/vm --kernel 6.18``.
 
-The files run in the order of their names, and each leaves the LUNs free for the next, with empty filesystems; the last
-one powers a node off. A test that failed leaves them as it likes, so the next one gets everything as it was at the
-beginning: one fault fails no more than its file. With ``-n N`` each of N processes has a pair of its own.
+Each file leaves the LUNs free for the next, with empty filesystems. After a test that failed, and after a file that
+takes a node out of service, the next test gets everything as it was at the beginning: one fault fails no more than its
+file. With ``-n N`` each of N processes has a pair of its own.
 What is marked ``full`` belongs to the whole suite of a kernel; the rest, the story with the refusals and permits that
-say most, is run alone, too. Where the time has an end (``tools/budget.py``), what is marked ``full`` or ``thorough`` is
-optional. The rest comes first then, and the other files begin with another one each time.
+say most, is run alone, too. The files run in the order of their names, unless the time has an end: see ``in_turn``.
 """
 
 from __future__ import annotations
@@ -29,31 +28,36 @@ from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.volumes import Group, volume_group
 from tools.suites import STARVED
+from tools.test import MAIN
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
 PACE = pytest.StashKey[pace.Case]()
+LAST_FILE = pytest.StashKey[str]()
 UNJUDGED = pytest.StashKey[set[Path]]()
 # Without a CPU the gate refuses what it should permit, or something comes late. It never permits what it should refuse,
 # so a case that saw that has failed, however busy the machine was.
 LATE = (RefusedOrLate, NotFree, pace.TooLate)
-OPTIONAL = ("full", "thorough")
-ENDING = "test_90"  # this file and those after it leave a node that is off, or does not enforce
+STORY = "test_90_story"  # each of its cases builds on those before it
+ENDING = (STORY, "test_95_watch")  # they leave a node that is off, or does not enforce
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--kernel", default="6.12", help="series of the guests' kernel: 6.12, 6.18, newest")
     parser.addoption("--no-save", action="store_true", help="if the pair has to boot, do not save it for later runs")
+    parser.addoption("--no-time-for", action="append", default=[], help="leave out this case, named as in JUnit")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "full: runs in the whole suite of a kernel only")
-    config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
+    config.addinivalue_line("markers", "thorough: takes long, so make test leaves it out, and CI if time is short")
+    config.addinivalue_line("markers", "always: unless it is marked full too, CI runs it on each kernel, however late")
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
 
 
+@pytest.hookimpl(trylast=True)  # only the files that were chosen take turns
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:  # what waits has limits of its own, which follow the machine
         most_s = 7200 if item.get_closest_marker("long") else 1800
@@ -63,14 +67,18 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def in_turn(items: list[pytest.Item]) -> list[pytest.Item]:
-    """Files with a case that always runs come first; of the others, another one comes first in each turn."""
-    telling = {item.path for item in items if not item.get_closest_marker("full")}
-    files = list(dict.fromkeys(item.path for item in items))
-    ending = [path for path in files if path.name >= ENDING]
-    others = [path for path in files if path not in telling and path not in ending]
-    order = [path for path in files if path in telling and path not in ending]
-    order += budget.in_turn(others) + ending
-    return sorted(items, key=lambda item: order.index(item.path))
+    """The story and what is not marked ``full`` come first. Of the rest, a different file comes first in each run."""
+    first = [item for item in items if item.path.stem == STORY or not item.get_closest_marker("full")]
+    rest = [item for item in items if item not in first]
+    files = budget.in_turn(list(dict.fromkeys(item.path for item in rest)))
+    return first + sorted(rest, key=lambda item: files.index(item.path))
+
+
+def optional(item: pytest.Item) -> bool:
+    """Whether a case is left out when the time is over."""
+    marks = {mark.name for mark in item.iter_markers()}
+    slow_or_repeated = "thorough" in marks or item.config.getoption("--kernel") != MAIN
+    return "full" in marks or (slow_or_repeated and "always" not in marks)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -99,11 +107,15 @@ def pytest_runtest_call() -> Generator[None, None, None]:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Before the fixtures of a module, which find the nodes as they are."""
     item.stash[PACE] = pace.Case()
-    if budget.over() and any(map(item.get_closest_marker, OPTIONAL)):
+    named = f"tests.vm.{item.path.stem}::{item.name}" in item.config.getoption("--no-time-for")
+    if named or (budget.over() and optional(item)):
         pytest.skip(budget.NO_TIME)
     if item.path in item.session.stash.get(UNJUDGED, ()):
         pytest.skip("a case before it in this file had no CPU, and may have left anything")
     stash = item.session.stash
+    last, stash[LAST_FILE] = stash.get(LAST_FILE, ""), item.path.stem
+    if last in ENDING and last != item.path.stem:
+        stash[SPOILT] = True
     if stash.get(SPOILT, False) and PAIR in stash:
         stash[SPOILT] = False
         stash[PAIR].anew()

@@ -11,6 +11,7 @@ from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
+pytestmark = pytest.mark.always
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
 import errno

@@ -47,7 +47,8 @@ SETS = (
 )
 
 
-# These two run with every kernel: btrfs opens its members before or after it can be asked about, as the kernel has it.
+# These two run on each kernel if there is time:
+# btrfs opens its members before or after it can be asked about, as the kernel has it.
 MARKS = {SETS[0]: (), SETS[1]: pytest.mark.thorough}
 
 

@@ -16,6 +16,8 @@ from tools.lab.promise import promise
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
+pytestmark = pytest.mark.always
+
 
 def guarantees(cluster: Cluster) -> dict[str, str]:
     """LUN -> what node-2 has promised about it, as etcd has it."""

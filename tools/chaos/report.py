@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tools.chaos.check import Verdict
-from tools.chaos.plan import FAULTS, Fault, LeaseState, cells
+from tools.chaos.plan import FAULTS, Fault, LeaseState, cells, plan
 
 LEAST_TAKEOVERS = 10
 CLOCK_STEP_S = 0.05  # if the host's clock was set by more, times of two records cannot be compared
@@ -33,20 +33,21 @@ class Result:
 
     def problems(self) -> list[str]:
         """Why it is no good run; empty if it is. A plan too short for every cell need not reach them, nor one that was
-        ended by what it found. A run that was out of time must have done the steps that it began."""
+        ended by what it found. A run that was out of time must reach the cells of its steps, and one takeover."""
         found = [f"{v.lun}: {v.what}" for v in self.verdict.violations[:5]]
         if not all(self.verdict.writes.get(node, 0) for node in ("node-1", "node-2")):
             found.append("a node wrote nothing, so nothing is proven")
         if self.failed:
             found.append(self.failed)
-        if self.out_of_time:
-            found += self.given_up
-        elif not self.verdict.violations and self.planned >= len(cells(self.faults)):
+        if not self.verdict.violations and self.planned >= len(cells(self.faults)):
+            done = [step.cell for step in plan(self.seed, self.steps, self.faults)]
             empty = [cell for cell in cells(self.faults) if not self.reached[cell]]
+            empty = [cell for cell in empty if cell in done or not self.out_of_time]
             found += [f"never reached: {fault}, {state}" for fault, state in empty]
             found += self.given_up if empty else ()
-            if self.verdict.takeovers < LEAST_TAKEOVERS:
-                found.append(f"{self.verdict.takeovers} takeovers, wanted are {LEAST_TAKEOVERS}")
+            wanted = 1 if self.out_of_time else LEAST_TAKEOVERS
+            if self.verdict.takeovers < wanted:
+                found.append(f"{self.verdict.takeovers} takeovers, wanted are {wanted}")
         return found
 
 

@@ -109,8 +109,12 @@ class Runner:
             ways.bring(machine.node, self._stamp)
         one = self.machines[1].node
         mkfs = f"mkfs.ext4 -qF {one.device(self.cluster.ext4)}"
-        # A node that has no CPU is refused. That is right, and not what the run is about.
-        pace.until(PATIENCE_S, lambda: one.run(mkfs).ok, f"{one.name}: {mkfs} fails", every_s=1)
+        for tried in itertools.count(1):
+            case = pace.Case()
+            if (made := one.run(mkfs)).ok:
+                break
+            if not case.starved() or tried == BUSY_TRIES:  # a node that has no CPU is rightly refused
+                raise CommandFailed(f"{one.name}: {mkfs}: {made}")
         for machine in self.machines.values():
             self._settle_in(machine)
         return self

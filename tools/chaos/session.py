@@ -20,7 +20,8 @@ from tools.lab.cluster import Cluster
 from tools.lab.vm import CommandFailed, GuestError
 
 RES = "/enforcer/lab/res/"
-LEAST_STEPS = 7  # with the seed of the tests, the last of them takes a node's power away
+CI_SEED = 138  # its plan begins with partitions
+LEAST_STEPS = 7  # with that seed, the last of them takes a node's power away
 
 
 class Inconclusive(Exception):

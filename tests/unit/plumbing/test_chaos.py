@@ -226,7 +226,8 @@ def test_a_good_run_prints_every_figure() -> None:
     [
         (result(44), f"never reached: {', '.join(plan(7, 45)[44].cell)}"),
         (replace(result(44), given_up=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
-        (replace(result(9), out_of_time=True, given_up=("step 8: no lease",)), "step 8: no lease"),
+        (replace(result(8), steps=9, out_of_time=True, given_up=("step 9: no lease",)), "step 9: no lease"),
+        (replace(result(9, takeovers=0), out_of_time=True), "0 takeovers, wanted are 1"),
         (replace(result(9, idle="node-1"), out_of_time=True), "a node wrote nothing, so nothing is proven"),
         (result(takeovers=9), "9 takeovers, wanted are 10"),
         (result(idle="node-2"), "a node wrote nothing, so nothing is proven"),

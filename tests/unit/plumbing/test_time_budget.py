@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import subprocess
 import sys
 import time
 from contextlib import nullcontext
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -24,9 +26,9 @@ from tools.suites import Counts
 pytestmark = pytest.mark.thorough
 
 
-def test_slower_cores_have_less_time_for_what_may_be_left_out() -> None:
-    times = [budget.optional_s(slower) for slower in (1.0, 1.5, 2.0, 9.0)]
-    assert times == sorted(times, reverse=True) and times[0] > 0 == times[-1]
+@pytest.mark.parametrize(("took", "left"), [(5, 32), (8, 29), (15, 15), (23, 0), (50, 0)])
+def test_the_longer_the_first_suites_took_the_fewer_minutes_are_left_for_optional_cases(took, left) -> None:
+    assert budget.Budget.after(1000, 1000 + 60 * took).left_s == 60 * left
 
 
 @pytest.mark.parametrize(
@@ -57,11 +59,23 @@ def limits_of(tier: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, float | N
 
 
 def test_in_ci_no_suite_takes_the_time_of_those_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    ends = time.time() + 10_000
-    monkeypatch.setenv(budget.UNTIL, str(ends))
     seen = limits_of("all", monkeypatch)
-    assert all(seen[name] < ends - 4000 for name in ("vm-6.12", "chaos", "story-6.18", "story-newest", "model"))
-    assert seen["labs"] == ends
+    ends = seen["labs"]
+    assert ends < time.time() + 45 * 60
+    assert all(seen[name] < ends - 15 * 60 for name in ("vm-6.12", "chaos", "story-6.18", "story-newest", "model"))
+
+
+def test_a_file_that_runs_again_has_time_for_all_but_what_was_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    left, asked = (f"vm.test_a::y: {budget.NO_TIME}", "vm.test_a::z: not judged", f"vm.test_b::y: {budget.NO_TIME}"), []
+
+    def labs(terminal, more):
+        asked.append((terminal.until, more))
+        return Counts(2, (), left[:1]) if more else Counts(0, ("vm.test_a::x: late",), left, ("vm.test_a::x",))
+
+    monkeypatch.setattr(runner, "SUITES", dict.fromkeys(runner.SUITES, lambda *_: Counts(1, ())) | {"labs": labs})
+    runner.run(runner.TIERS["all"], [], done := [])
+    assert asked[1] == (math.inf, ["-n", "0", "-k", "test_a", "--no-time-for=vm.test_a::y"])
+    assert [(o.passed, len(o.skipped)) for o in done if o.suite == "labs"] == [(2, 2)]
 
 
 def test_before_a_release_no_suite_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,7 +97,7 @@ def test_when_the_time_is_over_the_whole_model_is_left_out_and_named(monkeypatch
 
 def test_chaos_goes_on_until_its_time_is_over_and_at_least_to_a_power_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(budget.UNTIL, "0")
-    assert list(session.in_time(plan(138, 45)))[-1].fault.ends_boot
+    assert list(session.in_time(plan(session.CI_SEED, 45)))[-1].fault.ends_boot
     monkeypatch.delenv(budget.UNTIL)
     for step in session.in_time(plan(138, 45)):
         if step.number == 20:
@@ -100,20 +114,43 @@ def test_a_case_that_left_a_part_out_has_passed_and_the_part_is_named(tmp_path: 
 
 def test_the_files_of_the_cluster_take_turns_to_be_first() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-p", "no:cacheprovider", "tests/cluster"]
-    around = {**os.environ, budget.UNTIL: "3", "PYTEST_ADDOPTS": ""}
-    said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
+    around = {**os.environ, "PYTEST_ADDOPTS": ""}
     files = sorted(path.name for path in ROOT.glob("tests/cluster/test_*.py"))
+    around[budget.UNTIL] = str(len(files) * 10**10 + 3)
+    said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
     assert (
         list(dict.fromkeys(re.findall(r"^tests/cluster/(\S+)::", said.stdout, re.MULTILINE))) == files[3:] + files[:3]
     )
 
 
-def test_when_the_time_is_over_no_further_case_of_the_whole_suite_begins() -> None:
-    command = [sys.executable, "-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider", "tests/vm/test_85_figures.py"]
-    around = {**os.environ, budget.UNTIL: "0", "PYTEST_ADDOPTS": ""}  # the runner's own options are not for it
+def begun(until: str, *arguments: str) -> set[str]:
+    """Which cases in virtual machines would begin. None does: pytest only plans them."""
+    command = [sys.executable, "-m", "pytest", "-qrs", "--setup-plan", "-p", "no:cacheprovider", *arguments]
+    around = {**os.environ, budget.UNTIL: until, "PYTEST_ADDOPTS": ""}  # the runner's own options are not for it
     said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
-    assert said.returncode == 0 and "no time left on this machine" in said.stdout
-    assert re.search(r"^\d+ skipped in", said.stdout, re.MULTILINE), said.stdout
+    assert said.returncode == 0 and budget.NO_TIME in said.stdout, said.stdout
+    return set(re.findall(r"::test_(\w+)\S* \(fixtures used", said.stdout))
+
+
+FILES = [f"tests/vm/test_{name}.py" for name in ("12_selftest", "14_volumes", "60_races", "85_figures")]
+SELFTEST = {
+    "every_way_is_judged_refused_and_recorded_and_nothing_is_left",
+    "no_disk_can_be_called_a_scratch_device",
+    "its_md_array_goes_away_each_time_also_where_dev_gets_no_new_nodes",
+}
+
+
+def test_when_the_time_is_over_no_case_begins_that_is_marked_full_or_thorough() -> None:
+    assert begun("0", *FILES) == {*SELFTEST, "types_without_a_device_never_fail_however_many_mount_at_once"}
+
+
+def test_when_the_time_is_over_a_newer_kernel_gets_only_the_cases_marked_always() -> None:
+    assert begun("0", *FILES, "--kernel", "6.18") == SELFTEST
+
+
+def test_a_case_that_was_left_out_stays_so_when_its_file_runs_again() -> None:
+    case = "no_disk_can_be_called_a_scratch_device"
+    assert begun("inf", FILES[0], f"--no-time-for=tests.vm.test_12_selftest::test_{case}") == SELFTEST - {case}
 
 
 def test_when_the_time_is_over_only_the_telling_cases_of_the_cluster_begin() -> None:
@@ -140,10 +177,7 @@ def test_what_there_may_be_no_time_for_comes_last_and_begins_with_another_file_e
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-p", "no:cacheprovider", "tests/vm"]
     around = {**os.environ, budget.UNTIL: "3", "PYTEST_ADDOPTS": "-m 'not own_lab and not debian'"}
     said = subprocess.run(command, cwd=ROOT, env=around, capture_output=True, text=True)
-    files = list(dict.fromkeys(re.findall(r"^tests/vm/test_(\d\d\w+)", said.stdout, re.MULTILINE)))
-    assert [name[:2] for name in files[:6]] == ["10", "12", "14", "20", "50", "60"]
-    assert files[-2:] == ["90_story", "95_watch"]
-    between = files[6:-2]
-    in_order = sorted(between)
-    begins = in_order.index(between[0])
-    assert begins > 0 and between == in_order[begins:] + in_order[:begins]
+    files = [name for name, _ in groupby(re.findall(r"^tests/vm/test_(\d\d\w+)", said.stdout, re.MULTILINE))]
+    assert [name[:2] for name in files[:7]] == ["10", "12", "14", "20", "50", "60", "90"]
+    in_order = sorted(files[7:])
+    assert files[7:] == in_order[3:] + in_order[:3] and {"60_races", "95_watch"} < {*in_order}
