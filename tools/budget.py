@@ -42,6 +42,7 @@ class Budget:
 
     begins: float
     ends: float
+    scale: float = 1.0  # of each share
 
     @classmethod
     def after(cls, began: float, now: float) -> Budget:
@@ -56,6 +57,6 @@ class Budget:
         """Seconds from the beginning to the end; 0 if the time was over before."""
         return max(0.0, self.ends - self.begins)
 
-    def until(self, share: float, now: float) -> float:
-        """When the time is over for a suite that begins ``now``. With a ``share`` of 1 it may go on to the end."""
-        return min(self.ends, now + share * self.left_s)
+    def until(self, share: float | None, now: float) -> float:
+        """When the time is over for a suite that begins ``now``. With ``share=None`` it may go on to the end."""
+        return self.ends if share is None else min(self.ends, now + share * self.scale * self.left_s)

@@ -6,9 +6,10 @@ Lint, the unit tests, those of the stores and the boots of the pairs keep every 
 machines mostly keeps one busy, so the suites after them run two at a time. What failed is told once more at the end,
 for it was said among the lines of others long ago. The last line is the whole outcome, alone: ``N passed, N failed``.
 
-A slow machine must not fail a case. So each pair of nodes has a core. And when something came late, or was refused
-without need, while the nodes were waiting for a CPU, the file runs once more after everything else, with the machine to
-itself: that result counts. The end says which files needed it, and which cases could not be judged or did not run.
+A slow machine must not fail a case. So each pair of nodes has a core, and on slow cores only one pair runs at a time.
+And when something came late, or was refused without need, while the nodes were waiting for a CPU, the file runs once
+more after everything else, with the machine to itself: that result counts. The end says which files needed it, and
+which cases could not be judged or did not run.
 The tier ``all`` leaves optional cases out when the time is short (``tools/budget.py``).
 """
 
@@ -18,6 +19,7 @@ import argparse
 import math
 import os
 import signal
+import statistics
 import sys
 import time
 from collections.abc import Iterable, Sequence
@@ -26,7 +28,7 @@ from dataclasses import dataclass, replace
 
 from tools.budget import NO_TIME, Budget
 from tools.children import ROOT, Children, Terminal
-from tools.lab import debian_programs, kernels
+from tools.lab import debian_programs, kernels, pace
 from tools.lab.debian import RELEASES
 from tools.suites import Counts, Suite, case_of, in_shares, pytest
 
@@ -34,6 +36,10 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
+# With less, the nodes of two pairs miss the time limit of their calls to etcd, and the retries use up the CPU.
+CORES_FOR_TWO_PAIRS = 1.4  # quick ones
+SLOW_START_S = 12 * 60  # the suites that run alone take 8 minutes on two quick cores, and 16 at half speed
+SAMPLES = 60  # of the speed of a core: 1.3 s on a quick one
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
 AT_THE_END = 3600  # characters for the failures, all together: logs are cut at their beginning; all stands above too
 WHY_LENGTHS = (300, 200, 120, 80, 50, 20)  # of a failure's words: as many as there is room for
@@ -110,6 +116,7 @@ MAIN, *OTHERS = kernels.SERIES
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal")  # sanlock's daemons have times to keep
+SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
 QUICK: dict[str, Suite] = {
     "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough and not hypothesis"),
     "quick-stores": pytest(*STORES, "-m", "not thorough"),
@@ -136,12 +143,15 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "long-volumes": in_machines(MAIN, "long"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "model": model,
-    "cluster": pytest("tests/cluster"),
+    "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
+    "sanlock": pytest(SANLOCK),
     "labs": in_machines(MAIN, "own_lab"),  # all its cases are optional, so it comes last
 }
 # In the tier "all", each share is a fraction of the time that is left when these suites begin. A suite without a share
-# may go on to the end. Two suites run at once, so the shares must add up to less than 2.
+# may go on to the end. Two suites run at once, so the shares must add up to less than 2. With one pair at a time, each
+# share counts half.
 SHARES = {f"vm-{MAIN}": 0.5, "chaos": 0.4, **{f"story-{series}": 0.2 for series in OTHERS}, "model": 0.1}
+WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(("cluster", "model", "screens", "packages"))}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
 TIERS: dict[str, tuple[str, ...]] = {
@@ -149,7 +159,7 @@ TIERS: dict[str, tuple[str, ...]] = {
     "all": (
         *("lint", "unit", "stores", "pairs", f"vm-{MAIN}", "labs", "chaos"),
         *(f"story-{series}" for series in OTHERS),
-        *("cluster", "cluster-other", "model", "screens", "packages"),
+        *("cluster", "cluster-other", "sanlock", "model", "screens", "packages"),
     ),
     "soak": tuple(name for name in SUITES if name not in IN_OTHERS and not name.startswith("story-")),
     "vm": tuple(f"vm-{series}" for series in kernels.SERIES),
@@ -192,7 +202,7 @@ def told(failed: Sequence[str]) -> str:
 def outcome(name: str, terminal: Terminal, more: Sequence[str], budget: Budget | None = None) -> Outcome:
     """Run one suite. Raises Interrupted."""
     if budget is not None:
-        terminal = replace(terminal, until=budget.until(SHARES.get(name, 1.0), time.time()))
+        terminal = replace(terminal, until=budget.until(SHARES.get(name), time.time()))
     terminal.say(f"=== {name}")
     began = time.monotonic()
     found = SUITES[name](terminal, more)
@@ -232,28 +242,57 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted({case.partition("::")[0].rpartition(".")[2] for case in cases}))
 
 
-def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
-    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises."""
-    began, limited = time.time(), list(names) == list(TIERS["all"])
-    beside = [name for name in SIDE_BY_SIDE if name in names]
-    stages = [[name] for name in names if name not in beside] + [beside]
-    children = Children()
-    with ThreadPoolExecutor(AT_A_TIME) as pool:
-        for stage in stages:
-            label, budget = len(stage) > 1, None
-            if limited and stage is beside:
-                budget = Budget.after(began, time.time())
-                print(f"\noptional cases may begin for {budget.left_s / 60:.0f} more minutes", flush=True)
-            begun = list[Future[Outcome]]()
+def too_slow_for_two_pairs(start_s: float) -> bool:
+    """By the seconds that the suites before have taken, and by the speed of the cores now. A shared machine changes."""
+    slower = statistics.median(pace.slower_here() for _ in range(SAMPLES))
+    return start_s > SLOW_START_S or len(os.sched_getaffinity(0)) / slower < CORES_FOR_TWO_PAIRS
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """Suites that run side by side. ``one_pair``: those with virtual machines run one after the other."""
+
+    names: Sequence[str]
+    one_pair: bool = False
+    budget: Budget | None = None
+
+    def run(self, children: Children, more: Sequence[str], done: list[Outcome]) -> None:
+        """``done`` grows as the suites end. Raises KeyboardInterrupt, and what a suite raises."""
+        begun = list[Future[Outcome]]()
+        with ThreadPoolExecutor(1 if self.one_pair else AT_A_TIME) as pool, ThreadPoolExecutor(1) as machines:
             try:
-                for name in stage:
-                    begun.append(pool.submit(outcome, name, Terminal(children, name if label else ""), more, budget))
+                for name in self.names:
+                    lane = machines if self.one_pair and name in WITH_MACHINES else pool
+                    terminal = Terminal(children, name if len(self.names) > 1 else "")
+                    begun.append(lane.submit(outcome, name, terminal, more, self.budget))
                 done.extend(future.result() for future in as_completed(begun))
             except BaseException:
                 for future in begun:
                     future.cancel()
                 children.interrupt()
                 raise
+
+
+def side_by_side(names: Sequence[str], began: float, *, limited: bool) -> Stage:
+    """The last stage of a run that ``began`` then, in seconds since the epoch. Says what this machine cannot do."""
+    beside = [name for name in SIDE_BY_SIDE if name in names]
+    one_pair = len(WITH_MACHINES.intersection(beside)) > 1 and too_slow_for_two_pairs(time.time() - began)
+    if one_pair:
+        print("\nthis machine is slow or busy, so only one pair of nodes runs at a time", flush=True)
+    if not limited:
+        return Stage(beside, one_pair)
+    budget = replace(Budget.after(began, time.time()), scale=0.5 if one_pair else 1.0)
+    print(f"\noptional cases may begin for {budget.left_s / 60:.0f} more minutes", flush=True)
+    return Stage(beside, one_pair, budget)
+
+
+def run(names: Sequence[str], more: Sequence[str], done: list[Outcome]) -> None:
+    """Run the suites; ``done`` grows as they end. Raises KeyboardInterrupt, and what a suite raises."""
+    began, limited, children = time.time(), list(names) == list(TIERS["all"]), Children()
+    for name in names:
+        if name not in SIDE_BY_SIDE:
+            Stage([name]).run(children, more, done)
+    side_by_side(names, began, limited=limited).run(children, more, done)
     if more:
         return  # single cases were chosen: who chose them sees how they end
     until = math.inf if limited else None  # a failure is judged, however late it is

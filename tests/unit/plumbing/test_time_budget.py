@@ -8,12 +8,14 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import time
 from contextlib import nullcontext
 from itertools import groupby
 from pathlib import Path
 
 import pytest
+from lab_waiting import LONG_S
 
 from tools import budget, pairs
 from tools import test as runner
@@ -37,12 +39,44 @@ def test_the_longer_the_first_suites_took_the_fewer_minutes_are_left_for_optiona
         (2000, 0.25, 1000, 1250),
         (2000, 0.25, 1500, 1750),
         (2000, 0.25, 1900, 2000),
-        (2000, 1, 1300, 2000),
+        (2000, None, 1300, 2000),
         (900, 1, 1000, 900),
     ],
 )
 def test_a_suite_gets_its_share_from_when_it_begins_but_no_time_after_the_end(ends, share, now, until) -> None:
     assert budget.Budget(1000, ends).until(share, now) == until
+
+
+@pytest.fixture(autouse=True)
+def two_quick_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tools.lab.pace.slower_here", lambda: 1.0)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
+
+
+@pytest.mark.parametrize(
+    ("cores", "slower", "minutes", "too_slow"),
+    [(2, 1.0, 8, False), (2, 2.0, 8, True), (2, 1.0, 16, True), (4, 2.0, 8, False), (1, 1.0, 0, True)],
+)
+def test_two_pairs_need_cores_that_are_quick_now_and_were_so_before(cores, slower, minutes, too_slow, monkeypatch):
+    monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
+    assert runner.too_slow_for_two_pairs(60 * minutes) is too_slow
+
+
+@pytest.mark.parametrize(("slower", "beside"), [(1.0, "chaos"), (2.0, "model")])
+def test_on_slow_cores_only_a_suite_without_machines_runs_beside_a_pair(slower, beside, monkeypatch) -> None:
+    both, together = threading.Barrier(2), []
+
+    def suite(terminal, _more):
+        if len(together) < 2:
+            together.append(terminal.label)
+            both.wait(LONG_S)
+        return Counts(1, ())
+
+    monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
+    monkeypatch.setattr(runner, "SUITES", dict.fromkeys(runner.SUITES, suite))
+    assert runner.main(["vm-6.12", "chaos", "story-6.18", "model"]) == 0
+    assert set(together) == {"vm-6.12", beside}
 
 
 def limits_of(tier: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, float | None]:
@@ -63,6 +97,12 @@ def test_in_ci_no_suite_takes_the_time_of_those_after_it(monkeypatch: pytest.Mon
     ends = seen["labs"]
     assert ends < time.time() + 45 * 60
     assert all(seen[name] < ends - 15 * 60 for name in ("vm-6.12", "chaos", "story-6.18", "story-newest", "model"))
+
+
+def test_with_one_pair_at_a_time_the_shares_fit_into_one_lane(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tools.lab.pace.slower_here", lambda: 2.0)
+    seen, now = limits_of("all", monkeypatch), time.time()
+    assert sum(seen[name] - now for name in runner.SHARES) < seen["labs"] - now
 
 
 def test_a_file_that_runs_again_has_time_for_all_but_what_was_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
