@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -34,7 +35,12 @@ from tools.lab.process import prefer
 from tools.suites import STARVED
 
 PACE = pytest.StashKey[pace.Case]()
-LATE = (StoreUnavailable, pace.TooLate)  # a wrong answer is a failure, however busy the machine was
+
+
+def late(error: BaseException) -> bool:
+    """Only a time limit that was missed. A store is also unavailable if it is damaged, which no CPU excuses."""
+    timed_out = isinstance(error, StoreUnavailable) and re.search(r"within [\d.]+ s", str(error)) is not None
+    return timed_out or isinstance(error, pace.TooLate)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -52,7 +58,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    if call.excinfo is not None and isinstance(call.excinfo.value, LATE) and item.stash[PACE].starved():
+    if call.excinfo is not None and late(call.excinfo.value) and item.stash[PACE].starved():
         item.user_properties.append((STARVED, ""))  # tools/test.py runs its file once more, alone
     return (yield)
 

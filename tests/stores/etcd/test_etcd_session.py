@@ -135,7 +135,7 @@ def test_a_renewal_whose_second_half_is_silent_tells_why_and_moves_no_deadline(
             proxy.fate, proxy.wanted = "delay", lambda request: b"/v3/kv/txn" in request
             begun = time.monotonic()
             with pytest.raises(StoreUnavailable, match=r"did not answer: .*no answer within"):
-                await one.renew(budget_s=0.5)
+                await one.renew(budget_s=8)  # the reason has an eighth of it to come before the time-out
             assert time.monotonic() - begun < 30
             assert one.deadline_ns == before, "a keep-alive alone is no renewal"
 

@@ -30,7 +30,7 @@ def test_without_a_session_not_even_what_is_ours_is_permitted(etcd_cluster: Clus
     async def scenario(c: Cluster) -> None:
         one = await c.boot("node-1")
         await one.must_take("a")
-        await Etcd(EtcdClient([str(c.where)])).lease_revoke(one.lease_id, budget_s=1)
+        await Etcd(EtcdClient([str(c.where)])).lease_revoke(one.lease_id, budget_s=30)
         late = await one.take("a")
         assert isinstance(late, Denied)
         assert late.standing is Standing.UNKNOWN
@@ -192,7 +192,7 @@ def test_a_session_that_ends_between_read_and_write_gets_nothing(etcd_cluster: C
             proxy.fate, proxy.wanted = "delay", writes
             taking = asyncio.create_task(node.take("a"))
             await proxy.meeting.wait()
-            await Etcd(EtcdClient([etcd.url])).lease_revoke(node.lease_id, budget_s=1)
+            await Etcd(EtcdClient([etcd.url])).lease_revoke(node.lease_id, budget_s=30)
             proxy.go.set()
             denied = await taking
             assert isinstance(denied, Denied)
