@@ -31,7 +31,7 @@ def over() -> bool:
 
 
 def in_turn(files: Sequence[Path]) -> list[Path]:
-    """If the time has a limit, a different file comes first in each run. So no file is left out for ever."""
+    """If the time has a limit, that limit picks the file that comes first. So no file is left out for ever."""
     first = int(until()) % len(files) if files and math.isfinite(until()) else 0
     return [*files[first:], *files[:first]]
 

@@ -32,7 +32,7 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 
 
 def main() -> None:
-    """The chaos run has the first kernel series."""
+    """Save the pair of the chaos run, and one for each kernel series."""
     plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in kernels.SERIES}
     save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain})
 

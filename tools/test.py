@@ -36,9 +36,10 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
+DEEP = 10  # so many times as long as the short searches of the model takes the whole
 # With less, the nodes of two pairs miss the time limit of their calls to etcd, and the retries use up the CPU.
 CORES_FOR_TWO_PAIRS = 1.4  # quick ones
-SLOW_START_S = 12 * 60  # the suites that run alone take 8 minutes on two quick cores, and 16 at half speed
+QUICK_START_S = 8.5 * 60  # what the suites that run alone take in a fresh clone on quick cores
 SAMPLES = 60  # of the speed of a core: 1.3 s on a quick one
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
 AT_THE_END = 3600  # characters for the failures, all together: logs are cut at their beginning; all stands above too
@@ -76,8 +77,9 @@ def lint(terminal: Terminal, _more: Sequence[str]) -> Counts:
 
 def model(terminal: Terminal, more: Sequence[str]) -> Counts:
     """Short searches that the mutants are held against, and one optional test: the whole. One CPU is enough."""
+    began = time.time()
     found = pytest("tests/model")(terminal, more)
-    if terminal.until is not None and time.time() > terminal.until:
+    if terminal.until is not None and time.time() + DEEP * (time.time() - began) > terminal.until:
         return found._replace(skipped=(*found.skipped, f"python -m tools.model: {NO_TIME}"))
     if terminal.run(["-m", "tools.model", "--jobs", "1"]):
         return found._replace(failed=(*found.failed, "python -m tools.model"))
@@ -150,7 +152,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
 # In the tier "all", each share is a fraction of the time that is left when these suites begin. A suite without a share
 # may go on to the end. Two suites run at once, so the shares must add up to less than 2. With one pair at a time, each
 # share counts half.
-SHARES = {f"vm-{MAIN}": 0.5, "chaos": 0.4, **{f"story-{series}": 0.2 for series in OTHERS}, "model": 0.1}
+SHARES = {f"vm-{MAIN}": 0.5, "chaos": 0.4, **{f"story-{series}": 0.2 for series in OTHERS}, "model": 0.2}
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(("cluster", "model", "screens", "packages"))}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 IN_OTHERS = (*QUICK, "chaos", "cluster-other", f"cluster-{HERE}")  # what they hold, longer suites hold as well
@@ -222,7 +224,7 @@ def alone(first: Outcome, terminal: Terminal) -> Outcome:
     began = time.monotonic()
     left_out = [case_of(what) for what in first.skipped if what.endswith(NO_TIME) and {*_files([what])} & {*files}]
     options = [f"--no-time-for={case}" for case in left_out]
-    second = SUITES[first.suite](terminal, ["-n", "0", "-k", " or ".join(files), *options])
+    second = SUITES[first.suite](terminal, ["-n", "0", "-k", " or ".join(f"{file}.py" for file in files), *options])
     sure = [what for what in first.failed if case_of(what) not in first.starved]
     known = {case_of(what) for what in sure}
     failed = (*sure, *(what for what in second.failed if case_of(what) not in known))
@@ -244,8 +246,8 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
 
 def too_slow_for_two_pairs(start_s: float) -> bool:
     """By the seconds that the suites before have taken, and by the speed of the cores now. A shared machine changes."""
-    slower = statistics.median(pace.slower_here() for _ in range(SAMPLES))
-    return start_s > SLOW_START_S or len(os.sched_getaffinity(0)) / slower < CORES_FOR_TWO_PAIRS
+    slower = max(start_s / QUICK_START_S, statistics.median(pace.slower_here() for _ in range(SAMPLES)))
+    return len(os.sched_getaffinity(0)) / slower < CORES_FOR_TWO_PAIRS
 
 
 @dataclass(frozen=True, slots=True)

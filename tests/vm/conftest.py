@@ -108,9 +108,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Before the fixtures of a module, which find the nodes as they are."""
     item.stash[PACE] = pace.Case()
     named = f"tests.vm.{item.path.stem}::{item.name}" in item.config.getoption("--no-time-for")
-    if named or (budget.over() and optional(item)):
+    unjudged = item.path in item.session.stash.get(UNJUDGED, ())
+    no_time = budget.over() or (unjudged and math.isfinite(budget.until()))  # files run again in the reserve
+    if named or (no_time and optional(item)):
         pytest.skip(budget.NO_TIME)
-    if item.path in item.session.stash.get(UNJUDGED, ()):
+    if unjudged:
         pytest.skip("a case before it in this file had no CPU, and may have left anything")
     stash = item.session.stash
     last, stash[LAST_FILE] = stash.get(LAST_FILE, ""), item.path.stem
@@ -125,8 +127,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Two nodes that enforce; their LUNs are free."""
     with Cluster(request.config.getoption("--kernel"), save=not request.config.getoption("--no-save")) as made:
-        request.session.stash[PAIR] = made
+        stash = request.session.stash
+        stash[PAIR] = made
         yield made
+        if math.isfinite(budget.until()) and not stash.get(SPOILT, False) and stash[LAST_FILE] not in ENDING:
+            assert made.alarms() == {}  # the story asks this too, but here it came before the other files
 
 
 @pytest.fixture(scope="session")

@@ -11,7 +11,6 @@ from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.always
 LEFT = "losetup -a; ls -d /sys/block/md* /run/enforcer-selftest* /dev/.enf*; dmsetup ls | grep enf"
 MANY_ARRAYS = b"""
 import errno
@@ -25,6 +24,7 @@ for _ in range(150):
 """
 
 
+@pytest.mark.always
 def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster, one: Node) -> None:
     since, before = cluster.now_ns(one), one.run(LEFT).out
     alarms = cluster.ask(one, "status")["counters"]["alarms"]
@@ -38,6 +38,7 @@ def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: C
     assert cluster.ask(one, "status")["counters"]["alarms"] == alarms
 
 
+@pytest.mark.always
 def test_no_disk_can_be_called_a_scratch_device(cluster: Cluster, one: Node) -> None:
     major, minor = map(int, one.run(f"stat -c '%Hr %Lr' {one.device(cluster.ext4)}").out.split())
     assert "no scratch device" in cluster.ask(one, "selftest", major=major, minor=minor, refuse=False)["error"]

@@ -44,11 +44,7 @@ def test_the_second_node_gets_it_at_the_first_try_with_a_higher_token(story: Sto
 
 
 def test_the_programs_raised_no_alarm(cluster: Cluster) -> None:
-    for node in cluster.nodes:
-        status = cluster.ask(node, "status")
-        assert status["kernel"]["drops"] == 0
-        assert not status["kernel"]["strict"]
-        assert status["counters"]["alarms"] == 0, status
+    assert cluster.alarms() == {}
 
 
 def test_the_second_node_has_dirty_journals(story: Story, two: Node, cluster: Cluster) -> None:

@@ -284,6 +284,15 @@ class Cluster:
             found = {"error": reply.get("error"), "hint": reply.get("hint"), "exit": reply.get("exit")}
         return found
 
+    def alarms(self) -> dict[str, dict[str, Any]]:
+        """The status of each node that has raised an alarm, has dropped an event, or has become strict."""
+        found = {node.name: self.ask(node, "status") for node in self.nodes}
+        return {
+            name: status
+            for name, status in found.items()
+            if status["counters"]["alarms"] or status["kernel"]["drops"] or status["kernel"]["strict"]
+        }
+
     def selftest(self, node: Node) -> tuple[int, dict[str, Any]]:
         """Exit status and JSON of ``enforcer selftest``. Raises CommandFailed if it could not run."""
         done = node.run(self.cli("selftest --json"), 180)

@@ -114,7 +114,7 @@ def test_a_file_that_runs_again_has_time_for_all_but_what_was_left_out(monkeypat
 
     monkeypatch.setattr(runner, "SUITES", dict.fromkeys(runner.SUITES, lambda *_: Counts(1, ())) | {"labs": labs})
     runner.run(runner.TIERS["all"], [], done := [])
-    assert asked[1] == (math.inf, ["-n", "0", "-k", "test_a", "--no-time-for=vm.test_a::y"])
+    assert asked[1] == (math.inf, ["-n", "0", "-k", "test_a.py", "--no-time-for=vm.test_a::y"])
     assert [(o.passed, len(o.skipped)) for o in done if o.suite == "labs"] == [(2, 2)]
 
 
@@ -152,6 +152,24 @@ def test_a_case_that_left_a_part_out_has_passed_and_the_part_is_named(tmp_path: 
     assert found.passed == 1 and [what.rpartition("::")[2] for what in found.skipped] == ["test_it: step 9"]
 
 
+@pytest.mark.parametrize(
+    ("error", "again"),
+    [
+        ("StoreUnavailable('no answer within 0.7 s')", True),
+        ("StoreUnavailable('the store went back in time')", False),
+        ("AssertionError('granted within 1 s')", False),
+    ],
+)
+def test_without_a_cpu_a_test_of_the_stores_runs_again_only_if_it_was_late(error, again, tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(
+        "import sys\nsys.path.append('tests/stores')\n"
+        "from tests.stores.conftest import *\nfrom tools.lab import pace\npace.Case.starved = lambda _: True\n"
+    )
+    (tmp_path / "test_it.py").write_text(f"from enforcer.model.errors import *\ndef test_it(): raise {error}\n")
+    found = runner.pytest(str(tmp_path))(Terminal(), [])
+    assert "::test_it: " in found.failed[0] and bool(found.starved) is again
+
+
 def test_the_files_of_the_cluster_take_turns_to_be_first() -> None:
     command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "-p", "no:cacheprovider", "tests/cluster"]
     around = {**os.environ, "PYTEST_ADDOPTS": ""}
@@ -176,7 +194,6 @@ FILES = [f"tests/vm/test_{name}.py" for name in ("12_selftest", "14_volumes", "6
 SELFTEST = {
     "every_way_is_judged_refused_and_recorded_and_nothing_is_left",
     "no_disk_can_be_called_a_scratch_device",
-    "its_md_array_goes_away_each_time_also_where_dev_gets_no_new_nodes",
 }
 
 
@@ -190,7 +207,9 @@ def test_when_the_time_is_over_a_newer_kernel_gets_only_the_cases_marked_always(
 
 def test_a_case_that_was_left_out_stays_so_when_its_file_runs_again() -> None:
     case = "no_disk_can_be_called_a_scratch_device"
-    assert begun("inf", FILES[0], f"--no-time-for=tests.vm.test_12_selftest::test_{case}") == SELFTEST - {case}
+    assert begun(
+        "inf", FILES[0], "-m", "always", f"--no-time-for=tests.vm.test_12_selftest::test_{case}"
+    ) == SELFTEST - {case}
 
 
 def test_when_the_time_is_over_only_the_telling_cases_of_the_cluster_begin() -> None:

@@ -179,7 +179,7 @@ def test_what_came_late_while_its_nodes_had_no_cpu_runs_once_more_alone(
     monkeypatch.setattr(runner, "SUITES", {"labs": suite})
     monkeypatch.setattr(runner, "SIDE_BY_SIDE", {"labs": suite})
     assert runner.main(["labs"]) == 1
-    assert asked == [[], ["-n", "0", "-k", "test_a or test_c"]]
+    assert asked == [[], ["-n", "0", "-k", "test_a.py or test_c.py"]]
     said = capsys.readouterr().out
     assert "labs: ran twice, for want of a CPU: test_a, test_c" in said and "too busy" in said
     assert "let through" in said and "late again" in said and said.endswith("\n9 passed, 2 failed\n")
