@@ -36,9 +36,8 @@ WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls sile
 UNIT_WORKERS = 4  # unit tests wait less
 EXAMPLES = "HYPOTHESIS_PROFILE"  # in the environment, how many a property is tried on (tests/unit/conftest.py)
 AT_A_TIME = 2
-DEEP = 10  # so many times as long as the short searches of the model takes the whole
-# With less, the nodes of two pairs miss the time limit of their calls to etcd, and the retries use up the CPU.
-CORES_FOR_TWO_PAIRS = 1.4  # quick ones
+DEEP = 10  # the model's deep search takes about so many times as long as its short searches
+CORES_FOR_TWO_PAIRS = 1.4  # quick ones; with less, two pairs starve each other and do not reach etcd in time
 QUICK_START_S = 8.5 * 60  # what the suites that run alone take in a fresh clone on quick cores
 SAMPLES = 60  # of the speed of a core: 1.3 s on a quick one
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
@@ -245,7 +244,7 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
 
 
 def too_slow_for_two_pairs(start_s: float) -> bool:
-    """By the seconds that the suites before have taken, and by the speed of the cores now. A shared machine changes."""
+    """``start_s``: what the earlier suites took. A shared machine changes, so its speed now is measured too."""
     slower = max(start_s / QUICK_START_S, statistics.median(pace.slower_here() for _ in range(SAMPLES)))
     return len(os.sched_getaffinity(0)) / slower < CORES_FOR_TWO_PAIRS
 

@@ -67,7 +67,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def in_turn(items: list[pytest.Item]) -> list[pytest.Item]:
-    """The story and what is not marked ``full`` come first. Of the rest, a different file comes first in each run."""
+    """The story and what is not marked ``full`` come first. The other files follow, from a random one on."""
     first = [item for item in items if item.path.stem == STORY or not item.get_closest_marker("full")]
     rest = [item for item in items if item not in first]
     files = budget.in_turn(list(dict.fromkeys(item.path for item in rest)))

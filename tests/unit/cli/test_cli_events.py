@@ -32,7 +32,7 @@ HOSTILE = "/srv/\\x1b[2J\nroot"
 DB = GuardedMount(
     "8:16@1", "8:16", "sdb", ("wwn-b",), "ext4", False, ("/srv/db",), "2026-12-24T10:00:00.000Z",
     MountedBy("session-3.scope", "mount", 0), "san",
-)  # fmt: skip
+)  # grouped by meaning  # fmt: skip
 WWW = GuardedMount("8:32@2", "8:32", "sdc", ("wwn-c",), "xfs", True, (HOSTILE,), "")
 LEASE = {"id": "wwn-b", "resource": "wwn-b", "mode": "EX", "token": 12}
 

@@ -55,7 +55,7 @@ class Site:
         return await asyncio.create_subprocess_exec(
             *command, f"--socket={self.where}/run/control.sock", env={**os.environ, "PYTHONPATH": str(ROOT)},
             cwd=ROOT, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
-        )  # fmt: skip
+        )  # grouped by meaning  # fmt: skip
 
     async def says(self, *words: str) -> tuple[int | None, str]:
         process = await self.enforcer(*words)

@@ -32,7 +32,7 @@ MASKS = (
     *NAMES, "*", "w*", "wwn-0x5*", "wwn-*a", "wwn-0x5000c500[ab]", "5000c500*", "0x5000C500A", "vg:[d]b", "vg:?b",
     "vg:d*", "db", "d*", "a[[]b", "a[*]", "[[]a]", "a?*", "a*c", "a\n*", "\udcff*", "?", "[!a]*", "lv:*", "*b",
     "*500b", "v*:db", "",
-)  # fmt: skip
+)  # grouped by meaning  # fmt: skip
 
 _masks = st.lists(st.sampled_from(MASKS), max_size=3).map(tuple)
 _many_masks = st.lists(st.sampled_from(MASKS), min_size=9, max_size=12).map(tuple)
