@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One cluster of three nodes for the files that ask it, for it takes its time to come up; figures at the end.
+"""One cluster of three nodes for the tests of a file, because it takes its time to come up; figures at the end.
 
-A test that failed leaves it as it likes, and so do some others: the next one gets it made anew.
+The cluster starts again for each file, so no result depends on the order of the files. It also starts again after a
+test that failed or spoilt it.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         others = [item for item in items if not {"root", "manager"} & set(getattr(item, "fixturenames", ()))]
         config.hook.pytest_deselected(items=others)
         items[:] = [item for item in items if item not in others]
-    elif not budget.over():  # else another order would only cost one more start of the cluster
+    else:
         files = budget.in_turn(list(dict.fromkeys(item.path for item in items)))
         items.sort(key=lambda item: files.index(item.path))
 
@@ -70,8 +71,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     lab = item.session.stash.get(THREE, None)
-    if lab is not None and item.path < item.session.stash[LAST_FILE]:
-        lab.spoilt = True  # no file has to cope with what the files after it leave behind
+    if lab is not None and item.path != item.session.stash[LAST_FILE]:
+        lab.spoilt = True
     item.session.stash[LAST_FILE] = item.path
     if budget.over() and not item.get_closest_marker("telling"):
         pytest.skip(budget.NO_TIME)

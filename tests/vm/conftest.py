@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """One pair of nodes for all cases of one kernel series: ``pytest tests/vm --kernel 6.18``.
 
-Each file leaves the LUNs free for the next, with empty filesystems. After a test that failed, and after a file that
-takes a node out of service, the next test gets everything as it was at the beginning: one fault fails no more than its
-file. With ``-n N`` each of N processes has a pair of its own.
-What is marked ``full`` belongs to the whole suite of a kernel; the rest, the story with the refusals and permits that
-say most, is run alone, too. The files run in the order of their names, unless the time has an end: see ``in_turn``.
+What is marked ``full`` belongs to the whole suite of a kernel. The rest is the story, with the refusals and permits
+that say most; it also runs alone. The files run in the order of their names, unless the time has an end: see
+``in_turn``. With ``-n N`` each of N processes has a pair of its own.
+
+The pair goes back to its saved state after a test that failed, and between two files (see ``shares_the_pair``). So no
+result depends on the order of the files.
 """
 
 from __future__ import annotations
@@ -33,13 +34,12 @@ from tools.test import MAIN
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
 PACE = pytest.StashKey[pace.Case]()
-LAST_FILE = pytest.StashKey[str]()
+LAST = pytest.StashKey[pytest.Item]()  # the last case that got the pair
 UNJUDGED = pytest.StashKey[set[Path]]()
 # Without a CPU the gate refuses what it should permit, or something comes late. It never permits what it should refuse,
 # so a case that saw that has failed, however busy the machine was.
 LATE = (RefusedOrLate, NotFree, pace.TooLate)
 STORY = "test_90_story"  # each of its cases builds on those before it
-ENDING = (STORY, "test_95_watch")  # they leave a node that is off, or does not enforce
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -55,6 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
+    config.addinivalue_line("markers", "alarming: the file makes a node raise an alarm on purpose")
 
 
 @pytest.hookimpl(trylast=True)  # only the files that were chosen take turns
@@ -79,6 +80,15 @@ def optional(item: pytest.Item) -> bool:
     marks = {mark.name for mark in item.iter_markers()}
     slow_or_repeated = "thorough" in marks or item.config.getoption("--kernel") != MAIN
     return "full" in marks or (slow_or_repeated and "always" not in marks)
+
+
+def shares_the_pair(before: pytest.Item, after: pytest.Item) -> bool:
+    """Whether a case finds the nodes as the case before it left them.
+
+    Cases that are not marked ``full`` do so across files, which saves time. Their order never changes.
+    """
+    full = before.get_closest_marker("full") or after.get_closest_marker("full")
+    return before.path == after.path or not (full or before.path.stem == STORY)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -114,11 +124,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.skip(budget.NO_TIME)
     if unjudged:
         pytest.skip("a case before it in this file had no CPU, and may have left anything")
+    if "cluster" not in getattr(item, "fixturenames", ()):
+        return
     stash = item.session.stash
-    last, stash[LAST_FILE] = stash.get(LAST_FILE, ""), item.path.stem
-    if last in ENDING and last != item.path.stem:
-        stash[SPOILT] = True
-    if stash.get(SPOILT, False) and PAIR in stash:
+    last, stash[LAST] = stash.get(LAST, item), item
+    if PAIR in stash and (stash.get(SPOILT, False) or not shares_the_pair(last, item)):
         stash[SPOILT] = False
         stash[PAIR].anew()
 
@@ -127,11 +137,18 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Two nodes that enforce; their LUNs are free."""
     with Cluster(request.config.getoption("--kernel"), save=not request.config.getoption("--no-save")) as made:
-        stash = request.session.stash
-        stash[PAIR] = made
+        request.session.stash[PAIR] = made
         yield made
-        if math.isfinite(budget.until()) and not stash.get(SPOILT, False) and stash[LAST_FILE] not in ENDING:
-            assert made.alarms() == {}  # the story asks this too, but here it came before the other files
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_alarm(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fails the last case of a file if a node has raised an alarm."""
+    yield
+    stash = request.session.stash
+    used = PAIR in stash and stash[LAST].path == request.path
+    if used and not stash.get(SPOILT, False) and not stash[LAST].get_closest_marker("alarming"):
+        assert stash[PAIR].alarms() == {}
 
 
 @pytest.fixture(scope="session")

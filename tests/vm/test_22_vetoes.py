@@ -6,7 +6,6 @@ from __future__ import annotations
 import os
 import struct
 import sys
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
@@ -38,7 +37,7 @@ class Protected:
 
 
 @pytest.fixture(scope="module")
-def protected(story: Story, cluster: Cluster) -> Iterator[Protected]:
+def protected(story: Story, cluster: Cluster) -> Protected:
     one, disk = story.one, cluster.ext4
     dev = one.device(disk)
     story.works(one, f"mkfs.ext4 -qF -O mmp,^metadata_csum {dev}", 60)
@@ -48,10 +47,7 @@ def protected(story: Story, cluster: Cluster) -> Iterator[Protected]:
     mounted = disk.read(at, mmp.MMP_SIZE)
     story.works(one, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, dev)
-    yield (made := Protected(cluster, at, mounted, disk.read(at, mmp.MMP_SIZE)))
-    made.write(made.clean)
-    story.works(one, f"mkfs.ext4 -qF {dev}", 60)
-    cluster.wait_free(one, dev)
+    return Protected(cluster, at, mounted, disk.read(at, mmp.MMP_SIZE))
 
 
 def test_the_kernel_writes_what_is_read(protected: Protected, one: Node) -> None:

@@ -71,16 +71,13 @@ def _refused_by_stack(cluster: Cluster, node: Node, command: str) -> Record:
 
 
 @pytest.fixture(scope="module")
-def part(story: Story, cluster: Cluster) -> Iterator[None]:
-    """A gfs2 on the first partition, and an ext4 again in the end."""
+def part(story: Story, cluster: Cluster) -> None:
+    """A gfs2 on the first partition."""
     one = story.one
     for node in cluster.nodes:
         clusterfs.configure(node)
         story.works(node, "modprobe -a gfs2 ocfs2")
     story.works(one, GFS2.format(story.part(one)))
-    cluster.wait_free(one, story.part(one))
-    yield
-    story.works(one, f"mkfs.ext4 -qF {story.part(one)}")
     cluster.wait_free(one, story.part(one))
 
 
@@ -101,11 +98,9 @@ def test_without_quorum_it_is_not_mounted(part: None, story: Story, cluster: Clu
 
 
 @pytest.fixture(scope="module")
-def gfs2(part: None, story: Story, cluster: Cluster) -> Iterator[None]:
+def gfs2(part: None, story: Story, cluster: Cluster) -> None:
     """corosync and dlm_controld on both nodes."""
     _both(cluster, story, clusterfs.START_DLM, 150)
-    yield
-    _both(cluster, story, clusterfs.STOP_DLM)
 
 
 @pytest.fixture
@@ -194,14 +189,12 @@ def test_beside_a_node_that_failed_it_is_not_mounted_until_that_was_fenced(
 
 
 @pytest.fixture(scope="module")
-def ocfs2(part: None, story: Story, cluster: Cluster) -> Iterator[None]:
+def ocfs2(part: None, story: Story, cluster: Cluster) -> None:
     """An ocfs2, and its cluster on both nodes."""
     one = story.one
     story.works(one, OCFS2.format(story.part(one)))
     cluster.wait_free(one, story.part(one))
     _both(cluster, story, clusterfs.START_O2CB)
-    yield
-    _both(cluster, story, clusterfs.STOP_O2CB)
 
 
 def test_two_nodes_have_an_ocfs2_at_once(ocfs2: None, story: Story, cluster: Cluster, one: Node, two: Node) -> None:

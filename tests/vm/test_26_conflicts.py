@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -54,25 +53,18 @@ def noted(cluster: Cluster, node: Node, since: int, kind: str, timeout_s: float 
 
 
 @pytest.fixture(scope="module")
-def blind(story: Story, cluster: Cluster) -> Iterator[Node]:
+def blind(story: Story, cluster: Cluster) -> Node:
     """node-2 without its gate: it has an ext4 with MMP mounted that nobody holds in the store."""
     one, two = cluster.nodes
     dev = one.device(cluster.ext4)
     story.works(one, f"mkfs.ext4 -qF -O mmp {dev}")
     cluster.wait_free(one, dev)
     story.works(two, f"{GATE_DOWN}; mkdir -p /run/mmp /run/twice && mount {two.device(cluster.ext4)} /run/mmp")
-    yield two
-    two.run("umount /run/twice; umount /run/mmp")
-    if not cluster.ask(two, "status"):
-        cluster.start_daemon(two)
-        cluster.ready(two)
-    cluster.wait_free(two, two.device(cluster.ext4))
-    story.works(one, f"mkfs.ext4 -qF {dev}")
-    cluster.wait_free(one, dev)
+    return two
 
 
 @pytest.fixture(scope="module")
-def twice(blind: Node, story: Story, cluster: Cluster) -> Iterator[Twice]:
+def twice(blind: Node, story: Story, cluster: Cluster) -> Twice:
     """node-1 has a partition mounted under its lease, and node-2 has it mounted too when its daemon starts."""
     one, two = cluster.nodes
     dev = {node.name: story.part(node) for node in cluster.nodes}
@@ -81,10 +73,7 @@ def twice(blind: Node, story: Story, cluster: Cluster) -> Iterator[Twice]:
     story.works(two, f"mount -o ro,noload {dev[two.name]} /run/twice")
     cluster.start_daemon(two)
     cluster.ready(two)
-    yield Twice(dev, since)
-    two.run("umount /run/twice")
-    story.works(one, f"umount {ways.MOUNT_POINT}")
-    cluster.wait_free(one, dev[one.name])
+    return Twice(dev, since)
 
 
 def test_a_disk_that_somebody_writes_disagrees_with_a_store_that_says_free(blind: Node, cluster: Cluster) -> None:

@@ -21,15 +21,12 @@ pytestmark = pytest.mark.full
 
 
 @pytest.fixture(scope="module")
-def dead(story: Story, cluster: Cluster) -> Iterator[Node]:
+def dead(story: Story, cluster: Cluster) -> Node:
     """node-2 without its daemon, with a guarded filesystem mounted at /run/live."""
     two = cluster.nodes[1]
     story.works(two, f"mkfs.ext4 -qF {story.part(two)} && mkdir -p /run/live && mount {story.part(two)} /run/live")
     story.works(two, DAEMON_KILLED)
-    yield two
-    if not cluster.ask(two, "status"):
-        cluster.start_daemon(two)
-        cluster.ready(two)
+    return two
 
 
 @pytest.mark.parametrize("api", ["mount", "fsconfig"])

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 
 import pytest
 
@@ -12,7 +11,7 @@ from tools.lab import variants
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.alarming]
 PINS = "/sys/fs/bpf/enforcer"
 OPENS = {"open for writing", "open exclusively", "open for ioctls", "open, 32-bit", "open by io_uring", "swapon"}
 CREATES = {"fsconfig create", "fsconfig create exclusive", "fsmount into a namespace"}
@@ -39,13 +38,12 @@ os.close(link), os.close(program)
 
 
 @pytest.fixture(scope="module")
-def restarted(cluster: Cluster) -> Iterator[Node]:
+def restarted(cluster: Cluster) -> Node:
     """A daemon that has adopted the gate holds no links, so a program goes with its pin."""
     node = cluster.nodes[0]
     cluster.stop_daemon(node)
     cluster.ready(node, daemon=cluster.start_daemon(node))
-    yield node
-    cluster.anew()
+    return node
 
 
 @pytest.mark.parametrize("program", ROWS)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 
 import pytest
 
@@ -12,7 +11,7 @@ from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.alarming]
 
 PINS, DAEMON = "/sys/fs/bpf/enforcer", "$(cat /run/enforcer/enforcerd.lock)"
 
@@ -40,13 +39,12 @@ MOVE_AND_BACK = f"mv {PINS}/programs/note_param /sys/fs/bpf/x && mv /sys/fs/bpf/
 
 
 @pytest.fixture(scope="module")
-def node(cluster: Cluster) -> Iterator[Node]:
+def node(cluster: Cluster) -> Node:
     one = cluster.nodes[0]
     one.run("sed -i /^protect/d /etc/enforcer/enforcer.toml", check=True)
     cluster.stop_daemon(one)
     cluster.ready(one, daemon=cluster.start_daemon(one))
-    yield one
-    cluster.anew()
+    return one
 
 
 def notes(cluster: Cluster, node: Node, kind: str) -> list[str]:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
@@ -120,25 +119,20 @@ def told(cluster: Cluster, node: Node, since: int, kind: str) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def held(story: Story, cluster: Cluster) -> Iterator[str]:
+def held(story: Story, cluster: Cluster) -> str:
     """node-1 has a partition mounted; its name on node-2."""
     one, two = cluster.nodes
     dev = story.part(one, 2)
     story.works(one, f"mkfs.ext4 -qF {dev} && mount {dev} {ways.MOUNT_POINT}")
-    yield story.part(two, 2)
-    story.works(one, f"umount {ways.MOUNT_POINT}")
-    cluster.wait_free(one, dev)
+    return story.part(two, 2)
 
 
 @pytest.fixture(scope="module")
-def free(story: Story, cluster: Cluster) -> Iterator[dict[str, str]]:
+def free(story: Story, cluster: Cluster) -> dict[str, str]:
     """What the tools of node-2 use, by the names that their commands have for it."""
     two = cluster.nodes[1]
     found = {"a": story.part(two), "b": two.device(cluster.ext4), "big": two.device(cluster.xfs)}
-    yield {**found, "dir": ways.MOUNT_POINT}
-    story.works(two, "mkfs.ext4 -qF {a} && mkfs.ext4 -qF {b} && mkfs.xfs -qf {big}".format(**found))
-    for dev in found.values():
-        cluster.wait_free(two, dev)
+    return {**found, "dir": ways.MOUNT_POINT}
 
 
 def test_refused_opens_are_no_use(held: str, story: Story, one: Node, two: Node, cluster: Cluster) -> None:

@@ -65,14 +65,11 @@ def _until_live(cluster: Cluster, node: Node, dev: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def maps(story: Story, cluster: Cluster) -> Iterator[None]:
+def maps(story: Story, cluster: Cluster) -> None:
     """A multipath map on both nodes, as on every node of a SAN, whoever uses the LUN."""
     for node in cluster.nodes:
         story.works(node, _map(node, cluster))
         story.works(node, "dmsetup mknodes mpatha")
-    yield
-    for node in cluster.nodes:
-        story.works(node, "if dmsetup info mpatha; then dmsetup remove --noudevsync mpatha; fi")
 
 
 def test_a_multipath_map_takes_its_paths_without_a_lease(maps: None, cluster: Cluster) -> None:

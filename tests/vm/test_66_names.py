@@ -117,15 +117,12 @@ for words in json.load(open("/run/words")):
 
 
 @pytest.fixture(scope="module")
-def deep(story: Story, cluster: Cluster) -> Iterator[str]:
+def deep(story: Story, cluster: Cluster) -> str:
     """node-1 has the ext4 LUN; on node-2 there are hostile names for it. A directory with a path of 3 KiB."""
     one, two = cluster.nodes
     theirs = one.device(cluster.ext4)
     story.works(one, f"mount -t ext4 {theirs} {ways.MOUNT_POINT}")
-    yield str(two.py(PREPARE, names=[PLAIN, *NAMES], dev=two.device(cluster.ext4)))
-    story.works(one, f"umount {ways.MOUNT_POINT}")
-    cluster.wait_free(one, theirs)
-    two.run("rm -rf /run/h /run/t")
+    return str(two.py(PREPARE, names=[PLAIN, *NAMES], dev=two.device(cluster.ext4)))
 
 
 def _strings(value: Any) -> Iterator[str]:

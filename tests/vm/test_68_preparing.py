@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -44,7 +44,7 @@ def prepared(cluster: Cluster, node: Node) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def away(story: Story, cluster: Cluster) -> Iterator[Callable[[], None]]:
+def away(story: Story, cluster: Cluster) -> Callable[[], None]:
     """A volume with a filesystem, and nothing of it on node-1; what it gives waits until that is so again."""
     one, two = story.one, story.two
     iscsi.export(two)
@@ -63,9 +63,7 @@ def away(story: Story, cluster: Cluster) -> Iterator[Callable[[], None]]:
 
     story.works(one, f"iscsiadm -m node -T {iscsi.TARGET} -u")
     gone()
-    yield gone
-    rule(cluster, one, "")
-    one.run("umount /etc/lvm; iscsiadm -m node -u; pkill -x iscsid")
+    return gone
 
 
 def test_one_plain_mount_brings_the_disk_here_and_the_last_umount_takes_it_away(

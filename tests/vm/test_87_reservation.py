@@ -6,7 +6,6 @@ believed. What no reservation holds waits for the word that the node was switche
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -21,13 +20,11 @@ HERE = "/run/reserved"
 
 
 @pytest.fixture(scope="module")
-def names(story: Story) -> Iterator[tuple[str, str]]:
+def names(story: Story) -> tuple[str, str]:
     """The LUN's name on both nodes."""
     one, two = story.one, story.two
     iscsi.export(two)
-    yield iscsi.login(one), iscsi.login(two)
-    iscsi.logout(one)
-    iscsi.logout(two)
+    return iscsi.login(one), iscsi.login(two)
 
 
 def promised(cluster: Cluster) -> dict[str, str]:

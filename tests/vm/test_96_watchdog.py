@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A keeper that does not feed the watchdog any more, whatever became of it: the machine is reset while the kernel would
-still let it write, and the other node takes over by the clock alone. Last of all, because both nodes are lost by it.
+still let it write, and the other node takes over by the clock alone.
 
 When a node is reset is told by QEMU, on the host's clock; until when its kernel lets it write was read before, from the
 pinned table, as seconds that were left. The guests' clocks run as the host's do.
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -45,13 +44,9 @@ watchdog_timeout = "{W_S}s"
 
 
 @pytest.fixture(scope="module")
-def watched(story: Story, cluster: Cluster) -> Iterator[Story]:
+def watched(story: Story, cluster: Cluster) -> Story:
     """Both nodes enforce, each with a softdog that its keeper feeds."""
     for node in cluster.nodes:
-        if not node.alive:
-            node.start(wait=False)
-    for node in cluster.nodes:
-        node.wait_up()
         node.run("pkill -f '[e]nforcer.keeper.main'; pkill -f '[e]nforcer.daemon.main'; umount -a -t ext4,xfs", 30)
         node.run("while ! flock -n /run/enforcer/enforcerd.lock true; do sleep 0.2; done", 30)
         node.run("modprobe softdog", check=True)
@@ -62,7 +57,7 @@ def watched(story: Story, cluster: Cluster) -> Iterator[Story]:
         cluster.start(node)
     for node in cluster.nodes:
         cluster.ready(node)
-    yield story
+    return story
 
 
 def until_fed(cluster: Cluster, node: Node) -> None:

@@ -13,7 +13,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -84,6 +84,22 @@ class NotFree(CommandFailed):
 
 class NotOneRecord(CommandFailed):
     """One thing was asked, and none or several were recorded."""
+
+
+def _device_in(who: Mapping[str, Any], device: str) -> dict[str, Any]:
+    name = device.removeprefix("/dev/")
+    return next((dict(found) for found in who.get("devices", []) if found["name"] == name), {})
+
+
+def given_back(who: Mapping[str, Any], device: str, states: Sequence[str]) -> bool:
+    """Whether a node's answer to ``who`` shows the device in one of the states, and no lease of the node for it.
+
+    The state alone does not tell. A daemon that has just started shows an unused device as free while it still has the
+    lease of the daemon before it.
+    """
+    found = _device_in(who, device)
+    own = {lease["resource"] for lease in who.get("leases", []) if lease["holder"]["boot_id"] == who["boot_id"]}
+    return found.get("state") in states and own.isdisjoint(found["resources"])
 
 
 class Cluster:
@@ -285,12 +301,12 @@ class Cluster:
         return found
 
     def alarms(self) -> dict[str, dict[str, Any]]:
-        """The status of each node that has raised an alarm, has dropped an event, or has become strict."""
-        found = {node.name: self.ask(node, "status") for node in self.nodes}
+        """The status of each daemon that runs and has raised an alarm, has dropped an event, or has become strict."""
+        found = {node.name: self.ask(node, "status") for node in self.nodes if node.alive}
         return {
             name: status
             for name, status in found.items()
-            if status["counters"]["alarms"] or status["kernel"]["drops"] or status["kernel"]["strict"]
+            if status and (status["counters"]["alarms"] or status["kernel"]["drops"] or status["kernel"]["strict"])
         }
 
     def selftest(self, node: Node) -> tuple[int, dict[str, Any]]:
@@ -333,22 +349,18 @@ class Cluster:
 
     def state_of(self, node: Node, device: str) -> dict[str, Any]:
         """What ``who`` says of one device of a node."""
-        name = device.removeprefix("/dev/")
-        for found in self.ask(node, "who").get("devices", []):
-            if found["name"] == name:
-                return dict(found)
-        return {}
+        return _device_in(self.ask(node, "who"), device)
 
     def wait_free(
         self, node: Node, device: str, timeout_s: float = 30, states: Sequence[str] = ("free", "elsewhere")
     ) -> None:
         """Wait until a node has given the lease of a device back. Raises NotFree."""
         limit = pace.Limit(timeout_s)
-        while not limit.over():
-            if self.state_of(node, device).get("state") in states:
-                return
+        while not given_back(who := self.ask(node, "who"), device, states):
+            if limit.over():
+                found = f"{_device_in(who, device)}, leases: {who.get('leases')}"
+                raise NotFree(f"{node.name} still has {device} after {timeout_s:.0f} s: {found}")
             time.sleep(0.3)
-        raise NotFree(f"{node.name} still has {device} after {timeout_s:.0f} s: {self.state_of(node, device)}")
 
     @staticmethod
     def cli(arguments: str) -> str:
