@@ -59,7 +59,7 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     if call.excinfo is not None and late(call.excinfo.value) and item.stash[PACE].starved():
-        item.user_properties.append((STARVED, ""))  # tools/test.py runs its file once more, alone
+        item.user_properties.append((STARVED, ""))  # tools/schedule.py runs its file once more, alone
     return (yield)
 
 

@@ -29,7 +29,7 @@ from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.volumes import Group, volume_group
 from tools.suites import STARVED
-from tools.test import MAIN
+from tools.tiers import MAIN
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
@@ -96,7 +96,7 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     if call.excinfo is not None and isinstance(call.excinfo.value, LATE) and item.stash[PACE].starved():
-        item.user_properties.append((STARVED, ""))  # tools/test.py runs its file once more, alone
+        item.user_properties.append((STARVED, ""))  # tools/schedule.py runs its file once more, alone
         item.session.stash.setdefault(UNJUDGED, set()).add(item.path)
     report = yield
     if report.failed and "cluster" in getattr(item, "fixturenames", ()):

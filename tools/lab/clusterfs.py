@@ -59,10 +59,6 @@ for i in $(seq 240); do [ "$(dlm_tool status 2>/dev/null | grep -c ' M ')" = 2 ]
 dlm_tool status
 exit 1
 """
-STOP_DLM = """
-kill $(cat /run/dlm_controld/dlm_controld.pid); while pidof dlm_controld; do sleep 0.1; done
-corosync-cfgtool -H --force >/dev/null 2>&1; while pidof corosync; do sleep 0.1; done
-"""
 O2CB = """
 cluster:
 \tnode_count = 2

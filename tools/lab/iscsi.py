@@ -75,11 +75,6 @@ def login(node: Node) -> str:
     return found
 
 
-def logout(node: Node) -> None:
-    """It is not there any more."""
-    node.run(f"iscsiadm -m node -T {TARGET} -u; pkill -x iscsid", 60)
-
-
 def holder(exporter: Node) -> str:
     """What the target says of its reservation."""
     return exporter.run(f"cat {STORE}/pr/res_holder {STORE}/pr/res_pr_type {STORE}/pr/res_pr_registered_i_pts").out

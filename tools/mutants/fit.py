@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from tools.mutants.row import Mutant, Suite
-from tools.test import LINT
+from tools.tiers import LINT
 
 
 class MutantError(Exception):

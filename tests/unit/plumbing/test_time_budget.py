@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from lab_waiting import LONG_S
 
-from tools import budget, pairs
+from tools import budget, pairs, schedule, suites, tiers
 from tools import test as runner
 from tools.chaos import session
 from tools.chaos.plan import plan
@@ -60,7 +60,7 @@ def two_quick_cores(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_two_pairs_need_cores_that_are_quick_now_and_were_so_before(cores, slower, minutes, too_slow, monkeypatch):
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
-    assert runner.too_slow_for_two_pairs(60 * minutes) is too_slow
+    assert schedule.too_slow_for_two_pairs(60 * minutes) is too_slow
 
 
 @pytest.mark.parametrize(("slower", "beside"), [(1.0, "chaos"), (2.0, "model")])
@@ -74,7 +74,7 @@ def test_on_slow_cores_only_a_suite_without_machines_runs_beside_a_pair(slower, 
         return Counts(1, ())
 
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
-    monkeypatch.setattr(runner, "SUITES", dict.fromkeys(runner.SUITES, suite))
+    monkeypatch.setattr(tiers, "SUITES", dict.fromkeys(tiers.SUITES, suite))
     assert runner.main(["vm-6.12", "chaos", "story-6.18", "model"]) == 0
     assert set(together) == {"vm-6.12", beside}
 
@@ -86,7 +86,7 @@ def limits_of(tier: str, monkeypatch: pytest.MonkeyPatch) -> dict[str, float | N
     def suite(name: str):
         return lambda terminal, _more: seen.update({name: terminal.until}) or Counts(1, ())
 
-    monkeypatch.setattr(runner, "SUITES", {name: suite(name) for name in runner.SUITES})
+    monkeypatch.setattr(tiers, "SUITES", {name: suite(name) for name in tiers.SUITES})
     monkeypatch.setenv(runner.EXAMPLES, "all")
     assert runner.main([tier]) == 0
     return seen
@@ -102,7 +102,7 @@ def test_in_ci_no_suite_takes_the_time_of_those_after_it(monkeypatch: pytest.Mon
 def test_with_one_pair_at_a_time_the_shares_fit_into_one_lane(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: 2.0)
     seen, now = limits_of("all", monkeypatch), time.time()
-    assert sum(seen[name] - now for name in runner.SHARES) < seen["labs"] - now
+    assert sum(seen[name] - now for name in tiers.SHARES) < seen["labs"] - now
 
 
 def test_a_file_that_runs_again_has_time_for_all_but_what_was_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,8 +112,8 @@ def test_a_file_that_runs_again_has_time_for_all_but_what_was_left_out(monkeypat
         asked.append((terminal.until, more))
         return Counts(2, (), left[:1]) if more else Counts(0, ("vm.test_a::x: late",), left, ("vm.test_a::x",))
 
-    monkeypatch.setattr(runner, "SUITES", dict.fromkeys(runner.SUITES, lambda *_: Counts(1, ())) | {"labs": labs})
-    runner.run(runner.TIERS["all"], [], done := [])
+    monkeypatch.setattr(tiers, "SUITES", dict.fromkeys(tiers.SUITES, lambda *_: Counts(1, ())) | {"labs": labs})
+    schedule.run(tiers.TIERS["all"], [], done := [])
     assert asked[1] == (math.inf, ["-n", "0", "-k", "test_a.py", "--no-time-for=vm.test_a::y"])
     assert [(o.passed, len(o.skipped)) for o in done if o.suite == "labs"] == [(2, 2)]
 
@@ -131,8 +131,8 @@ def test_the_programs_of_a_suite_learn_whether_its_time_is_over(until, code, mon
 
 
 def test_when_the_time_is_over_the_whole_model_is_left_out_and_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner, "pytest", lambda *_: lambda *_: Counts(7, ()))
-    assert runner.model(Terminal(until=0), []) == Counts(7, (), (f"python -m tools.model: {budget.NO_TIME}",))
+    monkeypatch.setattr(tiers, "pytest", lambda *_: lambda *_: Counts(7, ()))
+    assert tiers.model(Terminal(until=0), []) == Counts(7, (), (f"python -m tools.model: {budget.NO_TIME}",))
 
 
 def test_chaos_goes_on_until_its_time_is_over_and_at_least_to_a_power_off(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -148,7 +148,7 @@ def test_chaos_goes_on_until_its_time_is_over_and_at_least_to_a_power_off(monkey
 def test_a_case_that_left_a_part_out_has_passed_and_the_part_is_named(tmp_path: Path) -> None:
     case = "from tools.suites import LEFT_OUT\ndef test_it(record_property): record_property(LEFT_OUT, 'step 9')\n"
     (tmp_path / "test_part.py").write_text(case)
-    found = runner.pytest(str(tmp_path))(Terminal(), [])
+    found = suites.pytest(str(tmp_path))(Terminal(), [])
     assert found.passed == 1 and [what.rpartition("::")[2] for what in found.skipped] == ["test_it: step 9"]
 
 
@@ -166,7 +166,7 @@ def test_without_a_cpu_a_test_of_the_stores_runs_again_only_if_it_was_late(error
         "from tests.stores.conftest import *\nfrom tools.lab import pace\npace.Case.starved = lambda _: True\n"
     )
     (tmp_path / "test_it.py").write_text(f"from enforcer.model.errors import *\ndef test_it(): raise {error}\n")
-    found = runner.pytest(str(tmp_path))(Terminal(), [])
+    found = suites.pytest(str(tmp_path))(Terminal(), [])
     assert "::test_it: " in found.failed[0] and bool(found.starved) is again
 
 

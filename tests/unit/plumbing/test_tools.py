@@ -19,7 +19,7 @@ from lab_waiting import LONG_S
 from enforcer import settings
 from enforcer.kernel.prerequisites import Prerequisite
 from enforcer.policy import parse
-from tools import bench, children, figures, run
+from tools import bench, children, figures, run, schedule, suites, summary, tiers
 from tools import test as runner
 from tools.lab import debian_programs, kernels, story
 from tools.lab.debian import RELEASES
@@ -35,20 +35,20 @@ OK = Prerequisite("BTF", True, "there")
 
 
 def test_suites_are_chosen_by_name() -> None:
-    assert runner.chosen([]) == list(runner.TIERS["all"])
-    assert runner.chosen(["lint", "quick"]) == list(runner.TIERS["quick"])
-    assert runner.chosen(["vm", "unit", "vm-6.18"]) == ["vm-6.12", "vm-6.18", "vm-newest", "unit"]
+    assert tiers.chosen([]) == list(tiers.TIERS["all"])
+    assert tiers.chosen(["lint", "quick"]) == list(tiers.TIERS["quick"])
+    assert tiers.chosen(["vm", "unit", "vm-6.18"]) == ["vm-6.12", "vm-6.18", "vm-newest", "unit"]
     with pytest.raises(ValueError, match="no suite 'vn'"):
-        runner.chosen(["vn"])
+        tiers.chosen(["vn"])
 
 
 def test_before_a_release_every_case_on_pacemaker_runs_with_each_debian() -> None:
     """The suite "cluster" has those of this machine's own."""
     here = debian_programs.this_machine()
     for release in RELEASES:
-        assert (f"cluster-{release}" in runner.TIERS["soak"]) is (release != here)
-    assert "cluster" in runner.TIERS["soak"]
-    assert {"cluster", "cluster-other"} <= {*runner.TIERS["all"]}
+        assert (f"cluster-{release}" in tiers.TIERS["soak"]) is (release != here)
+    assert "cluster" in tiers.TIERS["soak"]
+    assert {"cluster", "cluster-other"} <= {*tiers.TIERS["all"]}
 
 
 def test_a_report_is_counted() -> None:
@@ -80,7 +80,7 @@ def test_a_report_is_counted() -> None:
 )
 def test_a_suite_of_pytest(tmp_path: Path, body: str, passed: int, failed: str, skipped: int) -> None:
     (tmp_path / "test_made.py").write_text(body)
-    suite = runner.pytest("-q", "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null", str(tmp_path))
+    suite = suites.pytest("-q", "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null", str(tmp_path))
     good, (wrong,), left, _ = suite(children.Terminal(), [])
     assert (good, len(left)) == (passed, skipped)
     assert re.fullmatch(failed, wrong)
@@ -130,24 +130,24 @@ def test_ctrl_c_ends_a_share_whose_code_under_test_catches_it(tmp_path: Path) ->
 
 
 def test_ci_and_soak_run_no_short_form_of_a_suite() -> None:
-    assert set(runner.QUICK) < set(runner.TIERS["quick"])
+    assert set(tiers.QUICK) < set(tiers.TIERS["quick"])
     for tier in ("all", "soak"):
-        assert {"unit", "stores", "vm-6.12"} <= set(runner.TIERS[tier])
-        assert set(runner.QUICK).isdisjoint(runner.TIERS[tier])
+        assert {"unit", "stores", "vm-6.12"} <= set(tiers.TIERS[tier])
+        assert set(tiers.QUICK).isdisjoint(tiers.TIERS[tier])
 
 
 def test_a_model_that_finds_something_fails_its_suite(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(runner, "pytest", lambda *_: lambda *_: Counts(7, ()))
+    monkeypatch.setattr(tiers, "pytest", lambda *_: lambda *_: Counts(7, ()))
     for code, outcome in ((0, Counts(8, ())), (1, Counts(7, ("python -m tools.model",)))):
         monkeypatch.setattr(children.Terminal, "run", lambda _self, _arguments, code=code: code)
-        assert runner.model(children.Terminal(), []) == outcome
+        assert tiers.model(children.Terminal(), []) == outcome
 
 
 def test_what_failed_is_told_at_the_end_and_the_last_line_is_the_whole_outcome(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
-        runner,
+        tiers,
         "SUITES",
         {"lint": lambda *_: Counts(1, ()), "unit": lambda *_: Counts(41, ("a: no", "b: x"), ("c: later",))},
     )
@@ -176,8 +176,8 @@ def test_what_came_late_while_its_nodes_had_no_cpu_runs_once_more_alone(
         asked.append(more)
         return second if more else first
 
-    monkeypatch.setattr(runner, "SUITES", {"labs": suite})
-    monkeypatch.setattr(runner, "SIDE_BY_SIDE", {"labs": suite})
+    monkeypatch.setattr(tiers, "SUITES", {"labs": suite})
+    monkeypatch.setattr(tiers, "SIDE_BY_SIDE", {"labs": suite})
     assert runner.main(["labs"]) == 1
     assert asked == [[], ["-n", "0", "-k", "test_a.py or test_c.py"]]
     said = capsys.readouterr().out
@@ -187,24 +187,24 @@ def test_what_came_late_while_its_nodes_had_no_cpu_runs_once_more_alone(
 
 
 def test_where_much_has_failed_nothing_runs_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    names = tuple(f"vm.test_{n}::x" for n in range(runner.SECOND_LOOKS + 1))
+    names = tuple(f"vm.test_{n}::x" for n in range(schedule.SECOND_LOOKS + 1))
     runs = list[object]()
 
     def suite(_terminal: object, more: list[str]) -> Counts:
         runs.append(more)
         return Counts(0, tuple(f"{name}: no" for name in names), (), names)
 
-    monkeypatch.setattr(runner, "SUITES", {"labs": suite})
+    monkeypatch.setattr(tiers, "SUITES", {"labs": suite})
     assert runner.main(["labs"]) == 1 and len(runs) == 1
 
 
 def test_many_failures_are_told_in_few_words_each() -> None:
     """The first one is what matters: it must be in the end of the log that somebody is shown."""
-    said = runner.told([f"vm-6.12     tests.vm.test_{n}::test_of_it: {'word ' * 100}" for n in range(50)])
-    assert len(said) < 1.1 * runner.AT_THE_END and all(f"test_{n}::test_of_it: word" in said for n in range(50))
-    said = runner.told([f"vm-6.12     tests.vm.test_{n}::test_of_it: no" for n in range(900)])
-    assert len(said) < 1.1 * runner.AT_THE_END and "test_0::" in said and "\nand 8" in said
-    assert "word " * 40 in runner.told([f"labs        tests.vm.test_89_cut::test_it: {'word ' * 100}"])
+    said = summary.told([f"vm-6.12     tests.vm.test_{n}::test_of_it: {'word ' * 100}" for n in range(50)])
+    assert len(said) < 1.1 * summary.AT_THE_END and all(f"test_{n}::test_of_it: word" in said for n in range(50))
+    said = summary.told([f"vm-6.12     tests.vm.test_{n}::test_of_it: no" for n in range(900)])
+    assert len(said) < 1.1 * summary.AT_THE_END and "test_0::" in said and "\nand 8" in said
+    assert "word " * 40 in summary.told([f"labs        tests.vm.test_89_cut::test_it: {'word ' * 100}"])
 
 
 def test_each_user_has_caches_of_his_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -243,15 +243,15 @@ def test_ctrl_c_ends_what_runs_and_begins_nothing_more(tmp_path: Path) -> None:
     )
     code = (
         "import pathlib\n"
-        "from tools import test\n"
+        "from tools import suites, test, tiers\n"
         f"place = {str(tmp_path)!r}\n"
         "def suite(name):\n"
         "    def begun(terminal, _):\n"
         "        pathlib.Path(place, name + '.begun').touch()\n"
-        "        return test.Counts(terminal.run([place + '/child.py', place + '/' + name]), ())\n"
+        "        return suites.Counts(terminal.run([place + '/child.py', place + '/' + name]), ())\n"
         "    return begun\n"
-        "test.SUITES = test.SIDE_BY_SIDE = {name: suite(name) for name in 'abc'}\n"
-        "test.TIERS['all'] = ('a', 'b', 'c')\n"
+        "tiers.SUITES = tiers.SIDE_BY_SIDE = {name: suite(name) for name in 'abc'}\n"
+        "tiers.TIERS['all'] = ('a', 'b', 'c')\n"
         "raise SystemExit(test.main([]))"
     )
     parent = subprocess.Popen([sys.executable, "-c", code], cwd=ROOT, stderr=subprocess.PIPE, text=True)
@@ -307,12 +307,12 @@ def test_a_busy_machine_excuses_refusals_and_lateness_but_no_damage(error: str, 
 def test_side_by_side_each_line_names_its_suite(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    def suite(name: str) -> runner.Suite:
+    def suite(name: str) -> suites.Suite:
         return lambda terminal, _: Counts(int(terminal.run(["-c", f"print('I am {name}')"]) == 0), ())
 
     both = {name: suite(name) for name in ("one", "two")}
-    monkeypatch.setattr(runner, "SUITES", both)
-    monkeypatch.setattr(runner, "SIDE_BY_SIDE", both)
+    monkeypatch.setattr(tiers, "SUITES", both)
+    monkeypatch.setattr(tiers, "SIDE_BY_SIDE", both)
     assert runner.main(["one", "two"]) == 0
     said = capfd.readouterr().out.splitlines()
     assert {"one       | I am one", "two       | I am two"} <= set(said) and said[-1] == "2 passed, 0 failed"

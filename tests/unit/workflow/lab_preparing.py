@@ -52,8 +52,10 @@ class Site:
         self, name: str, do: str = "", *, done: str = "", more: str = "", names: str = ", '{source}', '{target}'"
     ) -> str:
         """A step that notes ``name``, and then does what a shell script says. ``names``: what it is told."""
-        words = [self._program(f"{name}.{part}", name if part == "run" else part + " " + name, text)
-                 for part, text in (("run", do), ("undo", ""), ("done", done or "exit 1"))]  # fmt: skip
+        words = [
+            self._program(f"{name}.{part}", name if part == "run" else part + " " + name, text)
+            for part, text in (("run", do), ("undo", ""), ("done", done or "exit 1"))
+        ]
         run, undo, is_done = (f"['{word}'{names}]" for word in words)
         return f"{{ run = {run}, undo = {undo}, done = {is_done}, timeout = '20s'{more} }}"
 

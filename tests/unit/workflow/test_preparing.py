@@ -182,8 +182,10 @@ HOSTILE = ["a\nb", "$(reboot)", "'; reboot; '", "%s%n", "../../etc", "x" * 900, 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_names_stay_data(site: Site, name: str) -> None:
     program = site.where / "program"
-    program.write_text("#!/usr/bin/python3 -I\nimport os, sys\nopen(os.path.dirname(sys.argv[0]) + '/told', 'wb')"
-                       ".write(b'\\0'.join(map(os.fsencode, sys.argv[1:])))\n")  # fmt: skip
+    program.write_text(
+        "#!/usr/bin/python3 -I\nimport os, sys\nopen(os.path.dirname(sys.argv[0]) + '/told', 'wb')"
+        ".write(b'\\0'.join(map(os.fsencode, sys.argv[1:])))\n"
+    )
     program.chmod(0o755)
     site.rule(f"{{ run = ['{program}', 'to={{target}}', '{{source}}'] }}")
     target = b"/srv/" + os.fsencode(name)

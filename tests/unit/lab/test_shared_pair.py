@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the cases in virtual machines find when they begin, and when the lab calls a device free."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tools import budget, suites
+from tools.children import Terminal
+from tools.lab.cluster import given_back
+
+# The real hooks, around a pair that only remembers which cases have used it.
+CONFTEST = """
+from tests.vm import conftest as real
+from tests.vm.conftest import *
+
+class Pair:
+    def __init__(self, *_, **__): self.used = []
+    def __enter__(self): return self
+    def __exit__(self, *_): pass
+    def anew(self): self.used = []
+    def alarms(self): return {"node1": {}} if "alarm" in self.used else {}
+
+real.Cluster = Pair
+"""
+
+
+def case(name: str, finds: list[str], mark: str = "") -> str:
+    """A case that passes only if exactly those cases have used the pair before it."""
+    marked = "".join(f"@pytest.mark.{each}\n" for each in mark.split())
+    return f"{marked}def test_{name}(cluster):\n    assert cluster.used == {finds}\n    cluster.used.append('{name}')\n"
+
+
+def run(place: Path, files: dict[str, str]) -> suites.Counts:
+    (place / "conftest.py").write_text(CONFTEST)
+    for name, text in files.items():
+        (place / f"test_{name}.py").write_text(f"import pytest\n{text}")
+    return suites.pytest(str(place))(Terminal(), [])
+
+
+@pytest.mark.thorough
+def test_only_cases_of_one_file_and_those_before_the_story_share_the_pair(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.delenv(budget.UNTIL, raising=False)
+    files = {
+        "10": case("a", []),
+        "20": case("b", ["a"]),
+        "30": case("c", [], "full") + case("d", ["c"], "full"),
+        "40": case("e", [], "full"),
+        "50": "def test_with_machines_of_its_own(): pass",
+        "60": case("f", []),
+        "90_story": case("g", ["f"]),
+        "91": case("h", []),
+    }
+    assert run(tmp_path, files) == suites.Counts(9, ())
+
+
+@pytest.mark.thorough
+def test_an_alarm_fails_its_file_unless_it_is_meant(tmp_path: Path) -> None:
+    files = {
+        "meant": case("alarm", [], "full alarming"),
+        "quiet": case("a", [], "full"),
+        "raised": case("alarm", [], "full"),
+    }
+    (failed,) = run(tmp_path, files).failed
+    assert "test_raised::test_alarm: " in failed and "node1" in failed
+
+
+@pytest.mark.parametrize(
+    ("state", "resource", "boot_id", "free"),
+    [
+        ("free", "lun/p2", "ours", False),  # as a daemon shows it that has just adopted the lease
+        ("free", "lun/p1", "ours", True),
+        ("elsewhere", "lun/p2", "theirs", True),
+        ("closing", "lun/p1", "ours", False),
+    ],
+)
+def test_a_device_is_free_when_the_kernel_and_the_store_say_so(state, resource, boot_id, free) -> None:
+    who = {
+        "boot_id": "ours",
+        "devices": [{"name": "sda2", "state": state, "resources": ["lun/p2"]}],
+        "leases": [{"resource": resource, "holder": {"boot_id": boot_id}}],
+    }
+    assert given_back(who, "/dev/sda2", ("free", "elsewhere")) is free
+
+
+def test_no_device_is_free_while_the_daemon_does_not_answer() -> None:
+    assert not given_back({}, "/dev/sda2", ("free",))
