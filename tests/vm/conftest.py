@@ -35,6 +35,7 @@ PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
 PACE = pytest.StashKey[pace.Case]()
 LAST = pytest.StashKey[pytest.Item]()  # the last case that got the pair
+CUT_SHORT = pytest.StashKey[Path]()  # the last file of which a case was left out
 UNJUDGED = pytest.StashKey[set[Path]]()
 # Without a CPU the gate refuses what it should permit, or something comes late. It never permits what it should refuse,
 # so a case that saw that has failed, however busy the machine was.
@@ -55,7 +56,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
-    config.addinivalue_line("markers", "alarming: the file makes a node raise an alarm on purpose")
+    config.addinivalue_line(
+        "markers", "disruptive: the file ends with an alarm, or a node or a daemon is off"
+    )
 
 
 @pytest.hookimpl(trylast=True)  # only the files that were chosen take turns
@@ -121,6 +124,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     unjudged = item.path in item.session.stash.get(UNJUDGED, ())
     no_time = budget.over() or (unjudged and math.isfinite(budget.until()))  # files run again in the reserve
     if named or (no_time and optional(item)):
+        item.session.stash[CUT_SHORT] = item.path
         pytest.skip(budget.NO_TIME)
     if unjudged:
         pytest.skip("a case before it in this file had no CPU, and may have left anything")
@@ -143,11 +147,15 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_alarm(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fails the last case of a file if a node has raised an alarm."""
+    """Fails the last case of a file if a daemon has raised an alarm since it started, or does not answer.
+
+    A file that was cut short is not judged: its next case might have started a daemon again.
+    """
     yield
     stash = request.session.stash
     used = PAIR in stash and stash[LAST].path == request.path
-    if used and not stash.get(SPOILT, False) and not stash[LAST].get_closest_marker("alarming"):
+    whole = not stash.get(SPOILT, False) and stash.get(CUT_SHORT, None) != request.path
+    if used and whole and not stash[LAST].get_closest_marker("disruptive"):
         assert stash[PAIR].alarms() == {}
 
 

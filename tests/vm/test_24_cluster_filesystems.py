@@ -159,7 +159,7 @@ def test_two_nodes_have_a_gfs2_on_a_volume_of_a_group(gfs2: None, story: Story, 
     assert works(two, "vgchange -qqay vg && mount -t gfs2 /dev/vg/g /run/m && cat /run/m/f") == "from node-1\n"
     works(two, "lvcreate -qy -L 8M -n own vg && mkfs.ext4 -qF /dev/vg/own && lvextend -qL +4M vg/g")
     works(one, "lvchange --refresh vg/g")
-    shared = [lease["extents"] for lease in cluster.ask(one, "who")["leases"] if lease["mode"] == "CW"]
+    shared = [lease["extents"] for lease in cluster.leases(one) if lease["mode"] == "CW"]
     assert shared == ["266240+81920 364544+8192"] * 2
     works(two, UMOUNT)
     story.refused(two, ways.RAW[0], "/dev/vg/g", "node-1")

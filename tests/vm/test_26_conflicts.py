@@ -129,3 +129,11 @@ def test_it_is_over_when_one_use_ends(twice: Twice, story: Story, cluster: Clust
         noted(cluster, node, twice.since[node.name], "conflict-over")
     story.works(one, f"/run/attempt open {twice.dev[one.name]}")
     story.refused(two, ways.MOUNTS[0], twice.dev[two.name], "node-1")
+
+
+def test_the_leases_are_given_back_when_the_last_use_ends(twice: Twice, story: Story, cluster: Cluster) -> None:
+    one, two = cluster.nodes
+    story.works(two, "umount --quiet /run/twice; umount /run/mmp")
+    story.works(one, f"umount {ways.MOUNT_POINT}")
+    cluster.wait_free(two, two.device(cluster.ext4))
+    cluster.wait_free(one, twice.dev[one.name])

@@ -11,7 +11,7 @@ from tools.lab import variants
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
-pytestmark = [pytest.mark.full, pytest.mark.alarming]
+pytestmark = [pytest.mark.full, pytest.mark.disruptive]
 PINS = "/sys/fs/bpf/enforcer"
 OPENS = {"open for writing", "open exclusively", "open for ioctls", "open, 32-bit", "open by io_uring", "swapon"}
 CREATES = {"fsconfig create", "fsconfig create exclusive", "fsmount into a namespace"}

@@ -11,7 +11,7 @@ from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
-pytestmark = [pytest.mark.full, pytest.mark.alarming]
+pytestmark = [pytest.mark.full, pytest.mark.disruptive]
 
 PINS, DAEMON = "/sys/fs/bpf/enforcer", "$(cat /run/enforcer/enforcerd.lock)"
 

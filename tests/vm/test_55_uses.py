@@ -64,7 +64,7 @@ def test_refused_mounts_of_a_claimed_device_do_not_free_its_lease(
     for _ in range(10):
         assert two.run(f"/run/attempt mount {dev} {ways.MOUNT_POINT} ext4").rc == 1, "the kernel: it is claimed"
     time.sleep(12)  # longer than a permit is kept for who does not come
-    held = {h["resource"]: h["holder"]["node"] for h in cluster.ask(one, "who")["leases"]}
+    held = {h["resource"]: h["holder"]["node"] for h in cluster.leases(one)}
     assert held == {f"{cluster.disk.wwid.replace('naa.', 'wwn-0x')}/p2": "node-2"}
     story.refused(one, ways.MOUNTS[1], story.part(one, 2), "node-2")
     story.works(two, end.format(dev=dev))

@@ -226,3 +226,8 @@ def test_a_tool_that_opens_free_devices_again_is_never_refused(
         assert counts(two, dev) == [0, 0]
         assert cluster.state_of(two, dev)["uses"] == 0
     assert not failed, f"{len(failed)} of {RUNS}:\n" + "\n".join(failed)
+
+
+def test_after_all_that_the_holder_gives_its_lease_back(held: str, story: Story, one: Node, cluster: Cluster) -> None:
+    story.works(one, f"umount {ways.MOUNT_POINT}")
+    cluster.wait_free(one, story.part(one, 2))

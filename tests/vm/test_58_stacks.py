@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -76,7 +77,7 @@ def test_a_multipath_map_takes_its_paths_without_a_lease(maps: None, cluster: Cl
     for node in cluster.nodes:
         names = [*(path[5:] for path in node.paths(cluster.twin)), _name(node)]
         for name in names:
-            state = cluster.state_of(node, name)
+            state = pace.until(30, partial(cluster.state_of, node, name), f"{node.name} does not know {name}")
             assert state["state"] in ("free", "elsewhere") and state["uses"] == 0, state
 
 
@@ -158,7 +159,7 @@ def test_a_map_that_lost_a_path_is_guarded_as_before(
     assert two.run(f"/run/attempt open {MAP}").rc == 1
     assert not cluster.twin.writes_of(two, since=mark)
     _back(story, two, cluster)
-    assert cluster.state_of(two, _name(two))["state"] == "elsewhere"
+    cluster.wait_free(two, _name(two), states=("elsewhere",))
     story.works(one, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, _name(one))
 

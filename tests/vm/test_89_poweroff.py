@@ -46,7 +46,7 @@ def test_a_daemon_that_ends_gives_back_what_was_just_unmounted(
     dev = story.part(one)
     story.works(one, f"mkfs.ext4 -qF {dev} && mount {dev} {ways.MOUNT_POINT}")
     story.works(one, f"umount {ways.MOUNT_POINT}; {END_DAEMON}")
-    assert cluster.ask(two, "who")["leases"] == []
+    assert cluster.leases(two) == []
     cluster.start_daemon(one)
     cluster.ready(one)
 

@@ -16,7 +16,7 @@ from tools.lab.promise import promise
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.always
+pytestmark = [pytest.mark.always, pytest.mark.disruptive]
 
 
 def guarantees(cluster: Cluster) -> dict[str, str]:

@@ -12,7 +12,7 @@ from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.disruptive]
 
 
 def test_watching_shows_and_refuses_nothing(story: Story, one: Node, cluster: Cluster) -> None:

@@ -95,11 +95,11 @@ def given_back(who: Mapping[str, Any], device: str, states: Sequence[str]) -> bo
     """Whether a node's answer to ``who`` shows the device in one of the states, and no lease of the node for it.
 
     The state alone does not tell. A daemon that has just started shows an unused device as free while it still has the
-    lease of the daemon before it.
+    lease of the daemon before it. An answer without the store does not tell either: it lists no lease.
     """
     found = _device_in(who, device)
     own = {lease["resource"] for lease in who.get("leases", []) if lease["holder"]["boot_id"] == who["boot_id"]}
-    return found.get("state") in states and own.isdisjoint(found["resources"])
+    return found.get("state") in states and not who["trouble"] and own.isdisjoint(found["resources"])
 
 
 class Cluster:
@@ -153,15 +153,18 @@ class Cluster:
             if self._state is not None and (self._save or self._state.whole):
                 self._go_on(self._state)
             else:
-                with alone():
-                    self._say_boot()
-                    self.lab.start()
-                    self._begin()
-                    self._meet()
+                self._boot()
         except BaseException:
             self.lab.stop()
             raise
         return self
+
+    def _boot(self) -> None:
+        with alone():
+            self._say_boot()
+            self.lab.start()
+            self._begin()
+            self._meet()
 
     def _say_boot(self) -> None:
         self.lab.say(f"{len(self.nodes)} nodes boot and start their daemons, about {pace.here(45)}")
@@ -223,19 +226,15 @@ class Cluster:
     def anew(self) -> None:
         """Nothing is left of what was done in the nodes, to the disks and in the store. Raises CommandFailed, LostVM.
 
-        With ``LAB_BOOT`` only the nodes begin anew, by a boot.
+        With ``LAB_BOOT`` the nodes boot.
         """
         for node in self.nodes:
             node.kill()
+        self.lab.clear()
         if self._state is not None:
-            self.lab.clear()
             self._go_on(self._state)
-            return
-        for node in self.nodes:
-            node.start(wait=False)
-        for node in self.nodes:
-            node.wait_up()
-        self._begin()
+        else:
+            self._boot()
 
     def furnish(self, node: Node) -> Spawned:
         """Give a node that has booted all it needs, and start keeper and daemon; returns the daemon at once."""
@@ -301,12 +300,15 @@ class Cluster:
         return found
 
     def alarms(self) -> dict[str, dict[str, Any]]:
-        """The status of each daemon that runs and has raised an alarm, has dropped an event, or has become strict."""
-        found = {node.name: self.ask(node, "status") for node in self.nodes if node.alive}
+        """The status of each node that has raised an alarm, has dropped an event, or has become strict.
+
+        A node that is off, or whose daemon does not answer, is named with an empty status.
+        """
+        found = {node.name: self.ask(node, "status") if node.alive else {} for node in self.nodes}
         return {
             name: status
             for name, status in found.items()
-            if status and (status["counters"]["alarms"] or status["kernel"]["drops"] or status["kernel"]["strict"])
+            if not status or status["counters"]["alarms"] or status["kernel"]["drops"] or status["kernel"]["strict"]
         }
 
     def selftest(self, node: Node) -> tuple[int, dict[str, Any]]:
@@ -346,6 +348,15 @@ class Cluster:
             told = "\n".join(json.dumps(record) for record in found)
             raise NotOneRecord(f"{node.name}: {len(found)} records since {since_ns} ns, not one:\n{told}")
         return found[0]
+
+    def leases(self, node: Node) -> list[dict[str, Any]]:
+        """All leases in the store, as a node reads them. Raises TooLate if the store does not answer it."""
+        limit = pace.Limit(30)
+        while (who := self.ask(node, "who")).get("trouble", "no answer"):
+            if limit.over():
+                raise pace.TooLate(f"{node.name} cannot read the leases: {who.get('trouble') or who}")
+            time.sleep(0.3)
+        return list(who["leases"])
 
     def state_of(self, node: Node, device: str) -> dict[str, Any]:
         """What ``who`` says of one device of a node."""

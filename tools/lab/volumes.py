@@ -93,7 +93,7 @@ class Group:
 
     def leases(self, node: Node | None = None) -> list[dict[str, Any]]:
         """All that the store has."""
-        return list(self.cluster.ask(node or self.cluster.nodes[0], "who")["leases"])
+        return self.cluster.leases(node or self.cluster.nodes[0])
 
     def wait_free(self) -> None:
         pace.until(30, lambda: not self.leases(), "leases are left")

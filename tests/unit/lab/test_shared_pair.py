@@ -57,9 +57,11 @@ def test_only_cases_of_one_file_and_those_before_the_story_share_the_pair(tmp_pa
 
 
 @pytest.mark.thorough
-def test_an_alarm_fails_its_file_unless_it_is_meant(tmp_path: Path) -> None:
+def test_an_alarm_fails_its_file_unless_it_is_meant_or_the_file_was_cut_short(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("PYTEST_ADDOPTS", "--no-time-for=tests.vm.test_cut::test_a")
     files = {
-        "meant": case("alarm", [], "full alarming"),
+        "cut": case("alarm", [], "full") + case("a", ["alarm"], "full"),
+        "meant": case("alarm", [], "full disruptive"),
         "quiet": case("a", [], "full"),
         "raised": case("alarm", [], "full"),
     }
@@ -79,10 +81,12 @@ def test_an_alarm_fails_its_file_unless_it_is_meant(tmp_path: Path) -> None:
 def test_a_device_is_free_when_the_kernel_and_the_store_say_so(state, resource, boot_id, free) -> None:
     who = {
         "boot_id": "ours",
+        "trouble": "",
         "devices": [{"name": "sda2", "state": state, "resources": ["lun/p2"]}],
         "leases": [{"resource": resource, "holder": {"boot_id": boot_id}}],
     }
     assert given_back(who, "/dev/sda2", ("free", "elsewhere")) is free
+    assert not given_back({**who, "leases": [], "trouble": "no quorum"}, "/dev/sda2", ("free", "elsewhere"))
 
 
 def test_no_device_is_free_while_the_daemon_does_not_answer() -> None:
