@@ -56,9 +56,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
     config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
     config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
-    config.addinivalue_line(
-        "markers", "disruptive: the file ends with an alarm, or a node or a daemon is off"
-    )
+    config.addinivalue_line("markers", "disruptive: the file ends with an alarm, or a node or a daemon is off")
 
 
 @pytest.hookimpl(trylast=True)  # only the files that were chosen take turns
