@@ -86,7 +86,7 @@ def optional(item: pytest.Item) -> bool:
 def shares_the_pair(before: pytest.Item, after: pytest.Item) -> bool:
     """Whether a case finds the nodes as the case before it left them.
 
-    Cases that are not marked ``full`` do so across files, which saves time. Their order never changes.
+    Cases that are not marked ``full`` do so across files, which saves time. CI does not rotate them.
     """
     full = before.get_closest_marker("full") or after.get_closest_marker("full")
     return before.path == after.path or not (full or before.path.stem == STORY)
