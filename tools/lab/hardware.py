@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tools.lab import clock
 from tools.lab.channel import Message
 from tools.lab.disk import SharedDisk
 from tools.lab.kernels import Kernel
@@ -65,7 +66,8 @@ class Hardware:
         addresses = ",".join(f"eth{index}:{net.address}" for index, net in enumerate(self.networks))
         reached = [guest.partition(":")[0] for net in self.networks for guest, _ in net.forwards]
         arp = ",".join(f"{guest}-{hardware_address(guest)}" for guest in reached)
-        line = f"{COMMAND_LINE} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
+        khz = clock.COUNTED_KHZ if "-icount" in self.qemu else clock.tsc_khz()
+        line = f"{COMMAND_LINE} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
         command = ["qemu-system-x86_64", "-name", self.name, "-nodefaults", "-no-user-config", "-no-reboot"]
         command += ["-machine", "q35,sata=off,smbus=off,usb=off", "-accel", self.accel]
         command += ["-cpu", "host" if self.accel.startswith("kvm") else CPU]
