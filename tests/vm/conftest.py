@@ -1,23 +1,18 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One pair of nodes for all cases of one kernel series: ``pytest tests/vm --kernel 6.18``.
+"""The cases in virtual machines, one folder for each area: ``pytest tests/vm/gate --kernel 6.18``.
 
-What is marked ``full`` belongs to the whole suite of a kernel. The rest is the story, with the refusals and permits
-that say most; it also runs alone. The files run in the order of their names, unless the time has an end: see
-``in_turn``. With ``-n N`` each of N processes has a pair of its own.
-
-The pair goes back to its saved state after a test that failed, and between two files (see ``shares_the_pair``). So no
-result depends on the order of the files.
+A case that uses the fixture ``cluster`` runs on one shared pair of nodes. Any other case boots machines of its own, and
+the pair is off meanwhile. The pair goes back to its saved state after a test that failed, and between two files (see
+``shares_the_pair``).
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
-from tools import budget
 from tools.at_end import pytest_sessionfinish as pytest_sessionfinish
 from tools.at_end import pytest_terminal_summary as pytest_terminal_summary
 from tools.at_end import pytest_testnodedown as pytest_testnodedown
@@ -28,68 +23,56 @@ from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
 from tools.lab.volumes import Group, volume_group
-from tools.suites import STARVED
-from tools.tiers import MAIN
+from tools.suites import STARVED, UNJUDGED
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
 PACE = pytest.StashKey[pace.Case]()
 LAST = pytest.StashKey[pytest.Item]()  # the last case that got the pair
-CUT_SHORT = pytest.StashKey[Path]()  # the last file of which a case was left out
-UNJUDGED = pytest.StashKey[set[Path]]()
+STARVED_FILES = pytest.StashKey[set[Path]]()
 # Without a CPU the gate refuses what it should permit, or something comes late. It never permits what it should refuse,
 # so a case that saw that has failed, however busy the machine was.
 LATE = (RefusedOrLate, NotFree, pace.TooLate)
-STORY = "test_90_story"  # each of its cases builds on those before it
+# The files with quick cases, in the order in which they share the pair. The story is last: it switches a node off.
+SHARED = ("test_permitted", "test_selftest", "test_refused", "test_sets", "test_races", "test_story")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--kernel", default="6.12", help="series of the guests' kernel: 6.12, 6.18, newest")
     parser.addoption("--no-save", action="store_true", help="if the pair has to boot, do not save it for later runs")
-    parser.addoption("--no-time-for", action="append", default=[], help="leave out this case, named as in JUnit")
+    parser.addoption("--machines", choices=("pair", "own"), help="only the cases on the shared pair, or the others")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "full: runs in the whole suite of a kernel only")
-    config.addinivalue_line("markers", "thorough: takes long, so make test leaves it out, and CI if time is short")
-    config.addinivalue_line("markers", "always: unless it is marked full too, CI runs it on each kernel, however late")
-    config.addinivalue_line("markers", "debian: boots a whole Debian, or a whole cluster: before a release")
-    config.addinivalue_line("markers", "long: the same case with many rounds: before a release")
-    config.addinivalue_line("markers", "own_lab: boots machines of its own: the suite labs")
+    config.addinivalue_line("markers", "quick: runs in make test, and in CI")
+    config.addinivalue_line("markers", "ci: runs in make test ALL=1")
+    config.addinivalue_line("markers", "soak: a case with many rounds, for make soak only")
     config.addinivalue_line("markers", "disruptive: the file ends with an alarm, or a node or a daemon is off")
 
 
-@pytest.hookimpl(trylast=True)  # only the files that were chosen take turns
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in items:  # what waits has limits of its own, which follow the machine
-        most_s = 7200 if item.get_closest_marker("long") else 1800
-        item.add_marker(pytest.mark.timeout(most_s))
-    if math.isfinite(budget.until()):
-        items[:] = in_turn(items)
+def on_the_pair(item: pytest.Item) -> bool:
+    return "cluster" in getattr(item, "fixturenames", ())
 
 
-def in_turn(items: list[pytest.Item]) -> list[pytest.Item]:
-    """The story and what is not marked ``full`` come first. The other files follow, from a random one on."""
-    first = [item for item in items if item.path.stem == STORY or not item.get_closest_marker("full")]
-    rest = [item for item in items if item not in first]
-    files = budget.in_turn(list(dict.fromkeys(item.path for item in rest)))
-    return first + sorted(rest, key=lambda item: files.index(item.path))
-
-
-def optional(item: pytest.Item) -> bool:
-    """Whether a case is left out when the time is over."""
-    marks = {mark.name for mark in item.iter_markers()}
-    slow_or_repeated = "thorough" in marks or item.config.getoption("--kernel") != MAIN
-    return "full" in marks or (slow_or_repeated and "always" not in marks)
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    for item in items:
+        if item.get_closest_marker("quick"):
+            item.add_marker(pytest.mark.ci)
+        most_s = 7200 if item.get_closest_marker("soak") else 1800
+        item.add_marker(pytest.mark.timeout(most_s))  # what waits has limits of its own, which follow the machine
+    yield
+    if machines := config.getoption("--machines"):
+        others = [item for item in items if on_the_pair(item) != (machines == "pair")]
+        config.hook.pytest_deselected(items=others)
+        items[:] = [item for item in items if item not in others]
+    items.sort(key=lambda item: SHARED.index(item.path.stem) if item.path.stem in SHARED else len(SHARED))
 
 
 def shares_the_pair(before: pytest.Item, after: pytest.Item) -> bool:
-    """Whether a case finds the nodes as the case before it left them.
-
-    Cases that are not marked ``full`` do so across files, which saves time. CI does not rotate them.
-    """
-    full = before.get_closest_marker("full") or after.get_closest_marker("full")
-    return before.path == after.path or not (full or before.path.stem == STORY)
+    """Whether a case finds the nodes as the case before it left them. Quick cases do so across files, to save time."""
+    quick = all(item.get_closest_marker("quick") for item in (before, after))
+    return before.path == after.path or (quick and not before.get_closest_marker("disruptive"))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -98,41 +81,37 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     if call.excinfo is not None and isinstance(call.excinfo.value, LATE) and item.stash[PACE].starved():
         item.user_properties.append((STARVED, ""))  # tools/schedule.py runs its file once more, alone
-        item.session.stash.setdefault(UNJUDGED, set()).add(item.path)
+        item.session.stash.setdefault(STARVED_FILES, set()).add(item.path)
     report = yield
-    if report.failed and "cluster" in getattr(item, "fixturenames", ()):
+    if report.failed and on_the_pair(item):
         item.session.stash[SPOILT] = True
     return report
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, None, None]:
-    """A case that was well but for what it could not judge says so, and counts neither as passed nor as failed."""
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Note a promised time that a busy machine could not judge. The summary names the case."""
     pace.undecided()
     yield
     if unknown := pace.undecided():
-        pytest.skip(unknown)
+        item.user_properties.append((UNJUDGED, unknown))
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Before the fixtures of a module, which find the nodes as they are."""
     item.stash[PACE] = pace.Case()
-    named = f"tests.vm.{item.path.stem}::{item.name}" in item.config.getoption("--no-time-for")
-    unjudged = item.path in item.session.stash.get(UNJUDGED, ())
-    no_time = budget.over() or (unjudged and math.isfinite(budget.until()))  # files run again in the reserve
-    if named or (no_time and optional(item)):
-        item.session.stash[CUT_SHORT] = item.path
-        pytest.skip(budget.NO_TIME)
-    if unjudged:
-        pytest.skip("a case before it in this file had no CPU, and may have left anything")
-    if "cluster" not in getattr(item, "fixturenames", ()):
-        return
     stash = item.session.stash
-    last, stash[LAST] = stash.get(LAST, item), item
-    if PAIR in stash and (stash.get(SPOILT, False) or not shares_the_pair(last, item)):
-        stash[SPOILT] = False
-        stash[PAIR].anew()
+    if item.path in stash.get(STARVED_FILES, ()):
+        pytest.skip("a case before it in this file had no CPU, and may have left anything")
+    if on_the_pair(item):
+        last, stash[LAST] = stash.get(LAST, item), item
+        if PAIR in stash and (stash.get(SPOILT, False) or not shares_the_pair(last, item)):
+            stash[SPOILT] = False
+            stash[PAIR].anew()
+    elif PAIR in stash:
+        stash[SPOILT] = True
+        stash[PAIR].switch_off()
 
 
 @pytest.fixture(scope="session")
@@ -145,15 +124,11 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_alarm(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fails the last case of a file if a daemon has raised an alarm since it started, or does not answer.
-
-    A file that was cut short is not judged: its next case might have started a daemon again.
-    """
+    """Fails the last case of a file if a daemon has raised an alarm since it started, or does not answer."""
     yield
     stash = request.session.stash
     used = PAIR in stash and stash[LAST].path == request.path
-    whole = not stash.get(SPOILT, False) and stash.get(CUT_SHORT, None) != request.path
-    if used and whole and not stash[LAST].get_closest_marker("disruptive"):
+    if used and not stash.get(SPOILT, False) and not stash[LAST].get_closest_marker("disruptive"):
         assert stash[PAIR].alarms() == {}
 
 
@@ -181,18 +156,10 @@ def vg(cluster: Cluster) -> Iterator[Group]:
 
 
 @pytest.fixture
-def promising(cluster: Cluster, one: Node) -> Iterator[Node]:
-    """node-1, which promises a cut; afterwards it boots again, and promises nothing."""
+def promising(cluster: Cluster, one: Node) -> Node:
+    """node-1, which promises a cut until the end of the file."""
     promise(one, cluster)
-    yield one
-    one.link(True)
-    if one.alive:
-        one.power_off()
-    one.start()
-    cluster.configure(one)
-    ways.bring(one, ways.build(cluster.lab.workdir))
-    cluster.start(one)
-    cluster.ready(one)
+    return one
 
 
 @pytest.fixture(scope="module")

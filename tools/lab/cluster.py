@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Any
 
 from enforcer.model.places import CONTROL_SOCKET
-from tools.lab import pace, ways
+from tools.lab import clock, pace, ways
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT as CHECKOUT
 from tools.lab.images import digest
@@ -177,7 +177,8 @@ class Cluster:
             for d in self.lab.disks
         ]
         source = Path(inspect.getfile(type(self))).read_bytes()  # a kind of its own may furnish its nodes otherwise
-        return digest([nodes, disks, self.store, self.policy, self.ttl_s, len(self.lab.etcd_urls), source])
+        rate = round(clock.tsc_khz() / 7000)  # a guest keeps the rate of its boot; no usual one lies near a half
+        return digest([nodes, disks, self.store, self.policy, self.ttl_s, len(self.lab.etcd_urls), source, rate])
 
     def _go_on(self, state: SavedState) -> None:
         """From the state in which such nodes were saved when they were ready; the first lab of a kind makes it."""
@@ -223,13 +224,17 @@ class Cluster:
             self.ready(node, daemon=daemon)
             self.lab.say(f"node {number}: the daemons are ready")
 
+    def switch_off(self) -> None:
+        """Pull the plugs of all machines; ``anew`` brings them back."""
+        for node in self.lab.nodes:
+            node.kill()
+
     def anew(self) -> None:
         """Nothing is left of what was done in the nodes, to the disks and in the store. Raises CommandFailed, LostVM.
 
         With ``LAB_BOOT`` the nodes boot.
         """
-        for node in self.nodes:
-            node.kill()
+        self.switch_off()
         self.lab.clear()
         if self._state is not None:
             self._go_on(self._state)

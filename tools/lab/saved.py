@@ -30,6 +30,7 @@ from tools.lab.kernels import cache_dir
 from tools.lab.vm import Node
 
 WHOLE = "whole"  # the file that is written last; it holds what the lab has to know
+KEPT = 5  # states beside a new one: CI uses a pair for each kernel, one for chaos, and the SAN
 UNTHROTTLED = {"max-bandwidth": 1 << 40}  # bytes a second; QEMU's default is 128 MiB
 
 
@@ -113,7 +114,7 @@ class SavedState:
                 shutil.rmtree(place, ignore_errors=True)
         self.place.mkdir(parents=True)
         wholes = sorted(self.place.parent.glob(f"*/{WHOLE}"), key=lambda path: path.stat().st_mtime_ns)
-        for whole in wholes[: -images.KEPT]:
+        for whole in wholes[:-KEPT]:
             with whole.open("rb") as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

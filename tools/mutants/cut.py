@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant, steps
 
-STORY = "tests/vm/test_90_story.py"
+STORY = "tests/vm/story/test_story.py"
 
 MUTANTS = (
     Mutant(
@@ -14,7 +14,7 @@ MUTANTS = (
         "enforcer/revoker/cut.py",
         "        disk.cut()\n        waiting = frozenset(COUNTS)\n",
         "        return\n        waiting = frozenset(COUNTS)\n",
-        "tests/vm/test_89_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
+        "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
     ),
     Mutant(
         "cut-of-what-is-mounted",
@@ -26,7 +26,7 @@ MUTANTS = (
         '            self.__dict__["found"] = {name for p in self._promises if p.dev in devs for name in p.lowest}\n'
         '        disks = [disk for disk in disks if disk.name in self.__dict__["found"]]\n'
         "        first = [disk.name for disk in disks if disk.name not in self._cut]\n",
-        "tests/vm/test_89_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
+        "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
     ),
     Mutant(
         "taker-waits-too-long",
@@ -52,7 +52,7 @@ MUTANTS = (
         "enforcer/cluster/claims.py",
         "            if guarantee in SELF_FENCING:\n",
         "            if guarantee in SELF_FENCING or guarantee is Guarantee.NONE:\n",
-        "tests/vm/test_87_reservation.py::"
+        "tests/vm/fencing/test_reservation.py::"
         "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
     ),
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant
 
-VM = "tests/vm/test_24_cluster_filesystems.py"
+VM = "tests/vm/disks/test_cluster_filesystems.py"
 
 MUTANTS = (
     Mutant(

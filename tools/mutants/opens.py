@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant
 
-OPENS, ENDS = "tests/vm/test_65_kernel_opens.py", "tests/vm/test_56_ends.py"
-LOOPS = "tests/vm/test_57_loop_devices.py"
+OPENS, ENDS = "tests/vm/gate/test_kernel_opens.py", "tests/vm/uses/test_ends.py"
+LOOPS = "tests/vm/gate/test_loop_devices.py"
 
 MUTANTS = (
     Mutant(
@@ -55,6 +55,6 @@ MUTANTS = (
         "enforcer/kernel/program.py",
         '    with pinned.opened(pins / "maps") as old:\n',
         '    remove_pins(pins)\n    with pinned.opened(pins / "maps") as old:\n',
-        "tests/vm/test_48_upgrade.py::test_the_programs_of_the_released_version_are_taken_over",
+        "tests/vm/operations/test_upgrade.py::test_the_programs_of_the_released_version_are_taken_over",
     ),
 )

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant, steps
 
-PERMITTED, REFUSED = "tests/vm/test_10_permitted.py", "tests/vm/test_20_refused.py"
-WAITING, DEAD = "tests/vm/test_30_waiting.py", "tests/vm/test_40_dead_daemon.py"
-SETS, RACES, STORY = "tests/vm/test_50_sets.py", "tests/vm/test_60_races.py", "tests/vm/test_90_story.py"
+PERMITTED, REFUSED = "tests/vm/story/test_permitted.py", "tests/vm/story/test_refused.py"
+WAITING, DEAD = "tests/vm/gate/test_waiting.py", "tests/vm/failures/test_dead_daemon.py"
+SETS, RACES, STORY = "tests/vm/disks/test_sets.py", "tests/vm/gate/test_races.py", "tests/vm/story/test_story.py"
 EVERY_WAY = "test_every_way_of_the_second_node_is_refused_and_the_storage_saw_no_write"
 DIRTY = f"{STORY}::test_a_dirty_journal_is_not_replayed"
 TO_REFUSALS = steps(STORY, "test_the_first_node_mounts", EVERY_WAY)
@@ -304,7 +304,7 @@ WITNESS = (
         "        entry = audit_record.build(self._origin, intent, verdict)\n",
         '        if intent.caller.syscall == "fsconfig":\n            return None\n'
         "        entry = audit_record.build(self._origin, intent, verdict)\n",
-        "tests/vm/test_88_witness.py::test_they_agree",
+        "tests/vm/gate/test_witness.py::test_they_agree",
     ),
 )
 

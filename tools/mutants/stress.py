@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant
 
-USES, STACKS, SETS = "tests/vm/test_55_uses.py", "tests/vm/test_58_stacks.py", "tests/vm/test_50_sets.py"
-REOPEN = "tests/vm/test_56_reopen.py"
-OUTAGES, SIGNALS = "tests/vm/test_42_outages.py", "tests/vm/test_70_signals.py"
-SOURCES, NAMES = "tests/vm/test_64_sources.py", "tests/vm/test_66_names.py"
-FIGURES = "tests/vm/test_85_figures.py"
+USES, STACKS, SETS = "tests/vm/uses/test_uses.py", "tests/vm/disks/test_stacks.py", "tests/vm/disks/test_sets.py"
+REOPEN = "tests/vm/uses/test_reopen.py"
+OUTAGES, SIGNALS = "tests/vm/failures/test_outages.py", "tests/vm/gate/test_signals.py"
+SOURCES, NAMES = "tests/vm/gate/test_sources.py", "tests/vm/gate/test_names.py"
+FIGURES = "tests/vm/operations/test_figures.py"
 
 STORAGE_MUTANTS = (
     Mutant(
@@ -116,7 +116,7 @@ STORAGE_MUTANTS = (
         "enforcer/workflow/leasing/leases.py",
         "if stale and not in_use else None",
         "if stale and in_use else None",
-        "tests/vm/test_22_vetoes.py::test_a_stranger_on_the_disk_is_refused_by_name",
+        "tests/vm/disks/test_vetoes.py::test_a_stranger_on_the_disk_is_refused_by_name",
     ),
 )
 
@@ -184,7 +184,7 @@ NAME_MUTANTS = (
     ),
 )
 
-ETCD = "tests/vm/test_80_etcd.py"
+ETCD = "tests/vm/failures/test_etcd.py"
 
 ETCD_MUTANTS = (
     Mutant(

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from tools.mutants.row import Mutant
 
-SIDE, LVM, GUEST = (f"tests/vm/test_{name}.py" for name in ("14_volumes", "61_volumes", "62_migration"))
+SIDE, LVM, GUEST = (f"tests/vm/volumes/test_{name}.py" for name in ("side_by_side", "volumes", "migration"))
 
 MUTANTS = (
     Mutant(

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The watchdog bites before the node's last moment, whatever becomes of the keeper, and spares a node that holds
-nothing. A clock that the tests turn; a real device is in tests/vm/test_44_watchdog.py."""
+nothing. A clock that the tests turn; a real device is in tests/vm/fencing/test_watchdog.py."""
 
 from __future__ import annotations
 

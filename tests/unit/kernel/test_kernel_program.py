@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Pins that cannot be taken over. tests/vm/test_48_upgrade.py has those that can."""
+"""Pins that cannot be taken over. tests/vm/operations/test_upgrade.py has those that can."""
 
 from __future__ import annotations
 

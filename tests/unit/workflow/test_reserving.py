@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Whoever stops at whatever point, and goes on at whatever point: after the successor's first write the storage takes
 none of the predecessor's. Two nodes, one store and one storage are played in every order of steps in which they change
-places a few times; that the storage is as it is taken for here is in tests/vm/test_87_reservation.py."""
+places a few times; that the storage is as it is taken for here is in tests/vm/fencing/test_reservation.py."""
 
 from __future__ import annotations
 

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The life of the Debian package on a Debian 13 with systemd. The cases run in their order on one machine."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from tools.lab import pace, packaged, server
+from tools.lab.packaged import FSTAB, UNITS, Site
+from tools.lab.vm import CommandFailed
+
+WRITE = "mountpoint /srv/db && echo x > /srv/db/f && sync /srv/db/f"
+
+
+@pytest.fixture(scope="module")
+def site(request: pytest.FixtureRequest) -> Iterator[Site]:
+    with packaged.site("trixie", request.config.getoption("--kernel")) as made:
+        yield made
+
+
+def shown(site: Site, unit: str, what: str) -> str:
+    return site.sh(f"systemctl show --value -p {what} {unit}")
+
+
+def test_installing_starts_nothing_and_refuses_nothing(site: Site) -> None:
+    assert "nothing is enforced yet" in site.install()
+    assert not site.refuses() and shown(site, "enforcerd", "ActiveState") == "inactive"
+    site.configure()
+    site.sh("getent group enforcer && enforcer doctor --strict")
+
+
+def test_after_a_reboot_fstab_is_mounted_under_a_lease_and_the_other_lun_is_refused(site: Site) -> None:
+    site.node.put("/etc/fstab", FSTAB)
+    site.sh(f"systemctl --no-reload enable {UNITS}")
+    site.node.reboot(600)
+    site.sh(WRITE)
+    assert len(site.leases()) == 1 and site.refuses()
+    gate, local = (int(shown(site, unit, "ActiveEnterTimestampMonotonic")) for unit in ("enforcerd", "local-fs.target"))
+    assert 0 < gate <= local and "ordering cycle" not in site.sh("journalctl -b _PID=1")
+    print(site.sh("COLUMNS=80 enforcer selftest"))
+
+
+def test_a_stop_and_a_crash_leave_the_mount_and_the_refusals(site: Site) -> None:
+    before = site.leases()
+    site.sh(f"systemctl stop enforcerd && {WRITE}")
+    assert site.refuses()
+    site.sh("systemctl start enforcerd && systemctl kill --kill-whom=main -s KILL enforcerd")
+    assert site.refuses()
+    pace.until(
+        180,
+        lambda: shown(site, "enforcerd", "ActiveState,NRestarts").split() in (["active", "1"], ["1", "active"]),
+        "it stays down",
+        every_s=3,
+    )
+    site.sh(WRITE)
+    assert site.leases() == before
+
+
+def test_an_upgrade_replaces_daemons_and_programs_and_keeps_the_lease(site: Site) -> None:
+    before, pids = site.leases(), set(shown(site, UNITS, "MainPID").split())
+    assert "did not start" not in site.install(later=1)
+    assert pids & set(shown(site, UNITS, "MainPID").split()) == {"0"}
+    assert "have taken over" in site.sh("journalctl -b -u enforcerd")
+    site.sh(WRITE)
+    assert site.leases() == before and site.refuses()
+
+
+def test_it_is_not_removed_while_a_lease_is_in_use(site: Site) -> None:
+    assert "enforcer drain" in site.sh("! dpkg -r mount-enforcer")
+    site.sh(f"systemctl is-active enforcerd && {WRITE}")
+
+
+def test_a_planned_reboot_gives_the_lease_back_and_enforcer_off_loads_nothing(site: Site) -> None:
+    site.node.spawn("systemctl reboot")
+    site.node.wait_gone(300)
+    assert site.leases() == []
+    site.node.append = "enforcer=off"
+    site.node.start(timeout_s=600)
+    site.sh(f"{WRITE} && test ! -e /sys/fs/bpf/enforcer && ! pgrep -f '[e]nforcer[.]'")
+    assert site.leases() == [] and not site.refuses()
+    assert "timed out" not in site.sh("journalctl -b -1 _PID=1")
+
+
+def test_with_a_mistake_in_the_policy_the_node_boots_and_the_daemon_says_so_once(site: Site) -> None:
+    site.node.put("/etc/enforcer/policy.d/20-wrong.toml", "[[rule]\n")
+    site.node.append = ""
+    with pytest.raises(CommandFailed, match="enforcerd"):  # the lab names the units that have failed
+        site.node.reboot(600)
+    assert site.sh("journalctl -b -u enforcerd").count("20-wrong.toml:1") == 1
+    site.sh("! mountpoint /srv/db && rm /etc/enforcer/policy.d/20-wrong.toml")
+
+
+def test_without_its_modules_it_says_so_once_and_stays_down(site: Site) -> None:
+    modules = "/usr/lib/python3/dist-packages/enforcer"
+    site.sh(f"mv {modules} {modules}-away && ! systemctl start enforcerd")
+    time.sleep(5)
+    assert shown(site, "enforcerd", "ActiveState") == "failed"
+    assert site.sh("journalctl -b -u enforcerd").count("No module named") == 1
+    site.sh(f"mv {modules}-away {modules} && systemctl start enforcerd")
+
+
+def test_removing_ends_enforcement_and_purging_leaves_only_the_policy(site: Site) -> None:
+    assert site.refuses()
+    assert "/etc/fstab:1 requires" in site.sh("dpkg -r mount-enforcer")
+    assert not site.refuses()
+    site.sh(
+        "! pgrep -f '[e]nforcer[.][a-z]*[.]main' && test -s /var/log/enforcer/audit.jsonl && dpkg -P mount-enforcer"
+    )
+    left = site.sh("find /etc /usr /var /sys/fs/bpf -xdev -path '*enforcer*' ! -type d ! -name lab.conf")
+    assert left == "/etc/enforcer/policy.d/10-site.toml"
+
+
+def test_the_wheel_enforces_after_setup(site: Site) -> None:
+    wheel = server.bring_own_wheel(site.node)
+    pip = "/opt/e/bin/python $(ls /usr/share/python-wheels/pip-*)/pip"
+    site.sh(f"python3 -m venv --without-pip /opt/e && {pip} install --no-compile {wheel} && /opt/e/bin/enforcer setup")
+    site.configure()
+    site.sh(f"systemctl start enforcerd && systemctl start /srv/db && {WRITE}")
+    assert site.refuses() and len(site.leases()) == 1
