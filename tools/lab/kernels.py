@@ -41,6 +41,7 @@ PLAIN = (
     "drivers/char",
     "drivers/md",
     "drivers/net",
+    "drivers/nvme",
     "drivers/scsi",
     "drivers/target",
     "drivers/virtio",

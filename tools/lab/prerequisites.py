@@ -87,6 +87,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "sg3-utils",
     "systemd",
 )
+SAN = ("dmsetup", "kpartx", "lvm2", "multipath-tools", "nvme-cli", "open-iscsi", "sg3-utils", "udev")  # for its nodes
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
 PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
 SETS = {
@@ -94,6 +95,7 @@ SETS = {
     "story": STORY,
     "stores": STORES,
     "clusters": CLUSTERS,
+    "san": SAN,
     "screens": SCREENS,
     "packaging": PACKAGING,
     "rpm": ("rpm",),
