@@ -10,6 +10,8 @@ OBJECT := enforcer/kernel/enforcer.bpf.o
 DESTDIR :=
 PREFIX := /opt/mount-enforcer
 SERIES := 6.12 6.18 newest
+AREAS := $(sort $(patsubst tests/vm/%/,%,$(dir $(wildcard tests/vm/*/test_*.py))))
+BEGAN := $(shell date +%s)
 EVERYTHING := $(filter-out 0 no,$(ALL))
 FLEETS := $(filter-out 0 no,$(FLEET))
 
@@ -25,16 +27,16 @@ unit: packages-build tested ## Quick tests that need no root, no emulator, no se
 
 test: root tested ## Lint, unit tests, real lease stores, one pair of virtual machines; ALL=1 for what CI runs
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(EVERYTHING),,build story stores)
-	@exec $(VENV)/bin/python -m tools.test $(if $(EVERYTHING),all,quick)
+	@exec $(VENV)/bin/python -m tools.test $(if $(EVERYTHING),all --spent $$(($$(date +%s) - $(BEGAN))),quick)
 
-soak: root packages-all tested ## Every case on every kernel, long chaos: before a release
+soak: root packages-all tested ## Every case on every kernel, long chaos: before a release; goes on where it was stopped
 	@exec $(VENV)/bin/python -m tools.test soak
 
 lint: packages-build tested ## ruff, mypy, clang -Werror
 	@exec $(VENV)/bin/python -m tools.test lint
 
-vm: series root packages-all tested ## Tests in virtual machines; KERNEL=6.12 for one series
-	@exec $(VENV)/bin/python -m tools.test $(if $(KERNEL),vm-$(KERNEL),vm)
+vm: series areas root packages-all tested ## Tests in virtual machines; AREA=NAME for one folder of tests/vm, KERNEL=6.12 for one series
+	@exec $(VENV)/bin/python -m tools.test $(or $(addprefix vm-$(or $(KERNEL),$(firstword $(SERIES)))-,$(AREA)),$(addprefix vm-,$(KERNEL)),vm)
 
 model: packages-build tested ## Every order of events for two nodes, one store and one disk; BREAK=NAME without an assumption
 	@exec $(VENV)/bin/python -m tools.model $(if $(BREAK),--break $(BREAK))
@@ -83,6 +85,10 @@ series:
 	@[ -z '$(filter-out $(SERIES),$(KERNEL))$(word 2,$(KERNEL))' ] || { \
 	  echo "make vm: no kernel series '$(KERNEL)': KERNEL= is one of $(SERIES), or left out for all of them" >&2; exit 2; }
 
+areas:
+	@[ -z '$(filter-out $(AREAS),$(AREA))' ] || { \
+	  echo "make vm: no area '$(filter-out $(AREAS),$(AREA))': AREA= is one or more of $(AREAS)" >&2; exit 2; }
+
 root:
 	@[ "$$(id -u)" = 0 ] || { echo "make $(MAKECMDGOALS): run it as root, it installs packages and uses virtual machines" >&2; exit 4; }
 
@@ -120,5 +126,5 @@ $(OBJECT): $(wildcard bpf/*.c bpf/*.h) tools/bpf.py
 	@echo "bpf: compiling $@"
 	@$(PYTHON) tools/bpf.py $@
 
-.PHONY: run unit test soak lint vm model mutants chaos bench build deb rpm install clean help ready tested series root python \
-  packages-build packages-all
+.PHONY: run unit test soak lint vm model mutants chaos bench build deb rpm install clean help ready tested series areas root \
+  python packages-build packages-all

@@ -24,8 +24,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tools.budget import UNTIL
-
 ROOT = Path(__file__).resolve().parent.parent
 PATIENCE_S = 60.0  # a suite that was interrupted powers its virtual machines off first
 AGAIN_S = 2.0  # until a child without virtual machines is told once more: the code under test may catch Ctrl-C
@@ -129,20 +127,18 @@ class Terminal:
     children: Children = field(default_factory=Children)
     label: str = ""
     abrupt: bool = False  # the child has nothing to switch off: Ctrl-C is repeated, and its last words are not shown
-    until: float | None = None  # seconds since the epoch after which the suite leaves its optional cases out
 
     def say(self, text: str) -> None:
         """One line, written at once: another suite writes too."""
-        sys.stdout.write(f"{self.label:<10}| {text}\n" if self.label else f"{text}\n")
+        sys.stdout.write(f"{self.label:<13}| {text}\n" if self.label else f"{text}\n")
         sys.stdout.flush()
 
     def run(self, arguments: Sequence[str]) -> int:
         """Run this Python with ``arguments``; returns its exit code. Raises Interrupted."""
         command = [sys.executable, *arguments]
-        limit = {} if self.until is None else {UNTIL: str(self.until)}
         with (
             own_caches() as place,
-            self.children.one(command, environment(place) | limit, heard=bool(self.label), abrupt=self.abrupt) as child,
+            self.children.one(command, environment(place), heard=bool(self.label), abrupt=self.abrupt) as child,
         ):
             for line in child.stdout or ():
                 if not (self.abrupt and self.children.stopped):

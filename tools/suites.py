@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import tempfile
 import xml.etree.ElementTree as ElementTree
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -14,7 +15,8 @@ from typing import NamedTuple
 from tools.children import Terminal
 
 STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
-LEFT_OUT = "left out"  # the property of a case that passed without some part of it; its value says which, and why
+UNJUDGED = "unjudged"  # the property of a case that passed while a promised time could not be judged; it says which
+IN_VM = "tests.vm."  # how JUnit begins the name of a file in tests/vm
 NO_TESTS = 5  # an exit code of pytest
 
 
@@ -25,6 +27,8 @@ class Counts(NamedTuple):
     failed: tuple[str, ...]
     skipped: tuple[str, ...] = ()
     starved: tuple[str, ...] = ()  # cases that failed because their nodes waited for a CPU, perhaps
+    unjudged: tuple[str, ...] = ()  # cases that passed, each with the promised time that could not be judged
+    files: tuple[tuple[str, float], ...] = ()  # the seconds of each file of tests/vm, named AREA/FILE
 
 
 Suite = Callable[[Terminal, Sequence[str]], Counts]
@@ -38,7 +42,10 @@ def case_of(what: str) -> str:
 def counted(report: bytes) -> Counts:
     """The counts in a JUnit report; an error in a fixture is a failure."""
     passed, failed, skipped, starved = 0, list[str](), list[str](), list[str]()
+    unjudged, files = list[str](), defaultdict[str, float](float)
     for case in ElementTree.fromstring(report).iter("testcase"):
+        if (module := case.get("classname", "")).startswith(IN_VM):
+            files["/".join(module.split(".")[2:4]) + ".py"] += float(case.get("time", 0))
         wrong = [*case.iterfind("failure"), *case.iterfind("error")]
         left = case.find("skipped")
         found = wrong[0] if wrong else left
@@ -52,8 +59,8 @@ def counted(report: bytes) -> Counts:
             skipped.append(name)
         else:
             passed += 1
-            skipped += [name + part.get("value", "") for part in case.iterfind(f"*/property[@name='{LEFT_OUT}']")]
-    return Counts(passed, tuple(failed), tuple(skipped), tuple(starved))
+            unjudged += [name + part.get("value", "") for part in case.iterfind(f"*/property[@name='{UNJUDGED}']")]
+    return Counts(passed, tuple(failed), tuple(skipped), tuple(starved), tuple(unjudged), tuple(files.items()))
 
 
 def pytest(*what: str) -> Suite:
@@ -105,5 +112,7 @@ def _whole(runs: Sequence[tuple[int, Counts]], name: str) -> Counts:
             whole.failed + (found.failed or ended),
             whole.skipped + found.skipped,
             whole.starved + found.starved,
+            whole.unjudged + found.unjudged,
+            whole.files + found.files,
         )
     return whole

@@ -24,16 +24,18 @@ class Outcome:
     skipped: tuple[str, ...]  # what, and why
     seconds: float
     starved: tuple[str, ...] = ()  # cases that failed because their nodes waited for a CPU, perhaps
-    again: tuple[str, ...] = ()  # those that ran once more, alone
+    unjudged: tuple[str, ...] = ()  # cases that passed, each with the promised time that could not be judged
+    files: tuple[tuple[str, float], ...] = ()  # the seconds of each file of tests/vm
+    again: tuple[str, ...] = ()  # files that ran once more, alone
 
 
 def table(outcomes: Sequence[Outcome], wall_s: float) -> str:
     """One line a suite, and one for all of them: ``wall_s`` is less than their sum, for some run side by side."""
-    lines = [f"{'suite':<12}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}  result"]
+    lines = [f"{'suite':<22}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}  result"]
     for o in outcomes:
         result = "FAILED" if o.failed else "ok"
-        lines.append(f"{o.suite:<12}{o.passed:>8}{len(o.failed):>8}{len(o.skipped):>9}{o.seconds:>9.1f}  {result}")
-    lines.append(f"{'wall time':<38}{wall_s:>8.1f}  {wall_s / 60:.0f} min")
+        lines.append(f"{o.suite:<22}{o.passed:>8}{len(o.failed):>8}{len(o.skipped):>9}{o.seconds:>9.1f}  {result}")
+    lines.append(f"{'wall time':<48}{wall_s:>8.1f}  {wall_s / 60:.0f} min")
     return "\n".join(lines)
 
 
@@ -54,7 +56,11 @@ def summary(outcomes: Sequence[Outcome], wall_s: float) -> str:
     """The whole text. ``wall_s``: how many seconds the run took."""
     failed = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.failed]
     left = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.skipped]
-    rows = table(outcomes, wall_s)
+    unjudged = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.unjudged]
+    files = [f'"{file}" = {s:.0f}  # {o.suite}' for o in outcomes if o.suite.startswith("ci-") for file, s in o.files]
+    rows = "seconds of the ci cases in tests/vm:\n" + "\n".join(sorted(files)) + "\n\n" if files else ""
+    rows += table(outcomes, wall_s)
     rows += "\n\nskipped:\n" + "\n".join(line[: WHY_LENGTHS[0]] for line in left) if left else ""
+    rows += "\n\npassed, but a promised time was not judged:\n" + "\n".join(unjudged) if unjudged else ""
     rows += "".join(f"\n{o.suite}: ran twice, for want of a CPU: {', '.join(o.again)}" for o in outcomes if o.again)
     return f"{rows}{told(failed)}\n\n{sum(o.passed for o in outcomes)} passed, {len(failed)} failed"

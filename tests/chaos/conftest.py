@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tools.chaos.session import CI_SEED
+from tools.chaos.plan import CI_SEED
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import pytest
 
-from tools.budget import NO_TIME
 from tools.chaos import report, session
 from tools.chaos.__main__ import STEPS
-from tools.suites import LEFT_OUT
 
 
 @pytest.mark.timeout(0)  # each step has its own limits, and 500 of them take hours on a slow machine
@@ -25,5 +23,3 @@ def test_nobody_writes_but_the_holder(request: pytest.FixtureRequest, capsys: py
         print("\n".join(["", report.summary(result), *lines]), flush=True)
     problems = result.problems()
     assert not problems, "\n".join(problems)
-    if result.out_of_time:
-        request.node.user_properties.append((LEFT_OUT, f"the steps after {result.steps} of {steps}: {NO_TIME}"))

@@ -20,7 +20,6 @@ sys.path.append(str(Path(__file__).parents[1] / "unit/released"))
 
 from lab_pacemaker import Lab, loop_device
 
-from tools import budget
 from tools.at_end import pytest_sessionfinish as pytest_sessionfinish
 from tools.at_end import pytest_terminal_summary as pytest_terminal_summary
 from tools.at_end import pytest_testnodedown as pytest_testnodedown
@@ -39,18 +38,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "telling: the tier all runs it however late it is, and with another release too")
+    config.addinivalue_line("markers", "ci: runs in make test ALL=1, with this machine's release and with another one")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """With the programs of a release, only what uses them runs. If time is short, the files take turns to be first."""
+    """With the programs of a release, only what uses them runs."""
     if config.getoption("--release"):
         others = [item for item in items if not {"root", "manager"} & set(getattr(item, "fixturenames", ()))]
         config.hook.pytest_deselected(items=others)
         items[:] = [item for item in items if item not in others]
-    else:
-        files = budget.in_turn(list(dict.fromkeys(item.path for item in items)))
-        items.sort(key=lambda item: files.index(item.path))
 
 
 @pytest.fixture(scope="session")
@@ -74,8 +70,6 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     if lab is not None and item.path != item.session.stash[LAST_FILE]:
         lab.spoilt = True
     item.session.stash[LAST_FILE] = item.path
-    if budget.over() and not item.get_closest_marker("telling"):
-        pytest.skip(budget.NO_TIME)
     if lab is not None and lab.spoilt and {"three_nodes", "manager"} & set(getattr(item, "fixturenames", ())):
         lab.close()
         lab.__enter__()

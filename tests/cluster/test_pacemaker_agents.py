@@ -89,7 +89,7 @@ def nodes_of(lab: Lab, resource: str) -> tuple[Node, Node]:
     return lab.node(where), next(node for node in lab.nodes if node.name != where)
 
 
-@pytest.mark.telling
+@pytest.mark.ci
 def test_a_filesystem_is_the_clusters_however_its_device_is_written(
     three_nodes: Lab, filesystems: dict[str, tuple[str, str]]
 ) -> None:

@@ -45,7 +45,7 @@ def property_of(node: Node, name: str, value: str) -> None:
     node.run("crm_attribute", "-t", "crm_config", "-n", name, "-v", value)
 
 
-@pytest.mark.telling
+@pytest.mark.ci
 def test_a_managed_filesystem_is_for_the_clusters_own_agent(lab: Lab) -> None:
     """It mounted it, so the view vouched for that; nobody else may, on the node where it is and on the others."""
     active, other, _ = roles(lab)
@@ -58,7 +58,7 @@ def test_a_managed_filesystem_is_for_the_clusters_own_agent(lab: Lab) -> None:
     assert (there["holder"], there["quorum"]) == (active.name, "held")
 
 
-@pytest.mark.telling
+@pytest.mark.ci
 def test_the_clusters_own_start_is_known_where_no_role_shows_it(lab: Lab) -> None:
     """Pacemaker does not record what it is about to do, so the resource reads "Stopped" while its agent starts it.
 

@@ -35,7 +35,7 @@ def leases(lab: Lab) -> Iterator[Leases]:
         yield leases
 
 
-@pytest.mark.telling
+@pytest.mark.ci
 def test_a_cluster_that_unfences_its_nodes_is_healthy(lab: Lab) -> None:
     wait_for("each node to be unfenced", lambda: {("on", node.name) for node in lab.nodes} <= {*lab.power.storage})
     wait_for("the resource is started", lab.active)

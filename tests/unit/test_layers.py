@@ -185,16 +185,6 @@ def test_every_part_is_known() -> None:
     assert {part_of(file) for file in FILES} == set(MAY)
 
 
-def test_first_line() -> None:
-    files = [f for top in ("enforcer", "tools", "tests") for f in (ROOT / top).rglob("*.py") if f.stat().st_size]
-    without = [
-        str(f.relative_to(ROOT))
-        for f in files
-        if "SPDX-License-Identifier: GPL-2.0-or-later" not in f.read_text().split("\n", 1)[0]
-    ]
-    assert without == []
-
-
 REPORT = """
 third = {n.split(".")[0] for n, m in sys.modules.items() if "site-packages" in (getattr(m, "__file__", None) or "")}
 rss = next(line.split()[1] for line in open("/proc/self/status") if line.startswith("VmRSS"))

@@ -71,6 +71,8 @@ FAULTS = (
     Fault("power-off", ends_boot=True),
 )
 TARGETS = 3  # LUNs that steps are about: two raw ones, and the last one with a filesystem
+CI_SEED = 138  # its plan begins with partitions
+CI_STEPS = 7  # with that seed, the last of them takes a node's power away, and a takeover follows
 BOOT_STEPS = 6  # so many steps a node is left alone after its boot has ended
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tools.chaos.check import Verdict
-from tools.chaos.plan import FAULTS, Fault, LeaseState, cells, plan
+from tools.chaos.plan import CI_SEED, CI_STEPS, FAULTS, Fault, LeaseState, cells, plan
 
 LEAST_TAKEOVERS = 10
 CLOCK_STEP_S = 0.05  # if the host's clock was set by more, times of two records cannot be compared
@@ -29,23 +29,25 @@ class Result:
     failed: str = ""
     faults: Sequence[Fault] = FAULTS
     given_up: Sequence[str] = ()  # why steps were not done
-    out_of_time: bool = False  # the steps after these were left out
 
     def problems(self) -> list[str]:
-        """Why it is no good run; empty if it is. A plan too short for every cell need not reach them, nor one that was
-        ended by what it found. A run that was out of time must reach the cells of its steps, and one takeover."""
+        """Why it is no good run; empty if it is.
+
+        A plan with every cell must reach them all, unless a violation ended it. A shorter plan need not reach its
+        cells. The plan of CI is the exception: it must reach them, and one takeover.
+        """
         found = [f"{v.lun}: {v.what}" for v in self.verdict.violations[:5]]
         if not all(self.verdict.writes.get(node, 0) for node in ("node-1", "node-2")):
             found.append("a node wrote nothing, so nothing is proven")
         if self.failed:
             found.append(self.failed)
-        if not self.verdict.violations and self.planned >= len(cells(self.faults)):
-            done = [step.cell for step in plan(self.seed, self.steps, self.faults)]
-            empty = [cell for cell in cells(self.faults) if not self.reached[cell]]
-            empty = [cell for cell in empty if cell in done or not self.out_of_time]
+        whole = self.planned >= len(cells(self.faults))
+        if not self.verdict.violations and (whole or (self.seed == CI_SEED and self.planned >= CI_STEPS)):
+            planned = {step.cell for step in plan(self.seed, self.planned, self.faults)}
+            empty = [cell for cell in cells(self.faults) if cell in planned and not self.reached[cell]]
             found += [f"never reached: {fault}, {state}" for fault, state in empty]
             found += self.given_up if empty else ()
-            wanted = 1 if self.out_of_time else LEAST_TAKEOVERS
+            wanted = LEAST_TAKEOVERS if whole else 1
             if self.verdict.takeovers < wanted:
                 found.append(f"{self.verdict.takeovers} takeovers, wanted are {wanted}")
         return found

@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import takewhile
 
-from tools import budget
 from tools.chaos import check, report
 from tools.chaos.history import Clock, Tenure, Write, tenures
-from tools.chaos.plan import Step, plan
+from tools.chaos.plan import plan
 from tools.chaos.runner import JOBS, MORE_DISKS, POLICY, TTL_S, Runner
 from tools.chaos.uses import JOB
 from tools.chaos.watch import Watch
@@ -20,8 +18,6 @@ from tools.lab.cluster import Cluster
 from tools.lab.vm import CommandFailed, GuestError
 
 RES = "/enforcer/lab/res/"
-CI_SEED = 138  # its plan begins with partitions
-LEAST_STEPS = 7  # with that seed, the last of them takes a node's power away
 
 
 class Inconclusive(Exception):
@@ -70,21 +66,15 @@ def pair(kernel: str, say: Callable[[str], None]) -> Cluster:
     return Cluster(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say)
 
 
-def in_time(steps: list[Step]) -> Iterator[Step]:
-    """The first steps always, and each later one if the time is not over when its turn comes."""
-    return takewhile(lambda step: step.number <= LEAST_STEPS or not budget.over(), steps)
-
-
 def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple[report.Result, list[str]]:
     """The result, and the time line of each violation. Raises LostVM, Inconclusive."""
     began, offset_s, failed = time.monotonic(), time.time() - time.monotonic(), ""
-    planned = plan(seed, steps)
     with pair(kernel, say) as cluster:
         assert cluster.lab.etcd is not None
         with Watch(cluster.lab.etcd) as watch, Runner(cluster, say) as runner:
             evidence = Evidence(runner, watch)
             try:
-                runner.run(in_time(planned), evidence.well)
+                runner.run(plan(seed, steps), evidence.well)
             except (CommandFailed, GuestError) as error:
                 failed = str(error)
             except KeyboardInterrupt:  # what was done is judged all the same
@@ -110,7 +100,6 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple
         verdict=check.check(held, writes, clock),
         failed=failed,
         given_up=tuple(tally.given_up),
-        out_of_time=tally.steps < steps and not failed and budget.over(),
     )
     lines: list[str] = []
     for violation in result.verdict.violations[:3]:

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from tools.chaos.check import Verdict, Violation, check, time_line
 from tools.chaos.faults import ACTS
 from tools.chaos.history import Change, Clock, Won, Write, tenures
-from tools.chaos.plan import BOOT_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan
+from tools.chaos.plan import BOOT_STEPS, CI_SEED, CI_STEPS, FAULTS, Fault, Hold, LeaseState, cells, plan
 from tools.chaos.report import Result, summary
 from tools.chaos.runner import Runner
 from tools.chaos.uses import CLOSING, LIVE, Missed, Passed, Standing
@@ -205,11 +205,11 @@ def test_the_time_line_shows_what_happened_around() -> None:
 # -- the result
 
 
-def result(steps: int = 45, *, planned: int = 45, takeovers: int = 12, idle: str = "") -> Result:
-    reached = Counter(step.cell for step in plan(7, steps))
+def result(steps: int = 45, *, planned: int = 45, takeovers: int = 12, idle: str = "", seed: int = 7) -> Result:
+    reached = Counter(step.cell for step in plan(seed, steps))
     writes = Counter({node: 100 for node in ("node-1", "node-2") if node != idle})
     verdict = Verdict((), writes, takeovers=takeovers, hand_overs=3, bound_s=0.2)
-    return Result(7, planned, steps, 300.0, reached, Counter(refused=40), (), verdict)
+    return Result(seed, planned, steps, 300.0, reached, Counter(refused=40), (), verdict)
 
 
 def test_a_good_run_prints_every_figure() -> None:
@@ -226,9 +226,8 @@ def test_a_good_run_prints_every_figure() -> None:
     [
         (result(44), f"never reached: {', '.join(plan(7, 45)[44].cell)}"),
         (replace(result(44), given_up=("step 45: no lease after 20 s",)), "step 45: no lease after 20 s"),
-        (replace(result(8), steps=9, out_of_time=True, given_up=("step 9: no lease",)), "step 9: no lease"),
-        (replace(result(9, takeovers=0), out_of_time=True), "0 takeovers, wanted are 1"),
-        (replace(result(9, idle="node-1"), out_of_time=True), "a node wrote nothing, so nothing is proven"),
+        (result(6, planned=CI_STEPS, seed=CI_SEED), "never reached: power-off, closing"),
+        (result(CI_STEPS, planned=CI_STEPS, seed=CI_SEED, takeovers=0), "0 takeovers, wanted are 1"),
         (result(takeovers=9), "9 takeovers, wanted are 10"),
         (result(idle="node-2"), "a node wrote nothing, so nothing is proven"),
         (replace(result(), failed="node-1 has not recovered"), "node-1 has not recovered"),
@@ -246,8 +245,9 @@ def test_a_plan_too_short_for_every_cell_need_not_reach_them() -> None:
     assert not result(8, planned=8, takeovers=1).problems()
 
 
-def test_a_run_that_is_out_of_time_need_not_reach_every_cell() -> None:
-    assert not replace(result(9, takeovers=1), out_of_time=True).problems()
+def test_the_plan_of_ci_ends_with_a_power_off_and_needs_only_its_own_cells() -> None:
+    assert plan(CI_SEED, CI_STEPS)[-1].fault.ends_boot
+    assert not result(CI_STEPS, planned=CI_STEPS, seed=CI_SEED, takeovers=1).problems()
 
 
 def test_a_lease_expires_once_every_renewal_that_may_fail_has_failed() -> None:

@@ -19,7 +19,7 @@ from lab_waiting import LONG_S
 from enforcer import settings
 from enforcer.kernel.prerequisites import Prerequisite
 from enforcer.policy import parse
-from tools import bench, children, figures, run, schedule, suites, summary, tiers
+from tools import areas, bench, children, figures, run, schedule, suites, summary, tiers
 from tools import test as runner
 from tools.lab import debian_programs, kernels, story
 from tools.lab.debian import RELEASES
@@ -48,7 +48,7 @@ def test_before_a_release_every_case_on_pacemaker_runs_with_each_debian() -> Non
     for release in RELEASES:
         assert (f"cluster-{release}" in tiers.TIERS["soak"]) is (release != here)
     assert "cluster" in tiers.TIERS["soak"]
-    assert {"cluster", "cluster-other"} <= {*tiers.TIERS["all"]}
+    assert {"ci-cluster", "cluster-other"} <= {*tiers.TIERS["all"]}
 
 
 def test_a_report_is_counted() -> None:
@@ -81,7 +81,7 @@ def test_a_report_is_counted() -> None:
 def test_a_suite_of_pytest(tmp_path: Path, body: str, passed: int, failed: str, skipped: int) -> None:
     (tmp_path / "test_made.py").write_text(body)
     suite = suites.pytest("-q", "-p", "no:cacheprovider", f"--rootdir={tmp_path}", "-c", "/dev/null", str(tmp_path))
-    good, (wrong,), left, _ = suite(children.Terminal(), [])
+    good, (wrong,), left, *_ = suite(children.Terminal(), [])
     assert (good, len(left)) == (passed, skipped)
     assert re.fullmatch(failed, wrong)
 
@@ -132,7 +132,7 @@ def test_ctrl_c_ends_a_share_whose_code_under_test_catches_it(tmp_path: Path) ->
 def test_ci_and_soak_run_no_short_form_of_a_suite() -> None:
     assert set(tiers.QUICK) < set(tiers.TIERS["quick"])
     for tier in ("all", "soak"):
-        assert {"unit", "stores", "vm-6.12"} <= set(tiers.TIERS[tier])
+        assert {"unit", "stores"} <= set(tiers.TIERS[tier])
         assert set(tiers.QUICK).isdisjoint(tiers.TIERS[tier])
 
 
@@ -315,7 +315,7 @@ def test_side_by_side_each_line_names_its_suite(
     monkeypatch.setattr(tiers, "SIDE_BY_SIDE", both)
     assert runner.main(["one", "two"]) == 0
     said = capfd.readouterr().out.splitlines()
-    assert {"one       | I am one", "two       | I am two"} <= set(said) and said[-1] == "2 passed, 0 failed"
+    assert {"one          | I am one", "two          | I am two"} <= set(said) and said[-1] == "2 passed, 0 failed"
     assert runner.main(["two"]) == 0
     assert "I am two" in capfd.readouterr().out.splitlines()  # alone it has the terminal for itself
 
@@ -387,6 +387,27 @@ def test_a_kernel_series_that_there_is_not_ends_before_anything_begins(series: s
     assert done.returncode == 2 and done.stdout == "" and "Error 2" in done.stderr
     said = f"make vm: no kernel series '{series}': KERNEL= is one of {' '.join(kernels.SERIES)}, "
     assert done.stderr.startswith(said)
+
+
+@pytest.mark.parametrize(("given", "wrong"), [("gates", "gates"), ("gate dsks", "dsks"), ("__pycache__",) * 2])
+def test_a_wrong_area_ends_before_anything_begins_and_the_areas_are_listed(given: str, wrong: str) -> None:
+    done = make_as_nobody("vm", f"AREA={given}")
+    assert done.returncode == 2 and done.stdout == "" and "Error 2" in done.stderr
+    assert done.stderr.startswith(f"make vm: no area '{wrong}': AREA= is one or more of {' '.join(areas.names())}\n")
+
+
+@pytest.mark.parametrize(
+    ("words", "chosen"),
+    [
+        ([], ["vm-6.12", "vm-6.18", "vm-newest"]),
+        (["KERNEL=6.18"], ["vm-6.18"]),
+        (["AREA=gate"], ["vm-6.12-gate"]),
+        (["AREA=gate disks", "KERNEL=newest"], ["vm-newest-gate", "vm-newest-disks"]),
+    ],
+)
+def test_make_vm_runs_the_areas_and_the_kernel_that_it_is_given(words: list[str], chosen: list[str]) -> None:
+    said = make_as_nobody("--dry-run", "vm", *words).stdout
+    assert tiers.chosen(said.rpartition("-m tools.test")[2].split()) == chosen
 
 
 @pytest.mark.parametrize(

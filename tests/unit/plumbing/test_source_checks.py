@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Lint names the file and the line of each fault in the source text."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tools import source_checks
+
+HEAD = f"# {source_checks.LICENCE}\n"
+SECONDS = "tests/vm/seconds.toml"
+TABLE = '# a comment\nmost = 10\n[seconds]\n"gate/test_a.py" = 10\n'
+GOOD = {
+    "enforcer/__init__.py": "",
+    "enforcer/a.py": HEAD + "def f():\n" + "    pass\n" * 79,
+    "tests/vm/gate/test_a.py": HEAD + "pytestmark = pytest.mark.quick\n",
+    "tests/vm/gate/test_b.py": HEAD + "pytestmark = pytest.mark.soak\n",
+    SECONDS: TABLE,
+}
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "found"),
+    [
+        (SECONDS, TABLE, ""),
+        ("tools/b.py", "\n" + HEAD, "tools/b.py:1: the first line must be"),
+        ("enforcer/a.py", GOOD["enforcer/a.py"] + "    pass\n", "enforcer/a.py:2: f has 81 lines"),
+        ("tests/vm/gate/test_b.py", HEAD + "\n\n@pytest.mark.ci\n", "tests/vm/gate/test_b.py:4: CI runs cases"),
+        (SECONDS, TABLE.replace("most = 10", "most = 9.5"), f"{SECONDS}:2: the ci cases take 10 s, at most 9.5 s"),
+        (SECONDS, TABLE + '"gate/test_c.py" = 0\n', f"{SECONDS}:5: there is no file tests/vm/gate/test_c.py"),
+        (SECONDS, TABLE + '"gate/test_b.py" = "1"\n', f"{SECONDS}:1: it needs the number"),
+        (SECONDS, "[seconds]\n", f"{SECONDS}:1: it needs the number"),
+        (SECONDS, "most = ", f"{SECONDS}:1: Invalid value"),
+    ],
+)
+def test_each_fault_is_named_once_with_its_place(file: str, text: str, found: str, tmp_path: Path, capsys) -> None:
+    for name, content in (GOOD | {file: text}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(content)
+    assert source_checks.main(tmp_path) == bool(found)
+    said = capsys.readouterr().out
+    assert said.startswith(found) and len(said.splitlines()) == bool(found)
