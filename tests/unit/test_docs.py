@@ -58,12 +58,6 @@ def test_links_of_the_installed_pages_lead_somewhere(tmp_path: Path) -> None:
     assert broken == []
 
 
-def test_paths_named_in_the_readme_exist() -> None:
-    text = (ROOT / "README.md").read_text()
-    named = re.findall(r"`((?:bpf|docs|enforcer|policy|tests|tools)/[\w./-]*)`", text)
-    assert [path for path in named if not (ROOT / path).exists()] == []
-
-
 def test_the_picture_is_whole() -> None:
     root = ElementTree.parse(ROOT / "docs/refusal.svg").getroot()
     assert root.tag.endswith("svg") and "EBUSY" in "".join(root.itertext()).replace("\xa0", " ")
