@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """How many examples a property is tried on: few here, because somebody waits for them, more in CI.
 
+CI tries the same examples in every run. The other profiles choose them at random.
+
 ``HYPOTHESIS_PROFILE=soak pytest tests/unit`` tries each property on thousands. No example has a time limit: how long
 one takes says how busy the machine is.
 """
@@ -15,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 ANY_SPEED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 settings.register_profile("quick", max_examples=25, **ANY_SPEED)
-settings.register_profile("all", max_examples=100, **ANY_SPEED)
+settings.register_profile("all", max_examples=100, derandomize=True, **ANY_SPEED)
 settings.register_profile("soak", max_examples=5000, **ANY_SPEED)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
 

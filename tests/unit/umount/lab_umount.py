@@ -263,7 +263,7 @@ def in_chroot(where: Path) -> dict[str, Any]:
 
 def at_random(where: Path) -> list[Any]:
     """Services that use it, depend on one another, or do neither. In every other round the umount fails."""
-    chance, db, found = random.Random(str(where)), where / "db", []
+    chance, db, found = random.Random(0), where / "db", []
     waits = f"ExecStopPost=/bin/sh -c 'touch {where}/stopped; until [ -e {where}/go ]; do sleep 0.01; done'\n"
     for number in range(int((where / "rounds").read_text())):
         if not db.is_mount():
