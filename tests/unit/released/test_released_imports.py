@@ -5,13 +5,16 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
 import subprocess
 import sys
+from enum import Enum
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
 
 import pytest
+from released_names import marks
 
 from enforcer.audit import reader, writer
 from enforcer.old_paths import NOW_AT
@@ -21,6 +24,10 @@ MODULES = [line for line in LINES if ":" not in line]
 NAMES = {
     module: [line.partition(":")[2] for line in lines]
     for module, lines in groupby((line for line in LINES if ":" in line), key=lambda line: line.partition(":")[0])
+}
+LINES_0_2 = (Path(__file__).parent / "released_names_0_2.txt").read_text().splitlines()
+PACKAGES_0_2 = {
+    package: list(lines) for package, lines in groupby(LINES_0_2, key=lambda line: re.match(r"\w+(\.\w+)?", line)[0])
 }
 
 
@@ -62,6 +69,40 @@ def test_released_names_take_the_arguments_that_they_took(module: str) -> None:
             fits(thing, arguments)
 
 
+@pytest.mark.parametrize("package", PACKAGES_0_2)
+def test_every_name_of_0_2_is_imported_and_called_as_it_was(package: str) -> None:
+    """One case for each package, because there are thousands of names. It reports all that are broken."""
+    broken = []
+    for line in PACKAGES_0_2[package]:
+        try:
+            holds(line)
+        except (ImportError, AttributeError, TypeError, ValueError, AssertionError) as error:
+            broken.append(f"{line}: {type(error).__name__}: {str(error).splitlines()[0]}")
+    if broken:
+        pytest.fail("\n".join(broken), pytrace=False)
+
+
+def holds(line: str) -> None:
+    """Raise unless today's code has what one line of the list names."""
+    path, *words = line.split()
+    module, _, name = path.partition(":")
+    owner = importlib.import_module(module)
+    if not name:
+        return
+    outer, _, name = name.rpartition(".")
+    owner = getattr(owner, outer) if outer else owner
+    before, arguments = {word for word in words if word[0] == "@"}, [word for word in words if word[0] != "@"]
+    assert before <= marks(owner, name), f"it is {sorted(marks(owner, name))} now"
+    thing = getattr(owner, name)
+    if arguments or before & {"@sync", "@async"} or ("@class" in before and has_own_arguments(thing)):
+        fits(thing, arguments)
+
+
+def has_own_arguments(kind: type) -> bool:
+    """False for enums, and for classes that a type of the interpreter constructs."""
+    return not issubclass(kind, Enum) and (inspect.isfunction(kind.__init__) or inspect.isfunction(kind.__new__))
+
+
 def test_the_place_of_the_log_is_a_path_wherever_programs_take_it_from() -> None:
     assert reader.LOG == writer.LOG == Path("/var/log/enforcer/audit.jsonl")
 
@@ -70,11 +111,13 @@ def fits(thing: object, arguments: list[str]) -> None:
     """Bind arguments in every released way: all by their place, all by name, and as few as possible."""
     assert callable(thing)
     signature = inspect.signature(thing)
-    before, _, after = " ".join(arguments).partition("*")
+    before, _, after = " ".join(word for word in arguments if word != "/").partition("*")
+    nameless = arguments.index("/") if "/" in arguments else 0
     by_place, by_keyword = before.split(), after.split()
     values = {argument.rstrip("="): object() for argument in (*by_place, *by_keyword)}
     placed = [values[argument.rstrip("=")] for argument in by_place]
     named = {argument.rstrip("="): values[argument.rstrip("=")] for argument in by_keyword}
     assert signature.bind(*placed, **named).arguments == values
-    assert signature.bind(**values).arguments == values
-    signature.bind(**{name: value for name, value in values.items() if f"{name}=" not in arguments})
+    rest = dict(list(values.items())[nameless:])
+    assert signature.bind(*placed[:nameless], **rest).arguments == values
+    signature.bind(*placed[:nameless], **{name: value for name, value in rest.items() if f"{name}=" not in arguments})
