@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Make what the released version writes, with that version itself, and keep what it answers to released_program.py.
 
+This makes the samples of 0.1.0. make_samples_0_2.py uses its functions for those of 0.2.0.
+
     git worktree add /tmp/released aaaa68e
     make -C /tmp/released ready
     /tmp/released/.venv/bin/python tests/unit/released/make_samples.py /tmp/released
@@ -20,7 +22,7 @@ import tempfile
 import time
 import urllib.request
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -36,7 +38,6 @@ from enforcer.cluster.external_tokens import HighestTokens
 from enforcer.cluster.same_cluster import SameCluster
 from lab_cluster import Cluster, serve
 from lab_sanlock import Disk, SanlockHosts
-from make_replies import replies
 
 from enforcer.audit.record import Origin, build, notice
 from enforcer.audit.writer import AuditLog
@@ -88,27 +89,32 @@ def verdicts() -> Iterator[Verdict]:
         yield Verdict(Effect.PERMIT, 0, Source.STORE, "the lease is ours", "san", "", 7, "etcd", 42, (), "", stages)
 
 
-def write_log(path: Path) -> None:
-    """Three files, one of them packed; a torn line and the gap record that accounts for it; each kind of record."""
-    for old in path.parent.glob(path.name + "*"):
-        old.unlink()
-    log = AuditLog(path, ORIGIN)
-    for number, (kind, facts) in enumerate(NOTICES.items()):
-        at = BEGAN + timedelta(minutes=number)
-        log.submit(notice(ORIGIN, kind, f"the sentence of {kind}", facts, at=at))
-    rotate(log, path, len(NOTICES), ".2")
-    packed = path.with_name(path.name + ".2")
-    path.with_name(path.name + ".2.gz").write_bytes(gzip.compress(packed.read_bytes(), mtime=0))
-    packed.unlink()
+def audit_records() -> list[dict[str, object]]:
+    """A record for each verdict."""
     records = []
     for number, verdict in enumerate(verdicts(), 100):
         kind = [*UseKind][number % len(UseKind)]
         device = program.DEVICES["san"]
         wanted = Intent(number, kind, program.MOUNT, "ext4", "/dev/sdb1", "/srv/db", dev=device.dev, device=device)
         records.append(build(ORIGIN, wanted, verdict, at=BEGAN + timedelta(minutes=number)))
+    return records
+
+
+def write_log(path: Path, notices: dict[str, dict[str, object]], records: list[dict[str, object]]) -> None:
+    """Three files, one of them packed; a torn line and the gap record that accounts for it; each kind of record."""
+    for old in path.parent.glob(path.name + "*"):
+        old.unlink()
+    log = AuditLog(path, ORIGIN)
+    for number, (kind, facts) in enumerate(notices.items()):
+        at = BEGAN + timedelta(minutes=number)
+        log.submit(notice(ORIGIN, kind, f"the sentence of {kind}", facts, at=at))
+    rotate(log, path, len(notices), ".2")
+    packed = path.with_name(path.name + ".2")
+    path.with_name(path.name + ".2.gz").write_bytes(gzip.compress(packed.read_bytes(), mtime=0))
+    packed.unlink()
     for record in records[:10]:
         log.submit(record)
-    rotate(log, path, len(NOTICES) + 10, ".1")
+    rotate(log, path, len(notices) + 10, ".1")
     log.submit(records[10])
     assert log.close()
     with path.open("ab") as torn:
@@ -128,8 +134,13 @@ def rotate(log: AuditLog, path: Path, written: int, ending: str) -> None:
     path.rename(path.with_name(path.name + ending))
 
 
-async def leases(cluster: Cluster) -> dict[str, object]:
-    """Three nodes: one after a restart of its keeper, two that share a LUN, and one that was fenced."""
+async def leases(
+    cluster: Cluster, more: Callable[..., Awaitable[None]] | None = None, reading: Any = program
+) -> object:
+    """Three nodes: one after a restart of its keeper, two that share a LUN, and one that was fenced.
+
+    ``more(one, two)`` writes what a later version has added. ``reading`` is the program of that version.
+    """
     one, two, three = [await cluster.boot(f"node-{number}") for number in (1, 2, 3)]
     if cluster.kind == "etcd":
         one.store._guarantee = lambda _: Guarantee.CUT  # type: ignore[attr-defined]  # etcd alone has it
@@ -142,27 +153,29 @@ async def leases(cluster: Cluster) -> dict[str, object]:
     await three.must_take("wwn-0x5000c500d")
     for node in (one, two, three):
         await node.store.publish(frozenset({"wwn-0x5000c500a", "wwn-0x5000c500c"}), "ab" * 32)
+    if more is not None:
+        await more(one, two)
     await two.store.fence_confirm("node-3", "boot-of-node-3", "root on node-2", force=True)
     if cluster.kind == "etcd":
         await one.crash()
     if cluster.disk is None:
         one = await cluster.boot("node-1", session="s2")
         await one.store.adopt()
-    return await program.records(one.store)
+    return await reading.records(one.store)
 
 
-async def stores(place: Path, work: Path) -> dict[str, object]:
+async def stores(place: Path, work: Path, fill: Callable[[Cluster], Awaitable[object]] = leases) -> dict[str, object]:
     """The records of each store, as small as they can be packed; returns what the store says of them."""
     said = {}
     sqlite = Cluster("sqlite", work / "leases.sqlite")
-    said["sqlite"] = await leases(sqlite)
+    said["sqlite"] = await fill(sqlite)
     await sqlite.close()
     pack(work / "leases.sqlite", place / "leases.sqlite.gz")
 
     server = serve(work)
     try:
         etcd = Cluster("etcd", server.url, ttl_s=600, cluster="c/1")
-        said["etcd"] = await leases(etcd)
+        said["etcd"] = await fill(etcd)
         (place / "etcd.json").write_text(json.dumps(dump(server.url), indent=1) + "\n")
         same = SameCluster(etcd.nodes[0].client, work, "c/1")
         await same.call("/kv/range", {"key": "AA=="}, budget_s=10)
@@ -175,7 +188,7 @@ async def stores(place: Path, work: Path) -> dict[str, object]:
     hosts = SanlockHosts(work)
     try:
         sanlock = Cluster("sanlock", work, disk=Disk(hosts, work, ahead=3, name="c1"), cluster="c1")
-        said["sanlock"] = await leases(sanlock)
+        said["sanlock"] = await fill(sanlock)
         pack(work / "shared.img", place / "sanlock.img.gz")
         (place / "sanlock-tokens.json").write_bytes((work / "state-1/sanlock-tokens.json").read_bytes())
         await sanlock.close()
@@ -219,12 +232,14 @@ def dump(url: str) -> list[dict[str, object]]:
 
 
 if __name__ == "__main__":
+    from make_replies import replies  # only 0.1.0 has what that imports
+
     os.chdir(SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()
     for folder in ("log", "stores", "run"):
         Path(folder).mkdir(exist_ok=True)
-    write_log(Path(program.LOG))
+    write_log(Path(program.LOG), NOTICES, audit_records())
     run_dir(Path("run"))
     write_seen(Path("stores/seen.json"))
     with tempfile.TemporaryDirectory() as work:

@@ -13,7 +13,7 @@ import importlib
 import io
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from enforcer.audit import reader
@@ -27,6 +27,7 @@ from enforcer.policy.engine import Decision, Facts, decide, guards, kernel_fstyp
 from enforcer.policy.parse import load as load_policy
 from enforcer.settings import load as load_settings
 
+VERSION, PLACE = "0.1.0", "."  # the place of its samples, below samples/
 POLICIES = {  # name -> places, below samples/
     "shipped": ["policy/90-default.toml"],
     "san": ["policy/10-san.toml.example", "policy/90-default.toml"],
@@ -106,9 +107,9 @@ def _line(decision: Decision) -> str:
     return " ".join(map(str, said))
 
 
-def settings(name: str) -> dict[str, object]:
+def settings(name: str, place: str = "") -> dict[str, object]:
     """Everything that a settings file says."""
-    found = load_settings(f"settings/{name}.toml")
+    found = load_settings(f"{place}settings/{name}.toml")
     agents = {
         node: [agent.name, agent.program, dict(agent.options), agent.timeout_s]
         for node, agent in found.fencing.nodes.items()
@@ -116,15 +117,15 @@ def settings(name: str) -> dict[str, object]:
     return {"settings": found.as_dict(), "agents": agents, "file": found.file}
 
 
-def log() -> list[str]:
+def log(file: str = LOG) -> list[str]:
     """Each record of a log and its rotated files, as a sentence."""
-    return [f"{record.seq} {record.id} {sentence(record)}" for record in reader.read(Path(LOG), rotated=True)]
+    return [f"{record.seq} {record.id} {sentence(record)}" for record in reader.read(Path(file), rotated=True)]
 
 
-async def records(store: LeaseStore) -> dict[str, object]:
-    """Everything that a lease store tells."""
+async def records(store: LeaseStore, shown: Callable[[Lease], str] | None = None) -> dict[str, object]:
+    """Everything that a lease store tells. ``shown`` describes a lease of a later version."""
     return {
-        "leases": [f"{held.liveness}: {lease(held.lease)}" for held in await store.leases()],
+        "leases": [f"{held.liveness}: {(shown or lease)(held.lease)}" for held in await store.leases()],
         "nodes": [f"{holder(n.holder)}, {n.live}: {n.luns} {n.policy_digest}" for n in await store.nodes()],
         "fences": [f"{node} {boot} {at}" for (node, boot), at in (await store.fences()).items()],
         "last grants": [f"{lun}: {node} {token}" for lun, (node, token) in (await store.last_grants()).items()],
