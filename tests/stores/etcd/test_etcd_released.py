@@ -1,25 +1,20 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the released version wrote into etcd is read, and carried on, by today's store."""
+"""What a released version wrote into etcd is read, and carried on, by today's store."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-import released_program as program
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node, serve
+from released_versions import V0_1, Version, each_version, still
 
 from enforcer.cluster.etcd.api import Etcd, put
 from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.client import EtcdClient
-
-SAMPLES = Path(program.__file__).parent / "samples"
-RECORDS: list[dict[str, Any]] = json.loads((SAMPLES / "stores/etcd.json").read_text())
-BEFORE = json.loads((SAMPLES / "answers.json").read_text())["records"]["etcd"]
 
 
 @pytest.fixture
@@ -30,30 +25,35 @@ def fresh(tmp_path: Path) -> Iterator[EtcdServer]:
     server.kill()
 
 
-async def restore(url: str) -> None:
+async def restore(url: str, records: list[dict[str, Any]]) -> None:
     """Each record under the revision that it had."""
     client = EtcdClient([url])
     etcd = Etcd(client)
     now = 1
-    for revision in sorted({record["revision"] for record in RECORDS}):
+    for revision in sorted({record["revision"] for record in records}):
         while now < revision - 1:
             now = (await etcd.write([], [put("/filler", b"")], budget_s=10)).revision
-        written = [put(r["key"], r["value"].encode()) for r in RECORDS if r["revision"] == revision]
+        written = [put(r["key"], r["value"].encode()) for r in records if r["revision"] == revision]
         now = (await etcd.write([], written, budget_s=10)).revision
         assert now == revision
     await client.close()
 
 
-def test_leases_nodes_and_fencing_facts_are_what_they_were(fresh: EtcdServer) -> None:
+@each_version
+def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, fresh: EtcdServer) -> None:
+    records, before = version.load("stores/etcd.json"), version.answers["records"]["etcd"]
+
     async def scenario(cluster: Cluster) -> None:
-        await restore(fresh.url)
+        await restore(fresh.url, records)
         node: Node = await cluster.boot("node-4")
-        found = await program.records(node.store)
-        assert [*filter(lambda said: not said.startswith("node-4 "), found.pop("nodes"))] == BEFORE["nodes"]
-        assert found == {key: value for key, value in BEFORE.items() if key != "nodes"}
+        found = await version.program.records(node.store)
+        found["nodes"] = [said for said in found["nodes"] if not said.startswith("node-4 ")]
+        if version is not V0_1:
+            found["mounts"] = await version.program.mounts(node.store.mount_board())
+        assert still(found, before) == before
         (use,) = await EtcdBoard(node.client, cluster.cluster, node.holder).read()
         assert (use.node, str(use.resource), use.holders) == ("node-2", "wwn-0x5000c500a/p1", ("node-1",))
         taken = await node.must_take("wwn-0x5000c500d")
-        assert taken.token > max(record["revision"] for record in RECORDS), "a fenced node's lease is taken over"
+        assert taken.token > max(record["revision"] for record in records), "a fenced node's lease is taken over"
 
     play(Cluster("etcd", fresh.url, cluster="c/1"), scenario)

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What was written for the released version, or by it, means the same to today's.
+"""What was written for a released version, or by it, means the same to today's.
 
-released_program.py is a program for the released version. answers.json has what it said with that version.
+released_program.py is a program for 0.1.0, and released_program_0_2.py one for 0.2.0. Each version's answers.json has
+what its program said with that version.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ import shutil
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import released_program as program
 from lab_waiting import LONG_S
+from released_versions import SAMPLES, V0_1, V0_2, VERSIONS, Version, each_version, still
 
 from enforcer.audit import reader
 from enforcer.cli import this_node
@@ -29,17 +33,15 @@ from enforcer.cluster.external.store import ExternalStore
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.identity import read_session, read_tiers
 from enforcer.cluster.sqlite_store import SqliteStore
+from enforcer.daemon.neighbours import recall
 from enforcer.lost import files as lost
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Claim, Denied, Granted, Holder
 from enforcer.model.resource import ResourceId
 
-SAMPLES = Path(__file__).parent / "samples"
-RELEASED = json.loads((SAMPLES / "answers.json").read_text())
-REPLIES = json.loads((SAMPLES / "replies.json").read_text())
 ONE_WORD = "each outcome has one word, where people read it"
-CORRECTED = (  # a text of the released version, today's, and why it was changed
+CORRECTED = (  # a text of 0.1.0, that of 0.2.0, and why it was changed
     ("implicit allow,", "implicit permit,", ONE_WORD),
     ("multi_attached deny,", "multi_attached refuse,", ONE_WORD),
     (
@@ -51,6 +53,8 @@ CORRECTED = (  # a text of the released version, today's, and why it was changed
     ("policy generation 8, digest", f"policy generation 8, digest {'cd' * 8}", "the digest was not printed"),
     ('action is "pass", expected', 'verdict is "permit", expected', ONE_WORD),
 )
+CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = ()  # a text of 0.2.0 or both, today's, and why
+OF_THE_MOMENT = ("seq", "prev", "before", "boot_ns", "renewed_ns")  # their values are never the same twice
 
 
 @pytest.fixture(autouse=True)
@@ -66,44 +70,51 @@ def in_samples(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
 
 
-def still(now: object, before: object) -> object:
-    """What is said now, without keys that came later."""
-    if isinstance(now, dict) and isinstance(before, dict):
-        return {key: still(value, before[key]) for key, value in now.items() if key in before}
-    if isinstance(now, list) and isinstance(before, list) and len(now) == len(before):
-        return [still(*pair) for pair in zip(now, before, strict=True)]
-    return now
+def each(what: str, of: Callable[[Version], Iterable[str]]) -> pytest.MarkDecorator:
+    """Run a test for each version, with each of its names."""
+    return pytest.mark.parametrize(("version", what), [(v, name) for v in VERSIONS for name in of(v)], ids=str)
 
 
-def corrected(answer: object) -> object:
+def corrected(answer: object, version: Version) -> object:
     """What the released version said, with today's texts."""
     if isinstance(answer, dict):
-        return {key: corrected(value) for key, value in answer.items()}
+        return {key: corrected(value, version) for key, value in answer.items()}
     if isinstance(answer, list):
-        return [corrected(value) for value in answer]
+        return [corrected(value, version) for value in answer]
     if isinstance(answer, str):
-        for old, new, _why in CORRECTED:
+        for old, new, _why in (*(CORRECTED if version is V0_1 else ()), *CORRECTED_SINCE_0_2):
             answer = answer.replace(old, new)
     return answer
 
 
-@pytest.mark.parametrize("name", program.POLICIES)
-def test_a_policy_decides_as_it_did(name: str) -> None:
-    assert program.decisions(program.POLICIES[name]) == RELEASED["decisions"][name]
+@each("name", lambda version: version.program.POLICIES)
+def test_a_policy_decides_as_it_did(version: Version, name: str) -> None:
+    assert program.decisions(version.program.POLICIES[name]) == version.answers["decisions"][name]
 
 
-@pytest.mark.parametrize("name", program.SETTINGS)
-def test_settings_say_what_they_said(name: str) -> None:
-    before = RELEASED["settings"][name]
-    assert still(program.settings(name), before) == before
+def test_rules_have_the_steps_and_commands_that_they_had() -> None:
+    assert still(V0_2.program.rules(), V0_2.answers["rules"]) == V0_2.answers["rules"]
 
 
-def test_a_log_is_read_whole_and_each_record_is_printed_as_it_stands_there() -> None:
-    assert program.log() == corrected(RELEASED["log"])
-    written = [
-        json.loads(line) for file in reader.files(Path(program.LOG)) for line in reader.lines(file) if is_json(line)
-    ]
-    assert [record.raw for record in reader.read(Path(program.LOG), rotated=True)] == written
+@each("name", lambda version: version.program.SETTINGS)
+def test_settings_say_what_they_said(version: Version, name: str) -> None:
+    before = version.answers["settings"][name]
+    assert still(version.program.settings(name), before) == before
+
+
+@each_version
+def test_a_log_is_read_whole_and_each_record_is_printed_as_it_stands_there(version: Version) -> None:
+    log = Path(version.program.LOG)
+    assert version.program.log() == corrected(version.answers["log"], version)
+    written = [json.loads(line) for file in reader.files(log) for line in reader.lines(file) if is_json(line)]
+    assert [record.raw for record in reader.read(log, rotated=True)] == written
+
+
+def test_a_new_record_has_the_keys_that_readers_of_0_2_know() -> None:
+    written = {record.id: record.raw for record in reader.read(Path(V0_2.program.LOG), rotated=True)}
+    for now in V0_2.program.audit_records():
+        before = {key: value for key, value in written[now["id"]].items() if key not in OF_THE_MOMENT}
+        assert still(now, before) == before
 
 
 def is_json(line: bytes) -> bool:
@@ -115,21 +126,22 @@ TABLE = f"audit --file {program.LOG} --since 2020-01-01"  # for people: its layo
 
 
 def test_the_table_shows_the_events_that_it_showed() -> None:
-    now, before = (re.findall(r"E-\w+-\d+", str(each)) for each in (program.run(TABLE), RELEASED["commands"][TABLE]))
+    tables = program.run(TABLE), V0_1.answers["commands"][TABLE]
+    now, before = (re.findall(r"E-\w+-\d+", str(table)) for table in tables)
     assert now == before != []
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("command", [each for each in RELEASED["commands"] if each != TABLE])
-def test_a_command_answers_as_it_did(command: str) -> None:
-    before = corrected(RELEASED["commands"][command])
-    assert still(program.run(command), before) == before
+@each("command", lambda version: (command for command in version.answers["commands"] if command != TABLE))
+def test_a_command_answers_as_it_did(version: Version, command: str) -> None:
+    before = corrected(version.answers["commands"][command], version)
+    assert still(version.program.run(command), before) == before
 
 
-@pytest.mark.parametrize("command", program.ASKING)
-def test_a_command_understands_the_released_daemon(command: str, tmp_path: Path) -> None:
+@each("command", lambda version: version.program.ASKING)
+def test_a_command_understands_the_released_daemon(version: Version, command: str, tmp_path: Path) -> None:
     """Whoever updates a node has both for a while."""
-    before, heard = REPLIES[command], []
+    before, heard = version.replies[command], []
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "control.sock"))
         listener.listen()
@@ -139,13 +151,14 @@ def test_a_command_understands_the_released_daemon(command: str, tmp_path: Path)
                 peer, _ = listener.accept()
                 with peer, peer.makefile("rb") as lines:
                     heard.append(json.loads(lines.readline()))
-                    peer.sendall(json.dumps({"ok": True, "data": talk["reply"]}).encode() + b"\n")
+                    for line in talk.get("lines") or [{"ok": True, "data": talk["reply"]}]:  # 0.1.0 kept only data
+                        peer.sendall(json.dumps(line).encode() + b"\n")
 
         daemon = threading.Thread(target=answer, daemon=True)
         daemon.start()
-        said = program.run(f"--socket {tmp_path}/control.sock {command}")
+        said = version.program.run(f"--socket {tmp_path}/control.sock {command}")
         daemon.join(LONG_S)
-    assert said == corrected(before["said"])
+    assert still(said, before["said"]) == corrected(before["said"], version)
     assert heard == [talk["request"] for talk in before["talk"]]
 
 
@@ -160,24 +173,86 @@ def test_the_daemons_understand_each_other_while_one_of_them_is_older() -> None:
     assert beat == lost.Beat(80 * 10**9, 7, ("sdb",), 79 * 10**9, "", "sdc has no state")
 
 
+def test_the_files_that_0_2_leaves_in_the_run_directory_say_what_they_said(tmp_path: Path) -> None:
+    before = V0_2.answers["run"]
+    assert still(V0_2.program.read_run(shutil.copytree(V0_2.place / "run", tmp_path / "run")), before) == before
+
+
+def test_the_files_in_the_run_directory_are_written_as_the_daemons_of_0_2_read_them(tmp_path: Path) -> None:
+    """A keeper or revoker of 0.2.0 may run on beside today's daemon, and a node may go back."""
+    V0_2.program.write_run(tmp_path)
+    for file in (V0_2.place / "run").glob("*.json"):
+        now, before = ([*map(json.loads, path.read_text().splitlines())] for path in (tmp_path / file.name, file))
+        if isinstance(before[0], dict):
+            before[0] |= {key: now[0][key] for key in OF_THE_MOMENT if key in before[0]}
+        assert still(now, before) == before, file.name
+    for name in ("guarded-swap", "reserved-luns"):
+        assert (tmp_path / name).read_text() == (V0_2.place / "run" / name).read_text()
+
+
 @pytest.mark.thorough
-@pytest.mark.parametrize("verb", RELEASED["options"])
-def test_a_command_takes_the_options_that_it_took(verb: str) -> None:
+@each("verb", lambda version: version.answers["options"])
+def test_a_command_takes_the_options_that_it_took(version: Version, verb: str) -> None:
     name, *words = verb.split()
-    assert set(RELEASED["options"][verb]) <= set(program.options(name, tuple(words))[verb])
+    assert set(version.answers["options"][verb]) <= set(program.options(name, tuple(words))[verb])
 
 
-def test_the_sqlite_store_goes_on_with_its_leases(tmp_path: Path) -> None:
+def test_arguments_have_the_values_and_defaults_that_they_had() -> None:
+    today = V0_2.program.arguments()
+    for name, (count, default, required, choices) in V0_2.answers["arguments"].items():
+        count_now, default_now, required_now, choices_now = today[name]
+        assert (count_now, default_now) == (count, default) and required_now <= required, name
+        assert not choices_now or (choices and set(choices) <= set(choices_now)), name
+    verbs = {name.rpartition(" ")[0] for name in V0_2.answers["arguments"]}
+    new = today.keys() - V0_2.answers["arguments"].keys()
+    assert [name for name in new if name.rpartition(" ")[0] in verbs and today[name][2]] == [], "these must be optional"
+
+
+def test_exit_codes_have_the_numbers_that_they_had() -> None:
+    assert V0_2.answers["exit codes"].items() <= V0_2.program.exit_codes().items()
+
+
+def test_the_schema_of_the_output_promises_all_that_it_promised() -> None:
+    """Other tests hold the commands against today's schema, also those that need a kernel."""
+    today = json.loads((SAMPLES.parents[3] / "docs/monitoring/output.schema.json").read_text())["$defs"]
+    before = V0_2.load("output.schema.json")["$defs"]
+    assert [lost for name in before for lost in weakened(name, today.get(name), before[name])] == []
+
+
+def types(schema: dict[str, Any]) -> set[str]:
+    kind = schema.get("type", ())
+    return {kind} if isinstance(kind, str) else set(kind)
+
+
+def weakened(path: str, now: dict[str, Any] | None, before: dict[str, Any]) -> Iterator[str]:
+    """Name what a reader of the older schema could rely on, and cannot any more."""
+    if now is None:
+        yield f"{path} is gone"
+        return
+    if "type" in before and not set() < types(now) <= types(before):
+        yield f"{path} has another type"
+    yield from (f"{path}: {key}" for key in ("const", "$ref") if key in before and now.get(key) != before[key])
+    yield from (f"{path}.{key} is optional" for key in before.get("required", ()) if key not in now.get("required", ()))
+    for key, inner in before.get("properties", {}).items():
+        yield from weakened(f"{path}.{key}", now.get("properties", {}).get(key), inner)
+    for key in ("items", "additionalProperties"):
+        if isinstance(before.get(key), dict):
+            yield from weakened(f"{path}[]", now.get(key), before[key])
+
+
+@each_version
+def test_the_sqlite_store_goes_on_with_its_leases(version: Version, tmp_path: Path) -> None:
     path = tmp_path / "leases.sqlite"
-    path.write_bytes(gzip.decompress((SAMPLES / "stores/leases.sqlite.gz").read_bytes()))
-    before = RELEASED["records"]["sqlite"]
+    path.write_bytes(gzip.decompress((version.place / "stores/leases.sqlite.gz").read_bytes()))
+    before = version.answers["records"]["sqlite"]
 
     async def scenario() -> None:
         store = SqliteStore(Holder("node-1", "boot-of-node-1", "s2"), path, multi_attached=lambda _lun: False)
         await store.open()
-        assert await program.records(store) == before
+        assert still(await version.program.records(store), before) == before
         held = await store.adopt()
-        assert [f"live: {program.lease(lease)}" for lease in held] == before["leases"][:2]
+        assert [version.program.lease(lease) for lease in held] == version.leases_of("node-1", "sqlite")
+        held = [lease for lease in held if lease.resource.lun in ("wwn-0x5000c500a", "wwn-0x5000c500b")]  # one grant
         again = await store.acquire(frozenset(Claim(lease.resource) for lease in held), {}, budget_s=30)
         assert isinstance(again, Granted) and again.token == held[0].token, "what it holds it gets under its old token"
         fresh = await store.acquire(frozenset({Claim(ResourceId("wwn-0x5000c500d"))}), {}, budget_s=30)
@@ -188,19 +263,32 @@ def test_the_sqlite_store_goes_on_with_its_leases(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_the_etcd_cluster_that_held_the_leases_is_still_known(tmp_path: Path) -> None:
+@each_version
+def test_the_etcd_cluster_that_held_the_leases_is_still_known(version: Version, tmp_path: Path) -> None:
     class Other:
         async def call(self, *_: object, **__: object) -> dict[str, object]:
             return {"header": {"cluster_id": "18"}}
 
-    shutil.copy(SAMPLES / "stores/etcd-cluster.json", tmp_path)
+    shutil.copy(version.place / "stores/etcd-cluster.json", tmp_path)
     with pytest.raises(StoreUnavailable, match="another etcd cluster"):
         asyncio.run(SameCluster(Other(), tmp_path, "c/1").call("/kv/range", {}, budget_s=LONG_S))
 
 
-def test_the_highest_tokens_are_remembered(tmp_path: Path) -> None:
+@each_version
+def test_it_is_still_known_which_other_nodes_see_a_lun(version: Version) -> None:
+    told = {}
+
+    async def hear(seen: dict[str, frozenset[str]]) -> None:
+        told.update(seen)
+
+    asyncio.run(recall(SimpleNamespace(set_seen_by=hear), version.place / "stores/seen.json"))
+    assert told == {lun: {"node-2"} for lun in version.load("stores/seen.json")} != {}
+
+
+@each_version
+def test_the_highest_tokens_are_remembered(version: Version, tmp_path: Path) -> None:
     for name in ("sanlock", "external"):
-        shutil.copy(SAMPLES / f"stores/{name}-tokens.json", tmp_path)
+        shutil.copy(version.place / f"stores/{name}-tokens.json", tmp_path)
     tokens = HighestTokens(tmp_path / "sanlock-tokens.json", "c1")
     tokens.load()
     assert tokens.known[""] > 0
@@ -213,3 +301,31 @@ def test_the_highest_tokens_are_remembered(tmp_path: Path) -> None:
         await store.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("schema", [1, 2])
+def test_a_peer_of_0_2_hears_the_same_lines_and_is_understood(schema: int, tmp_path: Path) -> None:
+    """The requests must be equal, because a peer may refuse keys that it does not know."""
+    before, heard = V0_2.load(f"stores/external-schema-{schema}.json"), []
+
+    async def peer(lines: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for talk in before["talk"]:
+            heard.append(json.loads(await lines.readline() or "null"))
+            if heard[-1] != talk["request"]:
+                break
+            writer.write(json.dumps(talk["answer"]).encode() + b"\n")
+        else:
+            await lines.read()
+        writer.close()
+
+    async def scenario() -> object:
+        me, path = Holder("node-1", "boot-of-node-1", "s1"), str(tmp_path / "peer.sock")
+        async with await asyncio.start_unix_server(peer, path):
+            store = ExternalStore(me, "test", tmp_path, path=path, schema=schema)
+            try:
+                return await V0_2.program.conversation(store)
+            finally:
+                await store.close()
+                assert heard == [talk["request"] for talk in before["talk"]]
+
+    assert still(asyncio.run(scenario()), before["said"]) == before["said"]

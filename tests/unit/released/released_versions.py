@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The released versions, for tests that run over all of them."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+import released_program
+import released_program_0_2
+
+SAMPLES = Path(__file__).parent / "samples"
+
+
+@dataclass
+class Version:
+    """A program that was written for one version, and what that version has left."""
+
+    program: ModuleType
+
+    def __str__(self) -> str:
+        return self.program.VERSION
+
+    @property
+    def place(self) -> Path:
+        """The directory of its samples."""
+        return SAMPLES / self.program.PLACE
+
+    def load(self, name: str) -> Any:
+        """Read a sample that is JSON."""
+        return json.loads((self.place / name).read_text())
+
+    @cached_property
+    def answers(self) -> Any:
+        """What the program said with that version."""
+        return self.load("answers.json")
+
+    @cached_property
+    def replies(self) -> Any:
+        """By command, what was said on the control socket."""
+        return self.load("replies.json")
+
+    def leases_of(self, node: str, store: str) -> list[str]:
+        """The leases of one node in a sample of a store."""
+        leases = (said.partition(": ")[2] for said in self.answers["records"][store]["leases"])
+        return [said for said in leases if said.split()[2] == node]
+
+
+V0_1, V0_2 = VERSIONS = (Version(released_program), Version(released_program_0_2))
+each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
+
+
+def still(now: object, before: object) -> object:
+    """What is said now, without keys that came later."""
+    if isinstance(now, dict) and isinstance(before, dict):
+        return {key: still(value, before[key]) for key, value in now.items() if key in before}
+    if isinstance(now, list) and isinstance(before, list) and len(now) == len(before):
+        return [still(*pair) for pair in zip(now, before, strict=True)]
+    return now
