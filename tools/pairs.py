@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.pairs``: boot and save the pairs of the chaos run and of each kernel series, one after the other.
+"""``python -m tools.pairs``: boot and save the pairs of the chaos run and of each kernel series, and the SAN.
 
-A pair that boots keeps two cores busy. On slow cores, a pair beside it would not reach its lease store in time.
+They boot one after the other. A pair that boots keeps two cores busy, and on slow cores a pair beside it would not
+reach its lease store in time.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from contextlib import AbstractContextManager
 from functools import partial
 
 from tools.chaos import session
-from tools.lab import kernels
+from tools.lab import kernels, pace
 from tools.lab.cluster import Cluster
+from tools.lab.san.cluster import San
 from tools.lab.saved import StateError
 from tools.lab.vm import CommandFailed, LostVM
 
@@ -27,14 +29,14 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
         try:
             with pair():
                 _say(f"{name}: saved")
-        except (kernels.KernelError, CommandFailed, LostVM, StateError) as error:
+        except (kernels.KernelError, CommandFailed, LostVM, StateError, pace.TooLate) as error:
             _say(f"{name}: not saved, so its suite will boot it: {error}")
 
 
 def main() -> None:
-    """Save the pair of the chaos run, and one for each kernel series."""
+    """Save the pair of the chaos run, one for each kernel series, and the SAN."""
     plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in kernels.SERIES}
-    save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain})
+    save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, "SAN": partial(San, say=_say)})
 
 
 if __name__ == "__main__":

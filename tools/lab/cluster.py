@@ -109,6 +109,8 @@ class Cluster:
     other lab follows.
     """
 
+    lost = LOST
+
     def __init__(
         self,
         kernel: str = "6.12",
@@ -126,6 +128,18 @@ class Cluster:
         self.store, self.policy, self.ttl_s = store, policy, ttl_s
         self._save = save
         self._state: SavedState | None = None
+        everything = [*self._disks(), *disks]
+        self.lab = Lab(
+            kernel, nodes, everything, workdir, etcd=members if store == "etcd" else 0, peer_network=nodes > 1, say=say
+        )
+        self.nodes = list(self.lab.nodes)  # the lab may get other machines too
+        shared = self.lab.workdir / EXPORT
+        shared.mkdir(exist_ok=True)
+        for node in self.nodes:
+            node.qemu += ("-virtfs", f"local,path={shared},mount_tag={EXPORT},security_model=none,readonly=on")
+
+    def _disks(self) -> list[SharedDisk]:
+        """Describe the disks that QEMU gives the nodes."""
         parts = (Made("ext4", 1, 128), Made("ext4", 129, 64))
         table = "".join(f"{made.offset_mib}MiB,{made.size_mib}MiB\n" for made in parts)
         self.disk = SharedDisk("lun", 256 << 20, wwn=WWN, serial="LUN1", partitions=table, filesystems=parts)
@@ -135,15 +149,7 @@ class Cluster:
         self.twin = SharedDisk("twin", 96 << 20, wwn=WWN + 3, serial="LUN4", paths=2, filters=("rate", "rate=48M"))
         self.private = SharedDisk("private", 32 << 20, wwn=0x5000D1000000000A, serial=HOSTILE_SERIAL, nodes=(2,))
         self.forgotten = SharedDisk("forgotten", 32 << 20, wwn=0x5000D2000000000A, serial="FORGOTTEN")
-        everything = [self.disk, self.ext4, self.xfs, self.twin, self.private, self.forgotten, *disks]
-        self.lab = Lab(
-            kernel, nodes, everything, workdir, etcd=members if store == "etcd" else 0, peer_network=nodes > 1, say=say
-        )
-        self.nodes = self.lab.nodes
-        shared = self.lab.workdir / EXPORT
-        shared.mkdir(exist_ok=True)
-        for node in self.nodes:
-            node.qemu += ("-virtfs", f"local,path={shared},mount_tag={EXPORT},security_model=none,readonly=on")
+        return [self.disk, self.ext4, self.xfs, self.twin, self.private, self.forgotten]
 
     def __enter__(self) -> Cluster:
         try:
@@ -171,7 +177,7 @@ class Cluster:
 
     def _kind(self) -> str:
         """Names everything that a saved state depends on. What the programs do depends on the images."""
-        nodes = [(n.name, n.images, n.memory_mib, n.cpus, n.append, n.accel, len(n.networks)) for n in self.nodes]
+        nodes = [(n.name, n.images, n.memory_mib, n.cpus, n.append, n.accel, len(n.networks)) for n in self.lab.nodes]
         disks = [
             (d.name, d.size_bytes, d.wwn, d.serial, d.nodes, d.paths, d.partitions, d.filesystems, d.rotational)
             for d in self.lab.disks
@@ -252,7 +258,7 @@ class Cluster:
         endpoints = f"endpoints = {json.dumps(self.lab.etcd_urls)}" if self.store == "etcd" else ""
         name = node.name.replace("node", "node-")
         settings = SETTINGS.format(name=name, kind=self.store, endpoints=endpoints, ttl_s=self.ttl_s)
-        node.put("/etc/enforcer/enforcer.toml", settings + (LOST if self.store == "etcd" else ""), 0o644)
+        node.put("/etc/enforcer/enforcer.toml", settings + (self.lost if self.store == "etcd" else ""), 0o644)
         node.put("/run/policy.d/10-san.toml", self.policy, 0o644)
         for program, part, nice in (("enforcerd", "daemon", 0), ("keeper", "keeper", -10), ("revoker", "revoker", -15)):
             node.put(  # nice as in their units

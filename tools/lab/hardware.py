@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -42,6 +43,11 @@ class Hardware:
     images: Mapping[str, Path] = field(default_factory=dict)  # name -> a read-only disk of its own
     saved: bool = False  # it does not boot, but waits for the state of a machine that was saved
 
+    @property
+    def uuid(self) -> str:
+        """The UUID in its DMI table: each name has its own."""
+        return str(uuid.uuid5(uuid.NAMESPACE_DNS, f"{self.name}.lab"))
+
     def socket(self, end: str) -> Path:
         """Where QEMU serves ``agent`` or ``qmp``."""
         return self.workdir / f"{self.name}.{end}"
@@ -69,7 +75,7 @@ class Hardware:
         khz = clock.COUNTED_KHZ if "-icount" in self.qemu else clock.tsc_khz()
         line = f"{COMMAND_LINE} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
         command = ["qemu-system-x86_64", "-name", self.name, "-nodefaults", "-no-user-config", "-no-reboot"]
-        command += ["-machine", "q35,sata=off,smbus=off,usb=off", "-accel", self.accel]
+        command += ["-uuid", self.uuid, "-machine", "q35,sata=off,smbus=off,usb=off", "-accel", self.accel]
         command += ["-cpu", "host" if self.accel.startswith("kvm") else CPU]
         command += ["-smp", str(self.cpus), "-m", str(self.memory_mib), "-display", "none", "-vga", "none"]
         if self.saved:

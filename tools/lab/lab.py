@@ -106,15 +106,12 @@ class Lab:
     def prepare(self) -> None:
         """Have ready what the nodes boot from. Raises ImageError."""
         self._began = time.monotonic()
-        initramfs.build(self.kernel, self.workdir / "initramfs")
-        used = {
-            "programs": images.programs(self.say),
-            "modules": images.modules(self.kernel),
-            "checkout": images.checkout(),
-        }
-        accel = accelerator(self.nodes[0]) if self.nodes else TCG
+        for archive, kernel in {node.initramfs: node.kernel for node in self.nodes}.items():
+            initramfs.build(kernel, archive)
+        programs, checkout = images.programs(self.say), images.checkout()
         for node in self.nodes:
-            node.accel, node.images = accel, used
+            node.images = {"programs": programs, "modules": images.modules(node.kernel), "checkout": checkout}
+            node.accel = accelerator(node)
 
     def start(self) -> None:
         """Bring everything up; raises LostVM if a node does not come."""
@@ -144,8 +141,7 @@ class Lab:
             node.saved = True
             node.start(wait=False)
             node.saved = False  # the next start is a boot
-        for node in self.nodes:
-            state.restore(node)
+        state.restore(self.nodes)
         self.say(f"{len(self.nodes)} nodes of {self.kernel.version} go on from a saved state, {self.workdir}")
 
     def clear(self) -> None:

@@ -18,7 +18,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
@@ -98,14 +98,21 @@ class SavedState:
             elif path.suffix == ".img":
                 _copy(path, workdir / path.name)
 
-    def restore(self, node: Node) -> None:
-        """Let a machine that was started with ``saved`` go on. Raises StateError, LostVM."""
-        node.connect(pace.Limit(60))
-        node.qmp("migrate-incoming", {"uri": f"exec:cat '{self.place / node.name}.machine'"})
-        _finished(node)
-        node.resume()
-        node.greet()
-        node.py("import time\ntime.clock_settime(time.CLOCK_REALTIME, now)", now=time.time())
+    def restore(self, nodes: Sequence[Node]) -> None:
+        """Let machines go on that were started with ``saved``. Raises StateError, LostVM.
+
+        They go on at the same moment, so that no connection between them times out.
+        """
+        for node in nodes:
+            node.connect(pace.Limit(60))
+            node.qmp("migrate-incoming", {"uri": f"exec:cat '{self.place / node.name}.machine'"})
+        for node in nodes:
+            _finished(node)
+        for node in nodes:
+            node.resume()
+        for node in nodes:
+            node.greet()
+            node.py("import time\ntime.clock_settime(time.CLOCK_REALTIME, now)", now=time.time())
 
     def clear(self) -> None:
         """Make room for a new attempt, and remove what was never finished and what nobody has used for longest."""

@@ -39,14 +39,25 @@ class Story:
     def __init__(self, cluster: Cluster, say: Callable[[str], None]) -> None:
         self.cluster, self.say = cluster, say
         self.one, self.two = cluster.nodes[:2]
-        self.disk = cluster.disk
         self.audit: dict[str, bytes] = {}
         self.boot_id = ""  # of the boot of node-2 that ended
         self.off_s = 0.0  # when that was, time.monotonic()
 
     def part(self, node: Node, number: int = 1) -> str:
         """The node's name for a partition of the LUN."""
-        return f"{node.device(self.disk)}{number}"
+        return f"{node.device(self.cluster.disk)}{number}"
+
+    def wholes(self, node: Node) -> list[str]:
+        """The node's names for the whole LUN."""
+        return [node.device(self.cluster.disk)]
+
+    def mark(self) -> int:
+        """A point in the storage's record, for ``since``."""
+        return self.cluster.disk.mark()
+
+    def writes(self, node: Node, since: int) -> Sequence[object]:
+        """The writes of a node that the storage has seen."""
+        return self.cluster.disk.writes_of(node, since=since)
 
     def refused(self, node: Node, way: Way, dev: str, holder: str, fstype: str = "ext4") -> Record:
         """The way must be refused with EBUSY, naming the holder, in one record. Raises NotAsTold."""
@@ -87,7 +98,7 @@ class Story:
 
     def untouched(self, node: Node, since: int) -> None:
         """The storage must not have seen a write of the node. Raises NotAsTold."""
-        writes = self.disk.writes_of(node, since=since)
+        writes = self.writes(node, since)
         if writes:
             raise NotAsTold(f"the storage saw {len(writes)} writes of {node.name}, the first: {writes[0]}")
 
@@ -104,23 +115,27 @@ class Story:
     def first_mount(self) -> None:
         dev = self.part(self.one)
         self.works(self.one, f"mkfs.ext4 -qF {dev}")
-        self.cluster.wait_free(self.one, dev.removeprefix("/dev/"))
+        self.cluster.wait_free(self.one, dev)
+        mark = self.mark()
         self.works(
             self.one,
             f"mount -t ext4 {dev} {ways.MOUNT_POINT} && echo 'written by node-1' > {ways.MOUNT_POINT}/f && sync",
         )
+        if not self.writes(self.one, mark):
+            raise NotAsTold("the storage has no record of the writes of node-1, so it cannot judge node-2")
         self.say(f"node-1 makes an ext4 on {dev} and mounts it: permitted, the lease is its own")
 
     def every_way_refused(self) -> None:
-        mark, dev, disk = self.disk.mark(), self.part(self.two), self.two.device(self.disk)
+        mark, dev = self.mark(), self.part(self.two)
         self.say(f"node-2 tries to get at {dev}:")
         for way in (*ways.MOUNTS, *ways.RAW, ways.SWAP):
             record = self.refused(self.two, way, dev, "node-1")
             self.say(f"  {way.name:32} EBUSY: {record['reason']}")
-        self.say(f"node-2 tries to get at the whole disk {disk}, of which node-1 uses a part:")
-        for way in ways.WHOLE_DISK:
-            record = self.refused(self.two, way, disk, "node-1")
-            self.say(f"  {way.name:32} EBUSY: {record['reason']}")
+        for disk in self.wholes(self.two):
+            self.say(f"node-2 tries to get at the whole disk {disk}, of which node-1 uses a part:")
+            for way in ways.WHOLE_DISK:
+                record = self.refused(self.two, way, disk, "node-1")
+                self.say(f"  {way.name:32} EBUSY: {record['reason']}")
         self.untouched(self.two, mark)
         self.say("the storage server's log: not one write of node-2")
 
@@ -130,12 +145,12 @@ class Story:
         self.works(self.one, f"umount {ways.MOUNT_POINT} && ! grep -q {ways.MOUNT_POINT} /proc/mounts")
         self.say("node-1 unmounts, but another mount namespace there still has the filesystem")
         time.sleep(2.5)
-        mark = self.disk.mark()
+        mark = self.mark()
         self.refused(self.two, ways.MOUNTS[0], self.part(self.two), "node-1")
         self.untouched(self.two, mark)
         self.say("  node-2's mount is refused still: umount(2) returning 0 proves nothing")
         holder.kill()
-        self.cluster.wait_free(self.one, self.part(self.one).removeprefix("/dev/"))
+        self.cluster.wait_free(self.one, self.part(self.one))
         self.say("that namespace ends: node-1 gives the lease back")
 
     def handed_over(self) -> None:

@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The array as a test controls it: volumes, LUN numbers, portals, power, and its record of writes."""
+
+from __future__ import annotations
+
+import threading
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from tools.lab.disk import SharedDisk
+from tools.lab.images import CHECKOUT
+from tools.lab.san import fabric, record
+from tools.lab.san.record import SECTOR, Record, Write
+from tools.lab.vm import Node
+
+KERNEL = "6.18"  # the nvmet of 6.12 has no reservations
+MOST_MIB, MOST_VOLUMES = 512, 128  # each volume has room for the first on the array's disk, which is sparse
+_CALL = """
+import sys
+sys.path.insert(0, checkout)
+from tools.lab.san import target
+for name, *arguments in calls:
+    result = getattr(target, name)(*arguments)
+"""
+Call = tuple[object, ...]  # a function of target.py by name, and its arguments
+
+
+@dataclass(frozen=True, slots=True)
+class Volume:
+    """A volume of the array. Its identity stays the same under any LUN number."""
+
+    name: str
+    transport: str
+    number: int
+
+    @property
+    def wwid(self) -> str:
+        """The identity, as a node's sysfs has it."""
+        if self.transport == fabric.ISCSI:
+            return f"naa.6001405{fabric.serial(self.number)}"
+        return f"uuid.{fabric.uuid(self.number)}"
+
+    @property
+    def start(self) -> int:
+        """Its first byte on the array's disk."""
+        return self.number * MOST_MIB << 20
+
+
+def pool() -> SharedDisk:
+    """The disk that holds all volumes. It lies on the host, so it outlasts a restart of the array."""
+    return SharedDisk("pool", MOST_VOLUMES * MOST_MIB << 20, serial="POOL")
+
+
+class Array:
+    """The settings are kept here, and each boot of the guest gets them anew."""
+
+    def __init__(self, machine: Node) -> None:
+        self.machine = machine
+        (self.pool,) = machine.disks
+        self._reading = threading.Lock()
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop all settings and the record, while the guest is off."""
+        self._mib: dict[Volume, int] = {}
+        self._luns: dict[tuple[str, int], Volume] = {}
+        self._cuts: set[tuple[str, str]] = set()
+        self._record = Record()
+
+    def begin(self) -> None:
+        """Give a guest that has just booted its settings, and open the portals."""
+        self._call(
+            ("begin", record.PROBES),
+            *(self._creating(volume) for volume in self._mib),
+            *(_attaching(volume, lun) for (_, lun), volume in self._luns.items()),
+            *(("cut", *ends, True) for ends in self._cuts),
+            ("serve", True),
+        )
+
+    def create(self, name: str, transport: str, mib: int = 64, *, lun: int | None = None) -> Volume:
+        """Make an empty volume; with ``lun``, show it under that number. Raises ValueError."""
+        if len(self._mib) == MOST_VOLUMES or not 0 < mib <= MOST_MIB or name in (each.name for each in self._mib):
+            raise ValueError(f"{name}: the array takes {MOST_VOLUMES} volumes of {MOST_MIB} MiB, each name once")
+        volume = Volume(name, transport, len(self._mib))
+        self._mib[volume] = mib
+        self._set(self._creating(volume))
+        if lun is not None:
+            self.map(volume, lun)
+        return volume
+
+    def map(self, volume: Volume, lun: int) -> None:
+        """Put a volume behind a LUN number or namespace ID, in the place of what is there. No node rescans for it."""
+        before = [("detach", volume.transport, lun)] if (volume.transport, lun) in self._luns else []
+        self._luns[volume.transport, lun] = volume
+        self._set(*before, _attaching(volume, lun))
+
+    def grow(self, volume: Volume, mib: int) -> None:
+        """Give a volume a new size. Raises ValueError."""
+        if not self._mib[volume] < mib <= MOST_MIB:
+            raise ValueError(f"{volume.name} has {self._mib[volume]} MiB, and can grow to {MOST_MIB}")
+        self._mib[volume] = mib
+        self._set(("grow", volume.name, volume.transport, volume.start // SECTOR, (mib << 20) // SECTOR))
+
+    def portal(self, transport: str, portal: int, *, on: bool, nodes: tuple[int, ...] = fabric.NODES) -> None:
+        """Switch a portal off or on for these nodes. One that is off is silent, as behind a dead switch."""
+        links = {(fabric.portal_address(transport, portal), fabric.node_address(number)) for number in nodes}
+        changed = links & self._cuts if on else links - self._cuts
+        self._cuts ^= changed
+        self._set(*(("cut", *ends, not on) for ends in changed))
+
+    def power_off(self) -> None:
+        """Fall silent at once. The volumes keep their data, and all reservations are lost."""
+        for network in self.machine.networks:
+            self.machine.link(False, network.name)
+        self._call(("serve", False))  # commands that have arrived end first, so the record is whole
+        self.writes()
+        self.machine.power_off()
+
+    def power_on(self) -> None:
+        """Boot, and serve again."""
+        self.machine.start()
+        self.begin()
+
+    def restart(self) -> None:
+        self.power_off()
+        self.power_on()
+
+    def mark(self) -> int:
+        """A point in the record, for ``since``."""
+        return len(self.writes())
+
+    def writes(self, volume: Volume | None = None, node: Node | None = None, *, since: int = 0) -> list[Write]:
+        """The writes from a mark on: all, or those to one volume, or of one node. Raises RecordError."""
+        with self._reading:
+            text = self._call(("drain",)) if self.machine.alive else ""
+            self._record.feed(text, self._booted_s() if text else 0.0)
+            found = self._record.writes[since:]
+        return [w for w in found if (not volume or w.volume == volume.name) and (not node or w.node == node.name)]
+
+    def read(self, volume: Volume, offset: int, count: int) -> bytes:
+        """Bytes of a volume, read on the host."""
+        return self.pool.read(volume.start + offset, count)
+
+    def _booted_s(self) -> float:
+        """The host's time at the guest's boot, by the quickest of some round trips."""
+        trips = []
+        for _ in range(3):
+            asked_s = time.time()
+            up_s = int(self.machine.ask({"ping": 1}, 60)["boot_ns"]) / 1e9
+            took_s = time.time() - asked_s
+            trips.append((took_s, asked_s + took_s / 2 - up_s))
+        return min(trips)[1]
+
+    def _creating(self, volume: Volume) -> Call:
+        place = volume.start // SECTOR, (self._mib[volume] << 20) // SECTOR
+        return ("create", volume.name, volume.number, volume.transport, *place)
+
+    def _set(self, *calls: Call) -> None:
+        """An array that is off gets its settings when it boots."""
+        if self.machine.alive:
+            self._call(*calls)
+
+    def _call(self, *calls: Call) -> Any:
+        return self.machine.py(_CALL, 120, checkout=str(CHECKOUT), calls=calls)
+
+
+def _attaching(volume: Volume, lun: int) -> Call:
+    return ("attach", volume.name, volume.number, volume.transport, lun)

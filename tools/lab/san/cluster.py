@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Two nodes that enforce, and whose only shared disks are those of the array."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from tools.lab.cluster import Cluster
+from tools.lab.disk import SharedDisk
+from tools.lab.kernels import newest
+from tools.lab.network import Network
+from tools.lab.san import array, fabric
+from tools.lab.san.array import Array
+from tools.lab.san.fabric import ISCSI, NVME
+from tools.lab.san.initiator import Initiator
+from tools.lab.vm import Node
+
+POLICY = """
+[defaults]
+deadline = "15s"
+
+[[rule]]
+id    = "san"
+on    = ["mount", "swap", "write-open", "dm-load", "loop"]
+match = { device = ["wwn-0x6001405*", "nvme-uuid.5a4d45c1*"] }
+"""
+
+
+class San(Cluster):
+    """Both nodes are logged in to all portals, and see two empty volumes: ``lun`` on iSCSI, ``namespace`` on NVMe."""
+
+    lost = "[lost]\n"
+
+    def __init__(self, kernel: str = "6.12", *, say: Callable[[str], None] | None = None, save: bool = True) -> None:
+        super().__init__(kernel, policy=POLICY, say=say, save=save)
+        workdir, cards = self.lab.workdir, []
+        for number, node in zip(fabric.NODES, self.nodes, strict=True):  # a cable each: no node is the other's hub
+            ours, theirs = workdir / f"san{number}", workdir / f"array{number}"
+            address, mac = f"{fabric.node_address(number)}/24", f"52:54:00:5a:00:{number:02x}"
+            node.networks += (Network("san", address, mac, cables=((ours, theirs),)),)
+            address, mac = f"{fabric.node_address(100 + number)}/32", f"52:54:00:5a:01:{number:02x}"
+            cards.append(Network(f"san{number}", address, mac, cables=((theirs, ours),)))
+        disks = (array.pool(),)
+        machine = Node("array", newest(array.KERNEL), workdir / "array.initramfs", workdir, disks, tuple(cards), 512)
+        self.lab.disks += disks
+        self.lab.nodes.insert(0, machine)
+        self.array = Array(machine)
+        self.initiators = {node: Initiator(node) for node in self.nodes}
+        self._first_volumes()
+
+    def _disks(self) -> list[SharedDisk]:
+        return []
+
+    def _first_volumes(self) -> None:
+        self.array.forget()
+        self.lun = self.array.create("lun", ISCSI, 128, lun=0)
+        self.namespace = self.array.create("namespace", NVME, 128, lun=1)
+
+    def _begin(self) -> None:
+        self.array.begin()
+        super()._begin()
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self._log_in, self.nodes))
+        self.lab.say("both nodes are logged in to the array")
+
+    def _log_in(self, node: Node) -> None:
+        self.initiators[node].begin()
+        for volume in (self.lun, self.namespace):
+            self.initiators[node].login(volume.transport)
+            self.initiators[node].wait_for(volume)
+
+    def switch_off(self) -> None:
+        super().switch_off()
+        self._first_volumes()
+
+    def boot(self, node: Node) -> None:
+        """Switch a node on again. As on a real one, its daemons are ready before it logs in."""
+        node.start()
+        self.ready(node, daemon=self.furnish(node))
+        self._log_in(node)
+
+    def state_of(self, node: Node, device: str) -> dict[str, Any]:
+        return super().state_of(node, _kernel_name(node, device))
+
+    def wait_free(
+        self, node: Node, device: str, timeout_s: float = 30, states: Sequence[str] = ("free", "elsewhere")
+    ) -> None:
+        super().wait_free(node, _kernel_name(node, device), timeout_s, states)
+
+
+def _kernel_name(node: Node, device: str) -> str:
+    """Follow udev's link."""
+    return node.run(f"realpath -e {device}", check=True).out.strip()

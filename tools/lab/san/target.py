@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The array's software: runs in its guest, and sets up LIO and nvmet through configfs.
+
+Each volume is a linear map on the array's one disk. So it can grow, and ``dmsetup suspend`` holds its writes inside
+the array.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+from pathlib import Path
+
+from tools.lab.san import fabric
+from tools.lab.san.fabric import ISCSI, NVME
+
+POOL = "/dev/sda"
+CONFIG = Path("/sys/kernel/config")
+STORES = CONFIG / "target/core/iblock_0"
+GROUPS = [CONFIG / f"target/iscsi/{fabric.name(ISCSI)}/tpgt_{portal}" for portal in fabric.PORTALS[ISCSI]]
+SUBSYSTEM = CONFIG / f"nvmet/subsystems/{fabric.name(NVME)}"
+PORTS = [CONFIG / f"nvmet/ports/{portal}" for portal in fabric.PORTALS[NVME]]
+INITIATORS = [fabric.name(ISCSI, f"node{number}") for number in fabric.NODES]
+TRACING = Path("/sys/kernel/tracing")
+MODULES = ("dm_mod", "target_core_iblock", "iscsi_target_mod", "nvmet_tcp")
+
+
+def _run(*command: str, stdin: str = "") -> None:
+    subprocess.run(command, input=stdin, text=True, check=True)
+
+
+def _ip(*commands: str) -> None:
+    _run("ip", "-batch", "-", stdin="\n".join(commands) + "\n")
+
+
+def _set(place: Path, **values: object) -> None:
+    place.mkdir(parents=True, exist_ok=True)
+    for name, value in values.items():
+        (place / name).write_text(str(value))
+
+
+def begin(probes: list[tuple[str, str, str]]) -> None:
+    """Make the targets, with closed portals and no volume. ``probes``: name, place and filter of each kprobe."""
+    _run("modprobe", "-a", *MODULES)
+    if not os.path.ismount(CONFIG):
+        _run("mount", "-t", "configfs", "none", str(CONFIG))
+    Path("/etc/target/pr").mkdir(parents=True, exist_ok=True)
+    _ip(
+        *(
+            f"addr add {fabric.portal_address(transport, portal)}/32 dev lo"
+            for transport, portals in fabric.PORTALS.items()
+            for portal in portals
+        ),
+        *(f"route add {fabric.node_address(number)} dev eth{number - 1}" for number in fabric.NODES),
+        "rule add pref 100 lookup local",  # after the rules of ``cut``, which would else not see what comes in
+        "rule del pref 0",
+    )
+    for portal, group in zip(fabric.PORTALS[ISCSI], GROUPS, strict=True):
+        _set(group / f"np/{fabric.portal_address(ISCSI, portal)}:{fabric.PORT[ISCSI]}")
+        _set(group / "attrib", authentication=0)
+        for initiator in INITIATORS:
+            _set(group / "acls" / initiator)
+    _set(SUBSYSTEM, attr_allow_any_host=1, attr_serial=fabric.serial(0)[:20])
+    for portal, port in zip(fabric.PORTALS[NVME], PORTS, strict=True):
+        address = fabric.portal_address(NVME, portal)
+        _set(port, addr_trtype="tcp", addr_adrfam="ipv4", addr_traddr=address, addr_trsvcid=fabric.PORT[NVME])
+    (TRACING / "kprobe_events").write_text("".join(f"p:array/{name} {place}\n" for name, place, _ in probes))
+    for name, _, only in probes:
+        if only:
+            _set(TRACING / "events/array" / name, filter=only)
+    _set(TRACING, trace_clock="boot", buffer_size_kb=32 << 10)
+    _set(TRACING / "events/array", enable=1)
+
+
+def serve(on: bool) -> None:
+    """Open all portals, or close them. Closing returns when the commands of all sessions have ended."""
+    for group in GROUPS:
+        _set(group, enable=int(on))
+    for port in PORTS:
+        if on:
+            (port / "subsystems/array").symlink_to(SUBSYSTEM)
+        else:
+            (port / "subsystems/array").unlink()
+
+
+def cut(portal: str, node: str, on: bool) -> None:
+    """Drop all packets between two addresses, or pass them again."""
+    verb = "add" if on else "del"
+    _ip(*(f"rule {verb} pref 10 from {one} to {other} blackhole" for one, other in ((portal, node), (node, portal))))
+
+
+def create(name: str, number: int, transport: str, start: int, sectors: int) -> None:
+    """Make a volume that no node sees yet."""
+    _run("dmsetup", "create", "--noudevsync", name, "--table", f"0 {sectors} linear {POOL} {start}")
+    _run("dmsetup", "mknodes", name)  # no udev runs here
+    if transport == ISCSI:
+        store = STORES / name
+        _set(store, control=f"udev_path=/dev/mapper/{name}", udev_path=f"/dev/mapper/{name}", enable=1)
+        _set(store / "wwn", vpd_unit_serial=fabric.serial(number))
+        _set(store / "attrib", emulate_tpu=1, emulate_tpws=1)  # thin, as the LUNs of most arrays are
+        for group in GROUPS:
+            _set(group / f"lun/lun_{number}")
+            (group / f"lun/lun_{number}/store").symlink_to(store)
+
+
+def grow(name: str, transport: str, start: int, sectors: int) -> None:
+    _run("dmsetup", "reload", name, "--table", f"0 {sectors} linear {POOL} {start}")
+    _run("dmsetup", "resume", "--noudevsync", name)
+    for space in (SUBSYSTEM / "namespaces").iterdir() if transport == NVME else ():
+        if (space / "device_path").read_text().strip() == f"/dev/mapper/{name}":
+            _set(space, revalidate_size=1)
+
+
+def attach(name: str, number: int, transport: str, lun: int) -> None:
+    """Show a volume to both nodes under a free LUN number or namespace ID."""
+    if transport == NVME:
+        space = SUBSYSTEM / f"namespaces/{lun}"
+        _set(space, device_path=f"/dev/mapper/{name}", device_uuid=fabric.uuid(number), resv_enable=1, enable=1)
+        return
+    for group in GROUPS:
+        for initiator in INITIATORS:
+            mapped = group / f"acls/{initiator}/lun_{lun}"
+            mapped.mkdir()
+            (mapped / "lun").symlink_to(group / f"lun/lun_{number}")
+
+
+def detach(transport: str, lun: int) -> None:
+    if transport == NVME:
+        _set(SUBSYSTEM / f"namespaces/{lun}", enable=0)
+        (SUBSYSTEM / f"namespaces/{lun}").rmdir()
+        return
+    for group in GROUPS:
+        for initiator in INITIATORS:
+            mapped = group / f"acls/{initiator}/lun_{lun}"
+            (mapped / "lun").unlink()
+            mapped.rmdir()
+
+
+def drain() -> str:
+    """Take all lines that the probes have written since the last call."""
+    pipe, text = os.open(TRACING / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK), bytearray()
+    with contextlib.suppress(BlockingIOError):
+        while part := os.read(pipe, 1 << 16):
+            text += part
+    os.close(pipe)
+    return text.decode()
