@@ -36,8 +36,8 @@ NOT_IN_USR = (
 NOT_IN_CHECKOUT = (
     *(".git", "build", "dist", "docs", "tests"),
     *("tools/chaos", "tools/model", "tools/mutants"),
-    *("tools/budget.py", "tools/children.py", "tools/pairs.py", "tools/suites.py"),
-    *("tools/schedule.py", "tools/summary.py", "tools/test.py", "tools/tiers.py"),
+    *("tools/areas.py", "tools/children.py", "tools/pairs.py", "tools/soak.py", "tools/source_checks.py"),
+    *("tools/schedule.py", "tools/suites.py", "tools/summary.py", "tools/test.py", "tools/tiers.py"),
 )
 VENV_PACKAGES = ("rich", "elftools", "markdown_it", "mdurl", "pygments")  # all that the programs import from it
 
