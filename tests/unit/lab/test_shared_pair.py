@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tools import budget, suites
+from tools import suites
 from tools.children import Terminal
 from tools.lab.cluster import given_back
 
@@ -21,6 +21,7 @@ class Pair:
     def __enter__(self): return self
     def __exit__(self, *_): pass
     def anew(self): self.used = []
+    def switch_off(self): self.used.append("off")
     def alarms(self): return {"node1": {}} if "alarm" in self.used else {}
 
 real.Cluster = Pair
@@ -41,30 +42,35 @@ def run(place: Path, files: dict[str, str]) -> suites.Counts:
 
 
 @pytest.mark.thorough
-def test_only_cases_of_one_file_and_those_before_the_story_share_the_pair(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.delenv(budget.UNTIL, raising=False)
+def test_only_cases_of_one_file_and_quick_ones_share_the_pair_and_those_in_their_order(tmp_path: Path) -> None:
     files = {
-        "10": case("a", []),
-        "20": case("b", ["a"]),
-        "30": case("c", [], "full") + case("d", ["c"], "full"),
-        "40": case("e", [], "full"),
-        "50": "def test_with_machines_of_its_own(): pass",
-        "60": case("f", []),
-        "90_story": case("g", ["f"]),
-        "91": case("h", []),
+        "permitted": case("a", [], "quick"),
+        "selftest": case("b", ["a"], "quick"),
+        "refused": case("c", ["a", "b"], "quick") + case("d", ["a", "b", "c"]),
+        "races": case("e", [], "quick"),
+        "story": case("f", ["e"], "quick disruptive"),
+        "any": case("g", [], "quick"),
+        "other": case("h", [], "ci"),
     }
-    assert run(tmp_path, files) == suites.Counts(9, ())
+    assert run(tmp_path, files)[:3] == (8, (), ())
 
 
 @pytest.mark.thorough
-def test_an_alarm_fails_its_file_unless_it_is_meant_or_the_file_was_cut_short(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setenv("PYTEST_ADDOPTS", "--no-time-for=tests.vm.test_cut::test_a")
-    files = {
-        "cut": case("alarm", [], "full") + case("a", ["alarm"], "full"),
-        "meant": case("alarm", [], "full disruptive"),
-        "quiet": case("a", [], "full"),
-        "raised": case("alarm", [], "full"),
-    }
+def test_the_pair_is_off_while_a_case_has_machines_of_its_own(tmp_path: Path) -> None:
+    own = "def test_b(request):\n    assert request.getfixturevalue('cluster').used == ['a', 'off']\n"
+    assert run(tmp_path, {"one": case("a", []) + own + case("c", [])})[:3] == (3, (), ())
+
+
+@pytest.mark.thorough
+def test_ci_runs_the_quick_cases_too(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-m ci")
+    files = {"one": case("a", [], "quick") + case("b", ["never"]) + case("c", ["a"], "ci")}
+    assert run(tmp_path, files)[:3] == (2, (), ())
+
+
+@pytest.mark.thorough
+def test_an_alarm_fails_its_file_unless_it_is_meant(tmp_path: Path) -> None:
+    files = {"meant": case("alarm", [], "disruptive"), "quiet": case("a", []), "raised": case("alarm", [])}
     (failed,) = run(tmp_path, files).failed
     assert "test_raised::test_alarm: " in failed and "node1" in failed
 
