@@ -35,6 +35,7 @@ def promised(cluster: Cluster) -> dict[str, str]:
     return {key.split("/")[4]: r.value["guarantee"] for key, r in found.items() if key.endswith("/node-1")}
 
 
+@pytest.mark.ci
 def test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else(
     story: Story, cluster: Cluster, names: tuple[str, str], one: Node, two: Node
 ) -> None:
@@ -75,6 +76,7 @@ def test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_e
     one.run(f"umount {HERE} || umount -l {HERE}", 60)
     assert two.run(f"sha256sum {iscsi.IMAGE}").out == before, "the storage has taken nothing of node-1"
     cluster.ready(one)
+    cluster.wait_free(one, mine)  # it may have leased the LUN again for the mount that it still had
     story.works(two, f"{mount} && cmp /etc/passwd {HERE}/g && umount {HERE}")
     cluster.wait_free(two, theirs)
 
