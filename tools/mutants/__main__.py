@@ -189,6 +189,7 @@ def _tested(place: Path, mutant: Mutant, kernel: str) -> tuple[Fate, str, str]:
     else:
         command = ["-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", f"--junitxml={report}"]
         command += ["--kernel", kernel] if mutant.suite in (Suite.VM, Suite.CHAOS) else []
+        command += ["--no-save"] if mutant.suite is Suite.VM else []  # no other run has this copy
         command += mutant.select or (mutant.test,)
     code = None
     with log.open("wb") as output, contextlib.suppress(subprocess.TimeoutExpired):

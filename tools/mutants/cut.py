@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What a lease promises, and the cut that keeps it."""
+"""The promises of a lease, and the cut, the watchdog, the reservation and the fence agent that keep them."""
 
 from __future__ import annotations
 
@@ -54,5 +54,30 @@ MUTANTS = (
         "            if guarantee in SELF_FENCING or guarantee is Guarantee.NONE:\n",
         "tests/vm/fencing/test_reservation.py::"
         "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
+    ),
+    Mutant(
+        "reservation-given-up-after-takeover",
+        "The storage refuses a node that was taken over, also after its successor has unmounted.",
+        "enforcer/storage/reservations.py",
+        "    return is_kept(there) or not same_node(there, key_of(lease))\n",
+        "    return False\n",
+        "tests/vm/fencing/test_reservation.py::"
+        "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
+    ),
+    Mutant(
+        "fenced-without-the-agent",
+        "A node is taken over only after its fence agent has switched it off.",
+        "enforcer/workflow/leasing/fencing.py",
+        "went_off = seen or await",
+        "went_off = gone or await",
+        "tests/vm/fencing/test_fencing.py::test_who_writes_on_without_the_store_is_switched_off_and_then_taken_over",
+    ),
+    Mutant(
+        "watchdog-ends-with-the-keeper",
+        "A node that promised a watchdog is reset when its keeper is killed.",
+        "enforcer/keeper/watchdog.py",
+        "        fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)\n",
+        '        fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)\n        os.write(fd, b"V")\n',
+        "tests/vm/fencing/test_watchdog.py::test_a_killed_keeper_costs_the_machine_and_the_other_node_takes_over",
     ),
 )

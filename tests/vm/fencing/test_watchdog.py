@@ -85,7 +85,8 @@ def reset_after(cluster: Cluster, node: Node, command: str) -> float:
     asked_s = time.time()
     left_s = float(cluster.ask(node, "status")["keeper"]["deadline_in_s"])
     done = node.spawn(command)
-    assert node.wait_gone(30) == "guest-reset", done
+    pace.until(30, lambda: not node.alive, f"{node.name} is not reset")
+    assert node.wait_gone() == "guest-reset", done
     took_s = node.ended_s - asked_s
     assert 0 < took_s < left_s, f"reset {took_s:.1f} s after {left_s:.1f} s were left"
     return time.monotonic() - (time.time() - node.ended_s)
@@ -114,9 +115,11 @@ def test_a_keeper_that_is_killed_and_started_again_takes_it_over(watched: Story,
     cluster.wait_free(one, dev)
 
 
+@pytest.mark.ci
 def test_a_killed_keeper_costs_the_machine_and_the_other_node_takes_over(
     watched: Story, cluster: Cluster, one: Node, two: Node, taken: Keep
 ) -> None:
+    until_fed(cluster, one)
     until_fed(cluster, two)
     dev = two.device(cluster.ext4)
     watched.works(two, f"mount -t ext4 {dev} {ways.MOUNT_POINT} && cp /etc/passwd {ways.MOUNT_POINT}/f && sync")
