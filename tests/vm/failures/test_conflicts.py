@@ -29,7 +29,7 @@ class Twice:
 
 def printed(node: Node, command: str) -> str:
     outcome = node.run(command, 120)
-    if outcome.timed_out or (not outcome.ok and "answer" in outcome.err):
+    if outcome.timed_out or (not outcome.ok and ("answer" in outcome.err or "not ended within" in outcome.err)):
         raise pace.TooLate(f"{node.name}: {outcome}")
     assert outcome.ok, outcome
     return outcome.out

@@ -27,6 +27,7 @@ def dead(story: Story, cluster: Cluster) -> Node:
     return two
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("api", ["mount", "fsconfig"])
 def test_a_guarded_device_is_refused(dead: Node, cluster: Cluster, api: str) -> None:
     mark = cluster.xfs.mark()
@@ -35,10 +36,12 @@ def test_a_guarded_device_is_refused(dead: Node, cluster: Cluster, api: str) -> 
     assert not cluster.xfs.writes_of(dead, since=mark)
 
 
+@pytest.mark.ci
 def test_a_guarded_device_cannot_be_written(dead: Node, cluster: Cluster) -> None:
     assert dead.run(f"/run/attempt open {dead.device(cluster.xfs)}").rc == 1
 
 
+@pytest.mark.ci
 def test_everything_else_mounts_as_ever(story: Story, dead: Node, cluster: Cluster) -> None:
     story.works(dead, "mkdir -p /run/t/{l,u,w,m} && mount -t tmpfs none /run/t && mkdir -p /run/t/{l,u,w,m}")
     story.works(
@@ -49,12 +52,14 @@ def test_everything_else_mounts_as_ever(story: Story, dead: Node, cluster: Clust
     story.works(dead, f"mkfs.ext4 -qF {dev} && mount {dev} /run/t/m && umount /run/t/m && umount /run/t")
 
 
+@pytest.mark.ci
 def test_the_live_mount_works_and_can_be_remounted(story: Story, dead: Node) -> None:
     story.works(
         dead, "echo more > /run/live/f && sync && mount -o remount,ro /run/live && mount -o remount,rw /run/live"
     )
 
 
+@pytest.mark.ci
 def test_the_restarted_daemon_adopts_the_lease_with_its_token(
     story: Story, dead: Node, one: Node, cluster: Cluster
 ) -> None:
@@ -72,17 +77,20 @@ def test_the_restarted_daemon_adopts_the_lease_with_its_token(
     story.refused(one, ways.MOUNTS[0], story.part(one), "node-2")
 
 
+@pytest.mark.ci
 def test_what_was_refused_meanwhile_is_in_the_log(dead: Node, cluster: Cluster) -> None:
     refused = [r for r in cluster.records(dead) if r.get("source") == "fail-mode" and r["effect"] == "refuse"]
     assert len(refused) >= 3, refused
     assert all("did not answer" in r["reason"] for r in refused)
 
 
+@pytest.mark.ci
 def test_an_umount_gives_the_lease_back_after_all(story: Story, dead: Node, cluster: Cluster) -> None:
     story.works(dead, "umount /run/live")
     cluster.wait_free(dead, story.part(dead))
 
 
+@pytest.mark.ci
 def test_every_umount_works_without_the_daemon(story: Story, two: Node, cluster: Cluster) -> None:
     story.works(two, f"mkdir -p /run/live && mount {story.part(two)} /run/live")
     story.works(two, DAEMON_KILLED)
@@ -148,6 +156,7 @@ def test_what_is_in_use_when_enforcement_begins_is_leased(story: Story, one: Nod
     cluster.wait_free(two, story.part(two))
 
 
+@pytest.mark.ci
 def test_the_keeper_ends_a_hung_daemon_and_starts_another(two: Node, cluster: Cluster) -> None:
     before = two.run("cat /run/enforcer/enforcerd.lock").out
     two.run(f"kill -STOP {before}")

@@ -78,6 +78,8 @@ def going_on(node: Node, program: str, says: str) -> Iterator[None]:
     running = node.spawn(f"exec {sys.executable} /run/beside.py")
     try:
         pace.until(60, lambda: says in running.output() or not running.runs_after(0), running.output)
+        if "ConnectionRefusedError" in running.output():
+            raise pace.TooLate(f"the keeper has ended the daemon: {node.run('tail /run/keeper.log').out}")
         assert says in running.output(), running.output()
         yield
     finally:
@@ -132,6 +134,7 @@ def refused(story: Story, one: Node, two: Node, cluster: Cluster) -> Iterator[st
     cluster.wait_free(one, story.part(one))
 
 
+@pytest.mark.ci
 def test_with_all_of_it_at_once_verdicts_and_a_restart_take_their_usual_time(
     refused: str, two: Node, cluster: Cluster
 ) -> None:

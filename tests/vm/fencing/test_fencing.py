@@ -60,6 +60,7 @@ def granted(cluster: Cluster, node: Node, since: int) -> list[str]:
     return [r["kind"] for r in records if r.get("effect") != "refuse" and r["kind"] != "lease-gone"]
 
 
+@pytest.mark.ci
 def test_who_writes_on_without_the_store_is_switched_off_and_then_taken_over(
     agent: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:

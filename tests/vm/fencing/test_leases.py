@@ -46,6 +46,7 @@ def offsets(cluster: Cluster, node: Node) -> tuple[int, int]:
     return before - there, time.monotonic_ns() - there
 
 
+@pytest.mark.ci
 def test_a_command_is_dead_before_the_other_side_of_a_cut_link_runs_it(
     promising: Node, two: Node, cluster: Cluster
 ) -> None:

@@ -113,6 +113,20 @@ def test_swap_under_a_lease_leaves_the_rest_of_the_disk_guarded(story: Story, tw
     cluster.wait_free(two, dev)
 
 
+@pytest.mark.ci
+def test_the_disk_below_boot_is_not_guarded_whatever_a_rule_says(story: Story, two: Node, cluster: Cluster) -> None:
+    dev, rule = two.device(cluster.private), "/run/policy.d/20-own.toml"
+    story.works(two, f"mkfs.ext4 -qF {dev} && mkdir -p /boot && mount {dev} /boot")
+    two.put(rule, '[[rule]]\nid = "own"\non = ["mount", "write-open"]\nmatch = { device = ["wwn-0x5000d1*"] }\n')
+    time.sleep(2 * EVERY_S + 1)  # the daemon has looked again what the system lives on
+    assert "generation" in cluster.ask(two, "policy-reload")
+    story.works(two, f"/run/attempt open {dev}")
+    assert cluster.state_of(two, dev)["state"] == "unguarded" and cluster.leases(two) == []
+    story.works(two, f"umount /boot && rm {rule}")
+    cluster.wait_free(two, dev)  # now the rule holds
+    assert "generation" in cluster.ask(two, "policy-reload")
+
+
 @pytest.mark.quick
 def test_a_free_whole_disk_can_be_written(story: Story, two: Node, cluster: Cluster) -> None:
     for node in cluster.nodes:  # an earlier case has written to it: back to a clean filesystem for the next ones

@@ -36,6 +36,7 @@ def test_a_buffered_write_keeps_the_device_until_its_last_byte(
     cluster.wait_free(two, dev)
 
 
+@pytest.mark.ci
 def test_a_use_counts_until_its_last_close_has_flushed(story: Story, one: Node, two: Node, cluster: Cluster) -> None:
     """Nobody else has it open, so the close itself writes back what is dirty, at 6 MB a second."""
     dev = one.device(cluster.twin)

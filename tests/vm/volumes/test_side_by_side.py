@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tools.lab.volumes import touches
 
 USE = "mount /dev/vg/{} /run/m && head -c 1M /dev/urandom > /run/m/f && sync"
 
 
+@pytest.mark.ci
 def test_volumes_of_one_group_are_used_side_by_side(vg, one, two):
     vg.make("x", "y")
     marks = vg.marks()

@@ -92,6 +92,7 @@ def test_a_command_that_was_refused_once_stays_refused(vg, cluster, one, two):
     assert not vg.writes(two, marks) and names(vg, one) == ["y"]
 
 
+@pytest.mark.ci
 def test_an_old_map_is_not_written_through(vg, cluster, one, two):
     vg.make("gone", "x", "origin")
     vg.works(two, "lvremove -qy vg/gone && pvmove -qi0 -n x $A $B && lvcreate -qy -L 16M -n z vg $A")
