@@ -47,7 +47,10 @@ def test_a_range_belongs_to_the_command_of_its_own_task_and_counts_once():
     assert [(each.node, each.offset // 512) for each in read(text)] == [("node1", 1), ("node2", 2), ("node2", 3)]
 
 
-@pytest.mark.parametrize("text", ["CPU:0 [LOST 12 EVENTS]\n", line("scsi_trim", "host=(fault) lba=0 sectors=1")])
+@pytest.mark.parametrize(
+    "text",
+    ["CPU:0 [LOST 12 EVENTS]\n", *(line("scsi_trim", f"host={host} lba=0 sectors=1") for host in ("(fault)", '""'))],
+)
 def test_a_gap_is_an_error_and_stays_one(text):
     record = Record()
     for each in (text, ""):

@@ -7,14 +7,18 @@ The gate is down here: these cases are about the lab.
 from __future__ import annotations
 
 import time
+from collections import Counter
 
 import pytest
 
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
 from tools.lab.san.fabric import ISCSI, NVME, PORTALS
+from tools.lab.san.record import RecordError
+from tools.lab.vm import LostVM
 
 MIB = 1 << 20
+CLOCKS_S = 0.5  # the array's clock is read by a round trip
 IDENTITIES = (
     "/etc/iscsi/initiatorname.iscsi",
     "/sys/class/iscsi_session/session1/initiatorname",
@@ -40,6 +44,11 @@ def write(san, node, volume, mib=0):
     assert san.array.read(volume, mib * MIB, 6) == node.name.encode() + b"\0"
 
 
+def sectors(ranges):
+    """How often each sector was changed."""
+    return Counter(sector for offset, count in ranges for sector in range(offset // 512, (offset + count) // 512))
+
+
 def test_no_two_nodes_have_the_same_identity(san):
     for path in IDENTITIES:
         assert len({node.get(path).strip() for node in san.nodes} - {b""}) == 2, path
@@ -61,12 +70,12 @@ def test_the_record_names_node_place_and_time_of_each_change(san, volume):
         ("node1", volume.name, "zero", 3 * MIB, 65536),
         ("node2", volume.name, "trim", 4 * MIB, 2 * MIB),
     ]
-    assert began_s < found[0].at_s < found[1].at_s < found[3].at_s < ended_s
+    assert began_s - CLOCKS_S < found[0].at_s < found[3].at_s < ended_s + CLOCKS_S
 
     one.run(f"mkfs.ext4 -qF {device} && mount {device} /run/m && cp -r /etc/security /run/m; umount /run/m", check=True)
     reached = [(each.offset - volume.start, each.count) for each in pool.writes_of("array", since=below)]
     recorded = [(each.offset, each.count) for each in san.array.writes(volume, since=mark)]
-    assert sum(count for _, count in recorded) == sum(count for _, count in reached), "by the server below the array"
+    assert sectors(recorded) == sectors(reached), "by the server below the array"
 
 
 def test_a_portal_goes_off_and_on_and_a_node_logs_out_and_in(san, volume):
@@ -120,6 +129,14 @@ def test_data_record_and_sessions_outlast_a_restart_of_the_array(san):
     found = san.array.writes(since=mark)
     assert [each.node for each in found] == ["node1", "node1", "node2", "node2"]
     assert found == sorted(found, key=lambda each: each.at_s)
+
+
+def test_an_array_that_has_crashed_does_not_say_that_nobody_wrote(san):
+    san.array.machine.kill()
+    with pytest.raises(LostVM):
+        san.array.writes()
+    with pytest.raises(RecordError):
+        san.array.power_on()
 
 
 def test_a_node_that_boots_again_finds_its_volumes_guarded(san):

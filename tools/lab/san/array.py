@@ -11,7 +11,7 @@ from typing import Any
 from tools.lab.disk import SharedDisk
 from tools.lab.images import CHECKOUT
 from tools.lab.san import fabric, record
-from tools.lab.san.record import SECTOR, Record, Write
+from tools.lab.san.record import SECTOR, Record, RecordError, Write
 from tools.lab.vm import Node
 
 KERNEL = "6.18"  # the nvmet of 6.12 has no reservations
@@ -67,6 +67,7 @@ class Array:
         self._luns: dict[tuple[str, int], Volume] = {}
         self._cuts: set[tuple[str, str]] = set()
         self._record = Record()
+        self._off = False  # by ``power_off``, which has read the record to its end
 
     def begin(self) -> None:
         """Give a guest that has just booted its settings, and open the portals."""
@@ -115,11 +116,15 @@ class Array:
             self.machine.link(False, network.name)
         self._call(("serve", False))  # commands that have arrived end first, so the record is whole
         self.writes()
+        self._off = True
         self.machine.power_off()
 
     def power_on(self) -> None:
-        """Boot, and serve again."""
+        """Boot, and serve again. Raises RecordError if the guest had ended without ``power_off``."""
+        if not self._off:
+            raise RecordError("the array was not switched off by power_off, so its record of writes may have a gap")
         self.machine.start()
+        self._off = False
         self.begin()
 
     def restart(self) -> None:
@@ -131,10 +136,13 @@ class Array:
         return len(self.writes())
 
     def writes(self, volume: Volume | None = None, node: Node | None = None, *, since: int = 0) -> list[Write]:
-        """The writes from a mark on: all, or those to one volume, or of one node. Raises RecordError."""
+        """The writes from a mark on: all, or those to one volume, or of one node.
+
+        Raises RecordError, and LostVM if the guest has ended without ``power_off``.
+        """
         with self._reading:
-            text = self._call(("drain",)) if self.machine.alive else ""
-            self._record.feed(text, self._booted_s() if text else 0.0)
+            booted_s = 0.0 if self._off else self._booted_s()
+            self._record.feed("" if self._off else self._call(("drain",)), booted_s)
             found = self._record.writes[since:]
         return [w for w in found if (not volume or w.volume == volume.name) and (not node or w.node == node.name)]
 

@@ -63,7 +63,7 @@ class Record:
         """Add whole lines of trace_pipe. ``booted_s``: the host's time at the array's boot. Raises RecordError."""
         for line in text.splitlines():
             match = _LINE.fullmatch(line)
-            if match is None or "(fault)" in line:  # such as "CPU:0 [LOST 12 EVENTS]"
+            if match is None or "(fault)" in line or 'host=""' in line:  # such as "CPU:0 [LOST 12 EVENTS]"
                 self._gap = line
                 continue
             task, probe = match["task"], match["probe"]

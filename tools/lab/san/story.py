@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
-from tools.lab.story import Story
+from tools.lab.story import NotAsTold, Story
 from tools.lab.vm import Node
 
 
@@ -25,6 +25,11 @@ class SanStory(Story):
     def wholes(self, node: Node) -> list[str]:
         initiator = self._san.initiators[node]
         return [initiator.device(self._volume), *initiator.disks(self._volume)]
+
+    def powered_off(self) -> None:
+        if alarms := self._san.alarms():  # those of node-2 would go with it
+            raise NotAsTold(f"a daemon has raised an alarm: {alarms}")
+        super().powered_off()
 
     def mark(self) -> int:
         return self._san.array.mark()

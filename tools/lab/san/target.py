@@ -99,6 +99,7 @@ def create(name: str, number: int, transport: str, start: int, sectors: int) -> 
         _set(store, control=f"udev_path=/dev/mapper/{name}", udev_path=f"/dev/mapper/{name}", enable=1)
         _set(store / "wwn", vpd_unit_serial=fabric.serial(number))
         _set(store / "attrib", emulate_tpu=1, emulate_tpws=1)  # thin, as the LUNs of most arrays are
+        _set(store / "attrib", emulate_3pc=0)  # LIO would do an EXTENDED COPY in no node's name
         for group in GROUPS:
             _set(group / f"lun/lun_{number}")
             (group / f"lun/lun_{number}/store").symlink_to(store)
