@@ -2,8 +2,8 @@
 """The cases in virtual machines, one folder for each area: ``pytest tests/vm/gate --kernel 6.18``.
 
 A case that uses the fixture ``cluster`` runs on one shared pair of nodes. Any other case boots machines of its own, and
-the pair is off meanwhile. The pair goes back to its saved state after a test that failed, and between two files (see
-``shares_the_pair``).
+the pair is off meanwhile. The pair goes back to its saved state after a test that failed, and between two files unless
+both cases are marked ``quick``.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from tools.suites import STARVED, UNJUDGED
 
 PAIR = pytest.StashKey[Cluster]()
 SPOILT = pytest.StashKey[bool]()
+FAILED = pytest.StashKey[bool]()
 PACE = pytest.StashKey[pace.Case]()
 LAST = pytest.StashKey[pytest.Item]()  # the last case that got the pair
 STARVED_FILES = pytest.StashKey[set[Path]]()
@@ -46,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "quick: runs in make test, and in CI")
     config.addinivalue_line("markers", "ci: runs in make test ALL=1")
-    config.addinivalue_line("markers", "soak: a case with many rounds, for make soak only")
+    config.addinivalue_line("markers", "soak: takes long, so only make soak runs it")
     config.addinivalue_line("markers", "disruptive: the file ends with an alarm, or a node or a daemon is off")
 
 
@@ -79,10 +80,13 @@ def shares_the_pair(before: pytest.Item, after: pytest.Item) -> bool:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    if call.excinfo is not None and isinstance(call.excinfo.value, LATE) and item.stash[PACE].starved():
+    late = call.excinfo is not None and isinstance(call.excinfo.value, LATE)
+    if late and not item.stash.get(FAILED, False) and item.stash[PACE].starved():
         item.user_properties.append((STARVED, ""))  # tools/schedule.py runs its file once more, alone
         item.session.stash.setdefault(STARVED_FILES, set()).add(item.path)
     report = yield
+    if report.failed:
+        item.stash[FAILED] = True  # a late teardown must not excuse what the case itself has seen
     if report.failed and on_the_pair(item):
         item.session.stash[SPOILT] = True
     return report

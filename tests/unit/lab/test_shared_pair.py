@@ -75,6 +75,20 @@ def test_an_alarm_fails_its_file_unless_it_is_meant(tmp_path: Path) -> None:
     assert "test_raised::test_alarm: " in failed and "node1" in failed
 
 
+@pytest.mark.thorough
+def test_a_late_teardown_on_a_busy_machine_excuses_no_wrong_result(tmp_path: Path) -> None:
+    late = """
+from tools.lab import pace
+pace.Case.starved = lambda _: True
+@pytest.fixture
+def late():
+    yield
+    raise pace.TooLate("not free")
+"""
+    found = run(tmp_path, {"late": f"{late}def test_a(late): pass", "wrong": f"{late}def test_b(late): assert 0"})
+    assert [name.partition("::")[2] for name in found.starved] == ["test_a"]
+
+
 @pytest.mark.parametrize(
     ("state", "resource", "boot_id", "free"),
     [
