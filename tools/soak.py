@@ -66,8 +66,8 @@ class Record:
         return [part for part in self._parts if part not in self._passed]
 
     def add(self, outcome: Outcome) -> None:
-        """Record a part if it has passed. A power cut leaves the old record or the new one."""
-        if outcome.failed:
+        """Record a part if it has passed and was judged whole. A power cut leaves the old record or the new one."""
+        if outcome.failed or outcome.unjudged:
             return
         try:
             self._changed = self._changed or tree(ROOT) != self._tree
@@ -95,7 +95,7 @@ class Record:
 
 def begin(parts: Sequence[str], more: Sequence[str]) -> Record | None:
     """Read the record and print it. Returns None, and says why, if this run can have none."""
-    if more or os.environ.get("PYTEST_ADDOPTS", "").strip():
+    if more or os.environ.get("PYTEST_ADDOPTS", "").strip() or os.environ.get("HYPOTHESIS_PROFILE") == "quick":
         _say("pytest has extra options, so every part runs and none is recorded")
         return None
     try:

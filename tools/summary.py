@@ -57,7 +57,7 @@ def summary(outcomes: Sequence[Outcome], wall_s: float) -> str:
     failed = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.failed]
     left = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.skipped]
     unjudged = [f"{o.suite:<10}  {what}" for o in outcomes for what in o.unjudged]
-    files = [f'"{file}" = {s:.0f}  # {o.suite}' for o in outcomes if o.suite.startswith("ci-") for file, s in o.files]
+    files = [f'"{file}" = {s:.0f}' for o in outcomes for file, s in o.files if o.suite == f"ci-{file.split('/')[0]}"]
     rows = "seconds of the ci cases in tests/vm:\n" + "\n".join(sorted(files)) + "\n\n" if files else ""
     rows += table(outcomes, wall_s)
     rows += "\n\nskipped:\n" + "\n".join(line[: WHY_LENGTHS[0]] for line in left) if left else ""

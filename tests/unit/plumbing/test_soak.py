@@ -46,6 +46,7 @@ def git(tree: Path, *words: str) -> None:
 def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A tree without a repository."""
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+    monkeypatch.delenv("HYPOTHESIS_PROFILE", raising=False)
     (tmp_path / ".gitignore").write_text("/.cache-*/\n*.o\n")
     (tmp_path / "source").write_text("one")
     return tmp_path
@@ -68,8 +69,9 @@ def test_a_run_that_was_stopped_goes_on_with_the_unfinished_parts(tree: Path, nu
     assert "3 of 3 parts have passed: a, b, c\n" in said and said.endswith("\n2 passed, 0 failed\n")
 
 
-def test_a_part_that_failed_runs_again(tree: Path) -> None:
-    assert soak(tree, FAILS, code=1)[0] == "abc"
+@pytest.mark.parametrize(("b", "code"), [(FAILS, 1), ("Counts(1, (), unjudged=('x: 3 s instead of 2',))", 0)])
+def test_a_part_that_failed_or_was_not_judged_whole_runs_again(tree: Path, b: str, code: int) -> None:
+    assert soak(tree, b, code=code)[0] == "abc"
     assert soak(tree)[0] == "b"
 
 

@@ -167,7 +167,7 @@ def test_ci_prints_the_seconds_of_each_file_and_a_repeat_replaces_the_first_run(
     monkeypatch.setattr(tiers, "SUITES", {"ci-gate": lambda _, more: second if more else first})
     assert runner.main(["ci-gate"]) == 0
     said = capsys.readouterr().out
-    assert '"gate/test_a.py" = 4  # ci-gate\n"gate/test_b.py" = 7  # ci-gate\n' in said
+    assert '"gate/test_a.py" = 4\n"gate/test_b.py" = 7\n' in said
     assert "slow" not in said and said.endswith("\n4 passed, 0 failed\n")
 
 
