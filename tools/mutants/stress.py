@@ -56,7 +56,7 @@ STORAGE_MUTANTS = (
         "enforcer/workflow/disks/use_counts.py",
         "max(0, counts.uses - counts.unpermitted)",
         "counts.uses",
-        f"{REOPEN}::test_refused_opens_are_no_use",
+        f"{REOPEN}::test_refused_opens_are_no_use[200]",
     ),
     Mutant(
         "gone-at-the-close",
@@ -65,7 +65,7 @@ STORAGE_MUTANTS = (
         "        if closed is None:\n",
         "        if True:\n",
         f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused",
-        (f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused[mdadm --create]",),
+        (f"{REOPEN}::test_a_tool_that_opens_free_devices_again_is_never_refused[mdadm --create-3]",),
     ),
     Mutant(
         "turns-unread",
