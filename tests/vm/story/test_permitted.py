@@ -8,7 +8,7 @@ import time
 import pytest
 
 from enforcer.daemon.reconcile import EVERY_S
-from tools.lab import ways
+from tools.lab import pace, ways
 from tools.lab.cluster import Cluster
 from tools.lab.story import NotAsTold, RefusedOrLate, Story
 from tools.lab.vm import Node
@@ -118,8 +118,12 @@ def test_the_disk_below_boot_is_not_guarded_whatever_a_rule_says(story: Story, t
     dev, rule = two.device(cluster.private), "/run/policy.d/20-own.toml"
     story.works(two, f"mkfs.ext4 -qF {dev} && mkdir -p /boot && mount {dev} /boot")
     two.put(rule, '[[rule]]\nid = "own"\non = ["mount", "write-open"]\nmatch = { device = ["wwn-0x5000d1*"] }\n')
-    time.sleep(2 * EVERY_S + 1)  # the daemon has looked again what the system lives on
     assert "generation" in cluster.ask(two, "policy-reload")
+    pace.until(
+        30,
+        lambda: cluster.state_of(two, dev)["state"] == "unguarded" and not cluster.leases(two),
+        "the disk below /boot stays guarded",
+    )
     story.works(two, f"/run/attempt open {dev}")
     assert cluster.state_of(two, dev)["state"] == "unguarded" and cluster.leases(two) == []
     story.works(two, f"umount /boot && rm {rule}")
