@@ -49,7 +49,7 @@ def sources(tmp_path_factory) -> dict[str, str]:
 
 @pytest.mark.parametrize("kind", ["wheel", "sdist", "git"])
 def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources, kind: str, tmp_path: Path) -> None:
-    """tests/vm/systems/test_package.py lets these programs enforce."""
+    """tests/vm/operations/test_package.py lets these programs enforce."""
     venv, root = tmp_path / "venv", tmp_path / "root"
     run(PYTHON, "-m", "venv", "--without-pip", venv)
     run(sys.executable, "-m", "pip", "--python", venv / "bin/python", "install", "--no-compile", sources[kind])
