@@ -91,5 +91,5 @@ class San(Cluster):
 
 
 def _kernel_name(node: Node, device: str) -> str:
-    """Follow udev's link."""
-    return node.run(f"realpath -e {device}", check=True).out.strip()
+    """Go by the device number: a name in /dev/mapper may be a link or a node of its own."""
+    return node.run(f"basename $(realpath -e /sys/dev/block/$(stat -Lc %Hr:%Lr {device}))", check=True).out.strip()
