@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tools.lab import ways
+from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
@@ -216,9 +216,10 @@ def test_hostile_devices_and_lease_facts_are_shown_escaped_by_every_verb(
     permitted = next(r for r in records if r["kind"] == "mount")
     assert refused["holder"]["node"] == "node-1", records
     assert permitted["effect"] == "permit" and permitted["caller"]["comm"].startswith("\\x1b[2J"), records
-    seen = {n: json.dumps(device) for device in cluster.ask(two, "who")["devices"] for n in [device["name"]]}
-    assert "OWN%1B[2J" in seen[own.removeprefix("/dev/")], "the serial has not come through"
-    assert any("dm:%1B[2J" in text for text in seen.values()), "nor has the name of the mapping"
+    assert "OWN%1B[2J" in json.dumps(cluster.state_of(two, own)), "the serial has not come through"
+    pace.until(  # the daemon hears of the name by an event, after dmsetup has returned
+        30, lambda: "dm:%1B[2J" in json.dumps(cluster.ask(two, "who").get("devices")), "nor has the mapping's name"
+    )
     ids = [refused["id"], permitted["id"], records[0]["id"], name.decode()]
     verbs = [["audit"], ["who"], ["status"], *(["explain", event] for event in ids), ["who", name.decode()]]
     words = [verb + more for verb in verbs for more in ([], ["--json"])]
