@@ -253,7 +253,7 @@ DEAD_MUTANTS = (
     ),
     Mutant(
         "types-refused",
-        "Without a daemon tmpfs, proc and overlay mount as ever.",
+        "Without a daemon, types without a device mount as ever.",
         "bpf/gate.h",
         "\treturn how ? *how : 0;\n",
         "\treturn how ? ENF_FS_ASK_DENY_DEAD : 0;\n",

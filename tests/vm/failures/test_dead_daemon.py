@@ -48,6 +48,7 @@ def test_everything_else_mounts_as_ever(story: Story, dead: Node, cluster: Clust
         dead, "mount -t overlay o -o lowerdir=/run/t/l,upperdir=/run/t/u,workdir=/run/t/w /run/t/m && umount /run/t/m"
     )
     story.works(dead, "mount -t proc proc /run/t/m && umount /run/t/m && mount --bind /usr /run/t/m && umount /run/t/m")
+    story.works(dead, "mount -t securityfs none /run/t/m && umount /run/t/m")  # a long name has another table
     dev = dead.device(cluster.private)
     story.works(dead, f"mkfs.ext4 -qF {dev} && mount {dev} /run/t/m && umount /run/t/m && umount /run/t")
 
