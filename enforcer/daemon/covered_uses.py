@@ -6,7 +6,7 @@ What is in use here and leased to another node cannot be settled any more. It is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 
 from enforcer.cluster.store import Telling
 from enforcer.model.lease import Standing
@@ -39,8 +39,11 @@ class CoveredUses:
         for sentence in await self._leases.adopt():
             self._notice("adopt", sentence, {})
 
-    async def cover(self) -> bool:
-        """One look at every device. False if one stays in use without a lease."""
+    async def cover(self, unconfirmed: Container[DevNum] = ()) -> bool:
+        """Look at every device once. False if one stays in use without a lease.
+
+        An ``unconfirmed`` use keeps a lease that is held. It takes none and is no conflict, because it may be over.
+        """
         self._conflicts.begin()
         suspects, covered = set[DevNum](), True
         uses = self._leases.uses
@@ -56,6 +59,8 @@ class CoveredUses:
                 suspects.add(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.used(dev)):
                     continue  # perhaps it just ends: looked at again in the next round
+                if uncounted and dev in unconfirmed:
+                    continue
                 covered &= await self._take(known)
         self._suspects = suspects
         return covered

@@ -92,7 +92,7 @@ class Reconciler:
             now = await self._neighbours.look()  # of two nodes that publish at once, one sees what the other did
         if await self._neighbours.learn(now):
             self._uncounted.look_again()
-        if not await self._covered.cover():
+        if not await self._covered.cover(self._uncounted.unconfirmed):
             self._uncounted.look_again()  # what the kernel did not count ends unseen
         await self._covered.settle(now)
         self._neighbours.remember()

@@ -61,6 +61,11 @@ class Uses:
         counts = self._tables.ledger.get(dev.to_kernel())
         return max(0, counts.uses - counts.unpermitted) if counts is not None else 0
 
+    def closed(self, dev: DevNum) -> int:
+        """Count the files of the device that have been closed so far."""
+        counts = self._tables.ledger.get(dev.to_kernel())
+        return counts.opened - counts.uses if counts is not None else 0
+
     def seems_used(self, dev: DevNum) -> bool:
         """True if the device is in use, or if a count of an open inside the kernel was left over."""
         return self.permitted(dev) > 0 or self._opened_by_kernel(dev)

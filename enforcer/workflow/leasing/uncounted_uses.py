@@ -25,7 +25,10 @@ class UncountedUses:
         self._devices, self._counts, self._disks = devices, counts, disks
         self._look: asyncio.Task[Mapping[DevNum, Usage]] | None = None
         self._looked = False
+        self._closed: dict[DevNum, int] = {}  # files of each device, when the look began
         self.wanted = True
+        # Found for the first time, by a look during which a counted file was closed. The look may have seen that file.
+        self.unconfirmed: frozenset[DevNum] = frozenset()
 
     def look_again(self) -> None:
         """There may be such uses that nobody has looked for, or one of them may have ended."""
@@ -39,7 +42,7 @@ class UncountedUses:
         """
         self.wanted, late = False, self._look is not None
         if self._look is None:
-            self._look = asyncio.create_task(asyncio.to_thread(self._disks.uses))
+            self._look = asyncio.create_task(asyncio.to_thread(self._scan, tuple(self._devices.known)))
         await asyncio.wait({self._look}, timeout=0 if late else LOOK_S)
         self._looked |= self._look.done()
         self._devices.unseen = not self._looked
@@ -49,10 +52,16 @@ class UncountedUses:
                 log.warning("a look at all processes takes longer than %g s; no lease is given back meanwhile", LOOK_S)
             return
         look, self._look = self._look, None
-        self.wanted |= await self._note(look.result()) and late  # what was found late may be over by now
+        new = await self._note(look.result())
+        self.unconfirmed = frozenset(dev for dev in new if self._counts.closed(dev) != self._closed.get(dev, 0))
+        self.wanted |= bool(self.unconfirmed or (new and late))  # what was found late may be over by now
 
-    async def _note(self, found: Mapping[DevNum, Usage]) -> bool:
-        """True if there is a use that was not known before."""
+    def _scan(self, devices: tuple[DevNum, ...]) -> Mapping[DevNum, Usage]:
+        self._closed = {dev: self._counts.closed(dev) for dev in devices}
+        return self._disks.uses()
+
+    async def _note(self, found: Mapping[DevNum, Usage]) -> set[DevNum]:
+        """Note the uses with their devices. Returns the devices of those that were not known before."""
         before = {known.device.dev for known in self._devices.known.values() if known.device.in_use}
         async for dev in in_portions(before - found.keys()):
             self._devices.note_use(dev, "")
@@ -60,4 +69,4 @@ class UncountedUses:
         uncounted = {dev: sentence for dev, sentence in sentences.items() if not self._counts.permitted(dev)}
         async for dev in in_portions(uncounted):
             self._devices.note_use(dev, uncounted[dev])
-        return any(sentence and dev not in before for dev, sentence in uncounted.items())
+        return {dev for dev, sentence in uncounted.items() if sentence and dev not in before}

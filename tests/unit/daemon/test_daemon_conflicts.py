@@ -15,6 +15,7 @@ from lab_volumes import X, resource, volume
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.view import NoCluster, Opinion, Stance, Use
+from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.storage.usage import Usage
@@ -64,6 +65,39 @@ def turn(node: Node, tmp_path: Path) -> Turn:
     made = Turn(node, tmp_path / "seen.json", board=wall)
     made.wall = wall
     return made
+
+
+def closing_during_each_look(node: Node, monkeypatch: pytest.MonkeyPatch, *, ends: bool) -> None:
+    """A counted file of the disk is closed while the look goes on. ``ends``: it was the use that the look has seen."""
+
+    def uses() -> dict:
+        found, key = dict(node.used), SECOND.to_kernel()
+        node.tables.ledger[key] = abi.Ledger(opened=node.leases.uses.closed(SECOND) + 1)
+        if ends:
+            node.used.clear()
+        return found
+
+    node.used[SECOND] = MOUNTED
+    monkeypatch.setattr(node.disks, "uses", uses)
+
+
+@pytest.mark.parametrize("elsewhere", [True, False])
+def test_a_use_that_ended_during_the_look_is_no_conflict_and_takes_no_lease(turn: Turn, monkeypatch, elsewhere) -> None:
+    if elsewhere:
+        turn.node.store.hold(B)
+    closing_during_each_look(turn.node, monkeypatch, ends=True)
+    run(turn.go(3))
+    assert turn.kinds == [] and turn.wall.posts == 0 and "acquire" not in turn.node.store.calls
+    assert not turn.node.devices.used_uncounted([SECOND])
+
+
+def test_files_that_are_closed_all_the_time_hide_no_real_use(turn: Turn, monkeypatch) -> None:
+    turn.node.store.hold(B)
+    closing_during_each_look(turn.node, monkeypatch, ends=False)
+    run(turn.go())
+    assert turn.node.devices.used_uncounted([SECOND]), "it would keep a lease from the first look on"
+    run(turn.go())
+    assert turn.kinds == ["conflict"]
 
 
 def test_a_use_of_what_another_holds_is_posted_and_shouted(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:
