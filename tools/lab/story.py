@@ -92,7 +92,10 @@ class Story:
         if not outcome.ok:
             records = self.cluster.records(node)[-2:]
             refused = any(words in (outcome.out + outcome.err).lower() for words in (*REFUSED, *LVM_REFUSED))
-            trouble = RefusedOrLate if refused or outcome.timed_out else NotAsTold
+            conflict = any(
+                "in use on two nodes" in record.get("reason", "") for record in records
+            )  # no load excuses that
+            trouble = RefusedOrLate if (refused or outcome.timed_out) and not conflict else NotAsTold
             raise trouble(f"{node.name}: {command}: {_said(outcome)}; last records: {records}")
         return outcome
 

@@ -293,12 +293,13 @@ def test_the_story_has_succeeded_only_if_every_step_was_as_told(
         ("Can't open /dev/sdc exclusively.  Mounted filesystem?", False, True),
         ("", True, True),
         ("mount: /run/m: Structure needs cleaning.", False, False),
+        ("busy: in use on two nodes", False, False),
     ],
 )
 def test_a_busy_machine_excuses_refusals_and_lateness_but_no_damage(error: str, timed_out: bool, excused: bool) -> None:
     outcome = SimpleNamespace(ok=False, rc=32, out="", err=error, timed_out=timed_out)
     node = SimpleNamespace(name="node1", run=lambda *_: outcome)
-    cluster = SimpleNamespace(nodes=(node, node), disk=None, records=lambda _: [])
+    cluster = SimpleNamespace(nodes=(node, node), records=lambda _: [{"reason": error}])
     with pytest.raises(NotAsTold) as trouble:
         story.Story(cluster, print).works(node, "mount")
     assert isinstance(trouble.value, story.RefusedOrLate) is excused
