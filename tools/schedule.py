@@ -12,7 +12,7 @@ import os
 import statistics
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from functools import partial
 
@@ -91,8 +91,11 @@ def _in_lanes(children: Children, lanes: Sequence[Sequence[Job]], ended: Callabl
         try:
             for pool, jobs in zip((first, second), lanes, strict=False):
                 begun.extend(map(pool.submit, jobs))
-            for future in as_completed(begun):
-                ended(future.result())
+            left = set(begun)
+            while left:  # Python can miss a signal that comes just as a wait begins, so no wait is long
+                done, left = wait(left, 0.5, FIRST_COMPLETED)
+                for future in sorted(done, key=begun.index):
+                    ended(future.result())
         except BaseException:
             for future in begun:
                 future.cancel()

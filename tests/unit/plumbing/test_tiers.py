@@ -117,7 +117,8 @@ from tools.suites import Counts
 def hangs(terminal, more):
     if sys.argv[1] == "repeat" and not more:
         return Counts(0, ("test_a::x: late",), (), ("test_a::x",))
-    return Counts(terminal.run(["-c", "import time; print('hangs', flush=True); time.sleep(600)"]), ())
+    naps = "[time.sleep(0.1) for _ in range(6000)]"  # one long sleep can miss a signal that comes as it begins
+    return Counts(terminal.run(["-c", f"import time; print('hangs', flush=True); {naps}"]), ())
 
 tiers.SUITES = {"a": lambda *_: Counts(3, ()), "b": hangs, "c": lambda *_: Counts(1, ())}
 tiers.TIERS["all"] = ("a", "b", "c")
