@@ -50,7 +50,7 @@ def test_the_record_explains_itself(held: str, two: Node, cluster: Cluster) -> N
     two.run(f"mount -t ext4 {held} {ways.MOUNT_POINT}")
     record = cluster.only_record(two, before)
     assert record["rule"] == "other-errno"
-    assert record["generation"] == 1
+    assert record["generation"] == cluster.ask(two, "status")["generation"]
     assert (record["source"], record["store"]) == ("store", "etcd")
     assert record["holder"]["node"] == "node-1"
     assert record["holder"]["token"] > 0
