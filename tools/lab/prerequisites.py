@@ -87,7 +87,8 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "sg3-utils",
     "systemd",
 )
-SAN = ("dmsetup", "kpartx", "lvm2", "multipath-tools", "nvme-cli", "open-iscsi", "sg3-utils", "udev")  # for its nodes
+# For the nodes of the SAN.
+SAN = ("cryptsetup-bin", "dmsetup", "kpartx", "lvm2", "multipath-tools", "nvme-cli", "open-iscsi", "sg3-utils", "udev")
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
 PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
 SETS = {
