@@ -4,7 +4,7 @@
 #ifndef ENFORCER_H
 #define ENFORCER_H
 
-#define ENF_ABI 11
+#define ENF_ABI 12
 
 #define ENF_PATH_BYTES 1024 /* a longer source or target is flagged, not guessed: PATH_MAX would cost 8 KiB a task */
 #define ENF_FSTYPE_BYTES 32 /* longest name in /proc/filesystems is under 16 */
@@ -114,6 +114,7 @@ struct enf_reply { /* value of the extended attribute that answers an ask */
 enum enf_reply_flag {
 	ENF_REPLY_CARRIER = 1, /* table load: its opens of lower devices need no lease and are no use */
 	ENF_REPLY_CLUSTER = 2, /* permitted also where the guard has ENF_GUARD_CLUSTER */
+	ENF_REPLY_NO_USE = 4,  /* open: it only carries commands to the storage, so it needs no lease and is not counted */
 };
 
 struct enf_ask {

@@ -3,6 +3,7 @@
 #ifndef GATE_H
 #define GATE_H
 
+#include "ledger.h"
 #include "loops.h"
 #include "places.h"
 
@@ -281,7 +282,9 @@ static __always_inline bool refused_before(void)
 	return start_ns && *start_ns == task_start_ns();
 }
 
-/* The verdict about a program's open that claims a device: 0 or -errno.  "counted": it is in the ledger. */
+enum { NO_USE = 1 };
+
+/* The verdict about a program's open that claims a device: 0, NO_USE or -errno.  "counted": it is in the ledger. */
 static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool write, bool exclusive, bool counted)
 {
 	struct enf_guard *g;
@@ -310,7 +313,9 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	a->flags |= refused_before() ? ENF_ASK_REFUSED_BEFORE : 0;
 	answer = put_ask(a);
 	error = errno_of(a, answer, silence);
-	if (answer == ANSWERED && !error) {
+	if (answer == ANSWERED && !error && a->reply.flags & ENF_REPLY_NO_USE) {
+		error = NO_USE;
+	} else if (answer == ANSWERED && !error) {
 		cluster = a->reply.flags & ENF_REPLY_CLUSTER;
 		t = cluster ? this_task_made() : NULL;
 		if (t)
@@ -343,6 +348,10 @@ int BPF_PROG(gate_file_open, struct file *file, int ret)
 	 * other; a refused file is uncounted when it is freed */
 	counted = count_file(file, dev, write ? BLK_OPEN_WRITE : 0, exclusive, ENF_USE_BY_PROGRAM | ENF_USE_UNPERMITTED);
 	error = ends_use(file) ? 0 : judge_open(c, dev, write, exclusive, counted); /* the end of a use is never refused */
+	if (error == NO_USE) {
+		forget_file(file, dev);
+		return 0; /* a reservation tool, which the daemon has recognised */
+	}
 	if (error && error != -ERESTARTSYS)
 		remember_refusal();
 	if (error)
@@ -384,7 +393,7 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 	error = judge_loop(file, cmd, arg, true);
 	if (error)
 		return bounded(error); /* a rule is against loop devices there, or nobody has answered */
-	note_loop(file, cmd);
+	note_loop(file, cmd, arg);
 	if (cmd == BLKSSZGET && (file->f_inode->i_mode & S_IFMT) == S_IFBLK && is_self())
 		note_openers(file);
 	if ((file->f_inode->i_mode & S_IFMT) == S_IFBLK)
@@ -422,7 +431,7 @@ int BPF_PROG(gate_file_ioctl_compat, struct file *file, unsigned int cmd, unsign
 	error = judge_loop(file, cmd, arg, false);
 	if (error)
 		return bounded(error); /* a rule refuses some loop devices there, and nobody can be asked about this one */
-	note_loop(file, cmd);
+	note_loop(file, cmd, arg);
 	/* This hook cannot sleep, so it cannot ask: 32-bit programs get what is left while nobody answers. */
 	if ((file->f_inode->i_mode & S_IFMT) == S_IFBLK)
 		return judge_partition(file, cmd, arg, false);

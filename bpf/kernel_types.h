@@ -31,7 +31,8 @@ struct nameidata { struct path path; }; /* fs/namei.c */
 struct mount { struct vfsmount mnt; int mnt_id; __u64 mnt_id_unique; }; /* fs/mount.h */
 struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; };
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
-struct address_space { struct inode *host; };
+struct xarray { unsigned int xa_flags; };
+struct address_space { struct inode *host; struct xarray i_pages; };
 struct file { fmode_t f_mode; unsigned int f_flags; struct inode *f_inode; struct address_space *f_mapping; void *private_data; };
 struct fdtable { unsigned int max_fds; struct file **fd; };
 struct files_struct { struct fdtable *fdt; };
@@ -91,10 +92,15 @@ struct bpf_link { __u32 id; };
 #define S_IFMT 0170000
 #define S_IFCHR 0020000
 #define S_IFBLK 0060000
+#define S_IFREG 0100000
 #define O_ACCMODE 3
 #define O_RDONLY 0
 #define O_EXCL 0200
 #define BLK_OPEN_WRITE (1 << 1) /* include/linux/blkdev.h */
+
+/* The marks of an xarray stand above its GFP flags, whose number depends on the kernel (XA_FLAGS_MARK,
+ * include/linux/xarray.h).  The page cache has three marks: dirty, under writeback, and to be written. */
+#define XA_ANY_MARK (~0U << 20)
 
 #define CAP_SYS_ADMIN 21 /* include/uapi/linux/capability.h */
 #define TS_COMPAT 2	  /* arch/x86/include/asm/thread_info.h: in a 32-bit system call */

@@ -18,6 +18,29 @@ static __always_inline void report_use(__u32 kind, __u32 dev, __u32 mode, __u64 
 	bpf_ringbuf_submit(e, 0);
 }
 
+/* A path that is down cannot be opened, so the daemon cannot write its cache back.  It must know whether there is anything
+ * to write.  The entry goes first: then a close that finds nothing cannot undo what a later close has found. */
+static __always_inline void note_unwritten(struct file *file, __u32 dev)
+{
+	__u32 any = 0;
+
+	bpf_map_delete_elem(&unwritten, &dev);
+	if (BPF_CORE_READ(file, f_mapping, i_pages.xa_flags) & XA_ANY_MARK)
+		bpf_map_update_elem(&unwritten, &dev, &any, BPF_ANY);
+}
+
+/* Takes back the count of a file whose open has not been permitted as a use. */
+static __always_inline void forget_file(struct file *file, __u32 dev)
+{
+	struct enf_ledger *l = bpf_map_lookup_elem(&ledger, &dev);
+	__u64 key = (__u64)file;
+
+	if (!l || bpf_map_delete_elem(&uses, &key))
+		return; /* it was not counted */
+	__sync_fetch_and_add(&l->uses, -1);
+	__sync_fetch_and_add(&l->unpermitted, -1);
+}
+
 SEC("lsm/file_free_security")
 int BPF_PROG(uncount_file, struct file *file)
 {
@@ -40,6 +63,8 @@ int BPF_PROG(uncount_file, struct file *file)
 		closed.tgid = use.tgid;
 		bpf_map_update_elem(&closes, &use.dev, &closed, BPF_ANY);
 	}
+	if (!(use.flags & ENF_USE_UNPERMITTED))
+		note_unwritten(file, use.dev);
 	last = __sync_fetch_and_add(&l->uses, -1) <= 1;
 	if (use.flags & ENF_USE_UNPERMITTED)
 		__sync_fetch_and_add(&l->unpermitted, -1);
@@ -85,6 +110,7 @@ int BPF_PROG(forget_at_birth, struct block_device *bdev, dev_t dev)
 	struct enf_guard *g, inherited = {};
 
 	bpf_map_delete_elem(&guard, &number); /* a reused number has no identity: born unknown */
+	bpf_map_delete_elem(&unwritten, &number);
 	if (whole && whole != bdev) {
 		disk = BPF_CORE_READ(whole, bd_dev);
 		g = bpf_map_lookup_elem(&guard, &disk);

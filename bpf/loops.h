@@ -16,24 +16,6 @@ static __always_inline bool attaches(unsigned int cmd)
 	return cmd == LOOP_SET_FD || cmd == LOOP_CHANGE_FD || cmd == LOOP_CONFIGURE;
 }
 
-static __always_inline void forget_identity(__u32 dev)
-{
-	struct enf_event *e;
-
-	bpf_map_delete_elem(&guard, &dev);
-	e = new_event(ENF_EV_DEVICE_CHANGED);
-	if (!e)
-		return;
-	e->dev = dev;
-	bpf_ringbuf_submit(e, 0);
-}
-
-static __always_inline void note_loop(struct file *file, unsigned int cmd)
-{
-	if (is_loop(file) && (attaches(cmd) || cmd == LOOP_CLR_FD))
-		forget_identity(file->f_inode->i_rdev); /* what lies below is about to change: unknown until classified again */
-}
-
 /* The file behind a descriptor of this task, or NULL.  Only read from, never kept: another thread may close it. */
 static __always_inline struct file *open_file(__u32 fd)
 {
@@ -44,6 +26,37 @@ static __always_inline struct file *open_file(__u32 fd)
 	if (fd < BPF_CORE_READ(table, max_fds))
 		bpf_probe_read_kernel(&found, sizeof(found), slots + fd);
 	return found;
+}
+
+/* A loop device on a regular file lies on no LUN, like an empty one.  So the policy says the same of both. */
+static __always_inline bool stays_unguarded(__u32 dev, unsigned int cmd, unsigned long arg)
+{
+	struct enf_guard *g = bpf_map_lookup_elem(&guard, &dev);
+	struct file *below;
+	__u32 fd = arg;
+
+	if (!g || g->state != ENF_UNGUARDED || !attaches(cmd))
+		return false;
+	if (cmd == LOOP_CONFIGURE && bpf_probe_read_user(&fd, sizeof(fd), (void *)arg))
+		return false;
+	below = open_file(fd);
+	return (BPF_CORE_READ(below, f_inode, i_mode) & S_IFMT) == S_IFREG;
+}
+
+static __always_inline void note_loop(struct file *file, unsigned int cmd, unsigned long arg)
+{
+	__u32 dev = file->f_inode->i_rdev;
+	struct enf_event *e;
+
+	if (!is_loop(file) || !(attaches(cmd) || cmd == LOOP_CLR_FD))
+		return; /* what lies below stays */
+	if (!stays_unguarded(dev, cmd, arg))
+		bpf_map_delete_elem(&guard, &dev); /* unknown until it is classified again */
+	e = new_event(ENF_EV_DEVICE_CHANGED);
+	if (!e)
+		return; /* counted as lost; the kernel's uevent follows */
+	e->dev = dev;
+	bpf_ringbuf_submit(e, 0);
 }
 
 /* The verdict about a loop device that gets a file: 0 or -errno.  waits: this hook can sleep until the daemon has

@@ -83,7 +83,9 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     if missing := texts(data, "names_without_disk"):
         grid.add_row("not here", cell(f"disks named in the settings: {', '.join(missing)}"))
     grid.add_row("counters", cell(", ".join(f"{name} {_plain(value)}" for name, value in counters.items())))
-    return [grid, *(cell(f"! {warning}", "bold yellow") for warning in texts(data, "warnings"))]
+    kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
+    warnings = (*texts(data, "warnings"), *texts(data, "wrong_paths"), *kept_leases)
+    return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
 
 
 def _add_versions(grid: Table, data: Mapping[str, object]) -> None:

@@ -150,6 +150,8 @@ def _at(record: Record, zone: tzinfo | None) -> str:
 def _decided(record: Record) -> str:
     store = f"the lease store {record.store}" if record.store else "the lease store"
     outcome = EFFECTS[_effect(record)]
+    if record.veto == "identity":
+        return f"{outcome}: the disk did not confirm its name, so {store} was not asked"
     by = {
         Source.POLICY: f"{outcome} by the policy alone, {store} was not asked",
         Source.STORE: f"{outcome} by {store}",

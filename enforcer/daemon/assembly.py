@@ -27,7 +27,7 @@ from pathlib import Path
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView
-from enforcer.daemon import status
+from enforcer.daemon import lock, status
 from enforcer.daemon.backends import Guarantees, is_multi_attached, make_board, make_store, make_view
 from enforcer.daemon.cluster_mounts import ClusterMounts
 from enforcer.daemon.control import Control, Verb, group_id
@@ -41,6 +41,7 @@ from enforcer.daemon.lease_records import LeaseRecords
 from enforcer.daemon.lease_verbs import LeaseVerbs
 from enforcer.daemon.mount_memory import MountMemory
 from enforcer.daemon.mounts import Mounts
+from enforcer.daemon.multipathd import Multipathd
 from enforcer.daemon.neighbours import Neighbours, recall
 from enforcer.daemon.news import News, to_all
 from enforcer.daemon.node_news import NodeNews
@@ -57,6 +58,7 @@ from enforcer.daemon.selftest_verb import SelftestVerb
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
 from enforcer.daemon.volumes import Volumes
+from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import Holder
 from enforcer.settings import Paths, Settings, StoreKind
@@ -64,6 +66,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.map_memory import MapMemory
 from enforcer.storage.system import system_devices
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.cut_recovery import WayBack
@@ -98,6 +101,7 @@ from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.preparation import Preparation
+from enforcer.workflow.requests.reservation_tools import ReservationTools
 from enforcer.workflow.requests.resolver import Resolver
 from enforcer.workflow.volumes.parts import VolumeParts
 
@@ -176,7 +180,7 @@ async def put_together(
     fences = _make_fences(base, view, stack)
     leasing = _make_leases(base, devices, kernel.tables)
     leases, session = leasing.leases, leasing.session
-    hotplug = stack.enter_context(closing(Hotplug(devices, leases.partitions, naming.soon)))
+    hotplug = stack.enter_context(closing(_make_hotplug(devices, leases, naming)))
     stack.push_async_callback(give_back, leases, devices, leasing.uncounted.find)
 
     consent, fencings = Consent(view, leases), ManagerFencings(view, store, me.node, recorder.notice)
@@ -186,6 +190,7 @@ async def put_together(
     judge = await stack.enter_async_context(_judging(base, devices, leasing, kernel.tables, agreement))
     reactions = Reactions(devices, leases, policy, recorder, store.name, hotplug.look_soon)
     mounts = _make_mounts(base, devices, kernel.tables, start.root)
+    multipathd = _make_multipathd(base, devices, kernel.tables)
     requests = PendingRequests(kernel.tables, judge, leases, recorder, kernel.answer)
     stack.push_async_callback(requests.close)
     stack.push_async_callback(tasks.close)
@@ -203,12 +208,12 @@ async def put_together(
     reload = Reload(configuration, policy, kernel.tables, devices, leasing.uncounted, recorder)
     own = OwnDevices(devices, leases, kernel.tables, session, me.node)
     looking = stack.enter_context(closing(Looking(me.node, disks)))
-    fencing = FenceVerbs(me.node, store, fences, recorder.notice)
     how_it_is = Status(
         view,
         partial(status.of_daemon, me, policy, devices, audit_only=start.audit_only),
         naming.status,
         partial(status.of_store, store, base.store_state, conflicts),
+        partial(status.of_leases, leases),
         partial(status.of_counters, requests, reactions, recorder.log, kernel.tables),
         recorder.tally.status,
         kernel.status,
@@ -222,7 +227,7 @@ async def put_together(
         "group": leasing.volumes.verbs.group,
     }
     acting = {
-        **fencing.verbs,
+        **FenceVerbs(me.node, store, fences, recorder.notice).verbs,
         **PrepareVerbs(judge.preparation).verbs(),
         "policy-reload": reload.answer,
         "selftest": selftest.answer,
@@ -233,6 +238,7 @@ async def put_together(
     back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
     tasks.start(leases.run(), reconciler.run(), leasing.promises.run(), names.run(), back.run(), leasing.volumes.run())
     tasks.start(fencings.run(), mounts.run(), kernel.watch(), base.lease_news.run(leasing.client.session.live))
+    tasks.start(leases.paths.run(), multipathd.run())
     _say_begun(base, adopted=kernel.adopted)
     return Parts(devices, policy, session, reload)
 
@@ -299,7 +305,8 @@ async def _find_devices(base: _Base, kernel: Gate) -> tuple[Devices, DiskNaming]
     if store.device:
         own.append(store.device)  # sanlock writes to it on every node
     names = find_names(base.settings.disks.names, base.disks, base.me.node)
-    identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps)
+    memory = MapMemory(Path(paths.run_dir) / "maps")
+    identities = Identities(base.disks.root, node=base.me.node, given=names, volumes=base.volume_maps, memory=memory)
     devices = Devices(
         kernel.tables,
         identities,
@@ -335,6 +342,7 @@ def _make_leases(base: _Base, devices: Devices, tables: Tables) -> _Leasing:
     )
     tell = to_all(promises.tell, base.lease_news.hear, LeaseRecords(base.recorder.notice).hear)
     leases = Leases(client, devices, uses, disks, reservations, tell)
+    leases.paths.notice, leases.paths.killed = base.recorder.notice, lock.killed(run_dir)
     volumes = Volumes(client, VolumeParts(client, devices, leases, base.volume_maps, base.recorder.notice))
     return _Leasing(leases, promises, session, UncountedUses(devices, uses, disks), client, volumes)
 
@@ -347,6 +355,21 @@ def _make_mounts(base: _Base, devices: Devices, tables: Tables, root: Path) -> C
     return ClusterMounts(base.me, base.store, own, base.store_state)
 
 
+def _make_hotplug(devices: Devices, leases: Leases, naming: DiskNaming) -> Hotplug:
+    hotplug = Hotplug(devices, leases.partitions, naming.soon)
+    hotplug.looked_at = leases.paths.ask_again
+    return hotplug
+
+
+def _make_multipathd(base: _Base, devices: Devices, tables: Tables) -> Multipathd:
+    multipathd = Multipathd(Path(base.settings.paths.run_dir), base.store_state, base.recorder.notice)
+    base.recorder.judged = to_all(base.recorder.judged, multipathd.hear)
+    lost = (tables.stats.get(0) or abi.Stats()).events_lost  # a refusal may be among them
+    if lost and any(known.device.carrier for known in devices.known.values()):
+        multipathd.may_be_refused()
+    return multipathd
+
+
 @asynccontextmanager
 async def _judging(
     base: _Base, devices: Devices, leasing: _Leasing, tables: Tables, agreement: Agreement
@@ -356,10 +379,11 @@ async def _judging(
     runs = Runs(Path(base.settings.paths.run_dir), base.recorder.notice, leases.uses.mounted_or_open, commands)
     runs.take_up()
     resolver = Resolver(devices, leases, tables, base.disks)
+    tools = ReservationTools(base.settings.fencing.reservation_tools, leasing.client, base.reserved, base.disks)
     judge = Judge(
         resolver,
         PartitionStage(leases, base.disks),
-        PolicyStage(base.policy, devices),
+        PolicyStage(base.policy, devices, tools.judge),
         LeaseMode(tables, base.disks),
         agreement,
         leasing.volumes.stages(base.settings.lvm.programs, agreement),
@@ -391,5 +415,6 @@ def _make_reconciler(
     )
     reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, base.store_state)
     neighbours.old_maps = lambda: leasing.volumes.old_maps.names
+    neighbours.kept = leasing.leases.kept
     reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear]
     return reconciler

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.uevents import UeventSocket
@@ -28,6 +28,7 @@ class Hotplug:
         self._devices, self._partitions, self._changed = devices, partitions, changed
         self._due: dict[DevNum, bool] = {}  # devices to be looked at -> whether the kernel has just read their table
         self._everything = False
+        self.looked_at: Callable[[Iterable[DevNum]], None] = lambda _: None  # hears of devices that came or changed
         self._work = asyncio.Event()
         self._uevents = UeventSocket()
         asyncio.get_running_loop().add_reader(self._uevents.fileno(), self._hear)
@@ -60,9 +61,11 @@ class Hotplug:
             self._everything = False
             self._due.clear()
             await self._devices.look_again()
+            self.looked_at(self._devices.known)
         while self._due:
             some = {dev: self._due.pop(dev) for dev in list(self._due)[:TOGETHER]}
             await self._devices.look_at(some)
+            self.looked_at(some)
             for dev in (dev for dev, added in some.items() if added):
                 known = self._devices.known.get(dev)  # of a new disk, or to make this part
                 for each in (dev, *(known.device.below[:1] if known is not None else ())):

@@ -18,7 +18,6 @@ TYPE_CHECKING = False  # typing itself would take a third of an interpreter's st
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Sequence
-    from pathlib import Path
 
     from enforcer.settings import Paths
 
@@ -52,40 +51,15 @@ def kernel_switch(cmdline: str) -> str:
     return found[-1] if found and found[-1] in ("off", "audit") else ""
 
 
-def _lock(run_dir: Path) -> int:
-    import fcntl
-    import time
-
-    run_dir.mkdir(parents=True, exist_ok=True)
-    path = run_dir / "enforcerd.lock"
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    for _ in range(5):  # the keeper's look at the lock takes a moment
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            break
-        except BlockingIOError:
-            time.sleep(0.1)
-    else:
-        other = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-        raise EnforcerError(
-            f"another enforcerd is running (pid {other or '?'})", hint="systemctl status enforcerd"
-        ) from None
-    os.ftruncate(descriptor, 0)
-    os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-    return descriptor
-
-
 def _detach(paths: Paths) -> int:
     import syslog
     from pathlib import Path
 
+    from enforcer.daemon import lock
     from enforcer.kernel import program
 
-    lock = _lock(Path(paths.run_dir))
-    try:
+    with lock.held(Path(paths.run_dir)):
         there = program.remove_pins(Path(paths.bpffs))
-    finally:
-        os.close(lock)
     if there:
         syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, "enforcerd --detach has taken the gate out of force")
     print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force")
@@ -119,12 +93,10 @@ def _run(options: Namespace) -> int:
     with quiet_interrupt():
         import asyncio
 
+        from enforcer.daemon import lock
         from enforcer.daemon.signals import serve
-    lock = _lock(Path(chosen.paths.run_dir))
-    try:
+    with lock.held(Path(chosen.paths.run_dir)):
         asyncio.run(serve(chosen, pinned=not options.no_pin, audit_only=options.audit_only or switch == "audit"))
-    finally:
-        os.close(lock)
     return Exit.OK
 
 

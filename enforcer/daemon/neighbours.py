@@ -21,6 +21,7 @@ from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.other_names import VIRTIO, Neighbour, OtherNames, compared
+from enforcer.workflow.leasing.kept_leases import KeptLeases
 
 log = logging.getLogger(__name__)
 TAKEN_OVER = frozenset({Liveness.SILENT, Liveness.FENCED, Liveness.REBOOTED})  # whoever wants such a lease gets it
@@ -49,6 +50,7 @@ class Neighbours:
         self._heard: tuple[object, ...] | None = None  # from what the others were learnt last
         self._to_remember = False
         self.old_maps: Callable[[], frozenset[str]] = frozenset  # of logical volumes, for people on other nodes
+        self.kept: KeptLeases | None = None  # the same
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -57,11 +59,11 @@ class Neighbours:
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await asyncio.to_thread(self._devices.published), self._policy.now.digest
-        old = self.old_maps()
-        wanted = (mine, old, digest, self._session())  # the record hangs on the session
+        old, kept = self.old_maps(), self.kept.to_publish() if self.kept else {}
+        wanted = (mine, old, kept, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
-        await self._store.publish(replace(mine, version=__version__, old_maps=old).entries(), digest)
+        await self._store.publish(replace(mine, version=__version__, old_maps=old, kept=kept).entries(), digest)
         self._published = wanted
         return True
 
@@ -83,6 +85,8 @@ class Neighbours:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]
         others, seen = await asyncio.to_thread(_others, self._here, mine, records, held)
+        if self.kept:
+            self.kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
         self._to_remember |= self._devices.seen_unknown() or seen != self._devices.seen()
         changed = await self._devices.set_seen_by(seen, others)
         self._heard = heard

@@ -118,7 +118,7 @@ class Reactions:
             held = self._leases.held_by_others(known.device)
             blocking = tuple(other for other in held if not claims.may_take_over(other))
         if blocking:
-            reason = claims.refusal(blocking).reason
+            reason = self._leases.kept.explain(claims.refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
             reason += ", and an ioctl(2) of a 32-bit program cannot ask for one"
         fail_mode = EventFlag.FAIL_MODE in event.flags

@@ -23,6 +23,7 @@ from enforcer.model.lease_names import is_name
 from enforcer.model.resource import GIVE_A_NAME
 from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing.kept_leases import KeptLeases, sentence
 from enforcer.workflow.leasing.leases import Leases
 
 
@@ -88,6 +89,11 @@ def conflicts(known: Iterable[DoubleUse]) -> list[str]:
         f"and leased to {' and '.join(use.holders)}"
         for use in known
     ]
+
+
+def kept(stored: Iterable[HeldLease], reasons: KeptLeases) -> list[str]:
+    """Name the leases that a node keeps without a use, each with its reason."""
+    return [sentence(held.lease, why) for held in stored if (why := reasons.why(held))]
 
 
 def node(record: NodeRecord) -> dict[str, object]:

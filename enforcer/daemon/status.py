@@ -16,6 +16,7 @@ from enforcer.model.lease import Holder
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.conflicts import Conflicts
+from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.pending import PendingRequests
 
@@ -58,6 +59,14 @@ def of_store(store: LeaseStore, state: StoreState, conflicts: Conflicts) -> Sect
         },
         "warnings": [*conflicts.warnings, *([f"store: {state.trouble}"] if state.trouble else [])],
     }
+
+
+def of_leases(leases: Leases) -> Section:
+    """The leases that are kept without a use, and the paths that lead to another LUN than the kernel thinks."""
+    kept = [
+        {"resource": str(lease.resource), "cause": str(cause), "why": why} for lease, (cause, why) in leases.kept.here()
+    ]
+    return {"kept": kept, "wrong_paths": leases.paths.warnings()}
 
 
 def of_counters(requests: PendingRequests, reactions: Reactions, audit: AuditLog, tables: Tables) -> Section:

@@ -54,6 +54,7 @@ class Who:
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node)
             said += report.conflicts(self._conflicts.known)
             said += own.devices.others.disagreements
+            said += [*report.kept(stored, own.leases.kept), *own.leases.paths.warnings()]
             on_luns = by_lun(stored)
             async for known in in_portions(own.devices.known.values()):
                 said += compare(own.layers(known, on_luns))

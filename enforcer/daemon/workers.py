@@ -10,12 +10,12 @@ from __future__ import annotations
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-WORKERS = 64
+WORKERS = 1 << 16  # one is made only if none is idle, and ``DiskAccess`` limits how many wait for one disk
 END_S = 2.0  # for what is only slow, such as a file that is being written
 
 
 class Workers(ThreadPoolExecutor):
-    """They are many, so that a few that hang do not matter."""
+    """Their number grows as needed, so those that hang keep no other work waiting."""
 
     def __init__(self) -> None:
         super().__init__(WORKERS, thread_name_prefix="work")

@@ -10,7 +10,6 @@ import contextlib
 import fcntl
 import logging
 import os
-import re
 import signal
 import subprocess
 import threading
@@ -18,7 +17,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from enforcer.kernel.abi import PROBE, SERVED, UPCALL
+from enforcer.kernel import upcall_mount
+from enforcer.kernel.abi import PROBE, UPCALL
+from enforcer.lost import lingering
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +43,8 @@ class Progress:
             self._asking.start()
         if self._answered.wait(self._timeout_s):
             return True
-        return pid != self.daemon_pid() or not self._running()  # it was stopped, or another one has begun
+        # It was stopped, or another one has begun. The service manager does not see the end of one that lingers.
+        return pid != self.daemon_pid() or not (self._running() or lingering.threads(pid))
 
     def _ask(self) -> None:
         """An error is no answer once this daemon has given one: its connection is gone, and it serves nobody."""
@@ -81,14 +83,7 @@ class Progress:
         """Abort the upcall connection, end the daemon, start it again."""
         pid = self.daemon_pid()
         log.critical("enforcerd (pid %d) makes no progress: its upcall connection is aborted and it is restarted", pid)
-        where = self._run_dir / UPCALL
-        device = _mount_device(where / SERVED) or _mount_device(where)  # the second: a daemon of the released version
-        if device is not None:
-            abort = Path(f"/sys/fs/fuse/connections/{os.minor(device)}/abort")
-            try:
-                abort.write_text("1")
-            except OSError as error:
-                log.error("%s: %s", abort, error)
+        upcall_mount.abort(self._run_dir)
         if pid:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 descriptor = os.pidfd_open(pid)
@@ -109,20 +104,3 @@ class Progress:
                 subprocess.Popen(self._restart, stdin=subprocess.DEVNULL, start_new_session=True)
             except OSError as error:
                 log.error("enforcerd cannot be restarted: %s: %s", self._restart[0], error)
-
-
-def _unescaped(field: bytes) -> bytes:
-    """Spaces and the like stand as ``\\040`` in mountinfo (show_mnt_opts, fs/proc_namespace.c)."""
-    return re.sub(rb"\\([0-7]{3})", lambda octal: bytes([int(octal[1], 8) & 0xFF]), field)
-
-
-def _mount_device(where: Path) -> int | None:
-    """Device number of the mount at ``where`` without asking the file system itself (proc_pid_mountinfo(5))."""
-    wanted = os.fsencode(where)
-    found = None
-    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-        fields = line.split()
-        if len(fields) > 4 and _unescaped(fields[4]) == wanted:
-            major, _, minor = fields[2].partition(b":")
-            found = os.makedev(int(major), int(minor))
-    return found

@@ -11,7 +11,7 @@ from typing import Any
 
 from enforcer.kernel.libbpf import library
 
-ABI = 11
+ABI = 12
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
 UNLOCK_S = 86400
@@ -53,6 +53,7 @@ class GuardFlag(IntFlag):
 class ReplyFlag(IntFlag):
     CARRIER = 1
     CLUSTER = 2
+    NO_USE = 4
 
 
 class UseFlag(IntFlag):

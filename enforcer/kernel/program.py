@@ -132,6 +132,7 @@ def load(path: Path, pins: Path | None) -> Attached:
                 if holes := [hook.program for hook in hooks.plan().attach if hook.program not in attached.programs]:
                     raise StalePins(f"{path} lacks {', '.join(holes)}, so the pinned programs stay", hint="make build")
                 upgrade.hand_over_counts(old, attached.programs["take_over_count"])
+                upgrade.doubt_caches(old, attached.maps)
             else:
                 Tables(attached.maps).configure()  # it says which ABI this is
             links = {name: library().call("bpf_link__fd", link) for name, link in attached._links.items()}

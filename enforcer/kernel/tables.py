@@ -65,6 +65,12 @@ class _U32(C.Structure):
     _fields_ = (("value", C.c_uint32),)
 
 
+class Present(C.Structure):
+    """The value in a table whose keys say everything."""
+
+    _fields_ = (("nothing", C.c_uint32),)
+
+
 class _Name(C.Structure):
     _fields_ = (("number", C.c_uint64),)
 
@@ -81,6 +87,7 @@ class Tables:
         self.ledger = Table(maps["ledger"], abi.Ledger, "ledger")
         # not among the tables of ABI 8, which a newer keeper may find; it does not read this one
         self.closes = Table(maps.get("closes", -1), abi.Close, "closes")
+        self.unwritten = Table(maps.get("unwritten", -1), Present, "unwritten")  # nor this one
         self.uses = Table(maps["uses"], abi.Use, "uses", 8)
         self.supers = Table(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
         self.fstypes = Table(maps["fstypes"], _U32, "fstypes", abi.FSTYPE_BYTES)

@@ -32,7 +32,7 @@ from enforcer.kernel.libbpf import KernelError
 from enforcer.model.clock import boot_ns
 
 START_NS = 10_000_000_000
-_MNT_DETACH, _MS_NOSUID, _MS_NODEV = 2, 2, 4
+_MNT_FORCE, _MNT_DETACH, _MS_NOSUID, _MS_NODEV = 1, 2, 2, 4
 log = logging.getLogger(__name__)
 
 
@@ -63,7 +63,7 @@ class UpcallServer:
         loop = asyncio.get_running_loop()
         libc = ctypes.CDLL(None, use_errno=True)
         for place in self._where, self._mount:  # the first is where the released version mounts
-            while libc.umount2(os.fsencode(place), _MNT_DETACH) == 0:
+            while libc.umount2(os.fsencode(place), _MNT_FORCE | _MNT_DETACH) == 0:
                 log.info("removed a dead upcall mount at %s", place)
         self._make_private()
         self._fd = os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)

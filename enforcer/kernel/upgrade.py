@@ -14,11 +14,11 @@ from collections.abc import Mapping
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import KernelError, run_program
-from enforcer.kernel.tables import Table
+from enforcer.kernel.tables import Present, Table
 
 OLDEST_ABI = 8  # from this one on, the shared tables have had the same layout
 SHARED = (
-    *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked", "refused"),
+    *("config", "deadline", "guard", "fstypes", "short_types", "selves", "unlocked", "refused", "unwritten"),
     *("events", "stats", "supers", "closes", "params"),  # no record is lost, and no event gets the number of another
 )
 _SETTLE_S = 0.2
@@ -36,6 +36,14 @@ def is_understood(old: Mapping[str, int]) -> bool:
         return False
     config = Table(old["config"], _AnyConfig, "config").get(0)
     return config is not None and OLDEST_ABI <= config.abi <= abi.ABI
+
+
+def doubt_caches(old: Mapping[str, int], new: Mapping[str, int]) -> None:
+    """Note that any device may have dirty pages which was in use under a gate that did not look. Raises KernelError."""
+    if "unwritten" not in old:
+        unwritten = Table(new["unwritten"], Present, "unwritten")
+        for dev in Table(old["ledger"], abi.Ledger, "ledger").each_key():
+            unwritten.put(dev, Present())
 
 
 def hand_over_counts(old: Mapping[str, int], program: int) -> None:

@@ -14,6 +14,7 @@ entry                             means
 ``about-former:NAME``             the entry NAME is only there for nodes that may know a disk of this node by it
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
+``about-kept:TOKEN:RESOURCE WHY`` it keeps this lease although it sees no use of it
 ================================  ====================================================================================
 
 A node with very many LUNs describes only some of them: the records of all nodes must fit into a megabyte, which is the
@@ -30,6 +31,7 @@ MOST_BYTES = 8192  # of descriptions, from one node
 MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
+_KEPT, MOST_KEPT, MOST_WHY = "about-kept:", 20, 200
 FIRST_VERSION = "0.1.0"
 
 
@@ -51,6 +53,7 @@ class Published:
     naming: int = NAMING  # 1: the first version, which does not say
     version: str = ""  # of its daemon, if it says
     old_maps: frozenset[str] = field(default=frozenset(), compare=False)  # only for people
+    kept: Mapping[str, str] = field(default_factory=dict, compare=False)  # the same: TOKEN:RESOURCE -> why
 
     @property
     def older(self) -> bool:
@@ -63,6 +66,7 @@ class Published:
         said = [f"{_NAMES}{self.naming}", *(f"{_FORMER}{name}" for name in former)]
         said += [f"{_VERSION}{self.version}"] if self.version else []
         said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
+        said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -77,10 +81,15 @@ class Published:
             yield entry
 
 
+def _one_line(why: str) -> str:
+    return "".join(char if char.isprintable() else " " for char in why[:MOST_WHY])
+
+
 def read(entries: Collection[str]) -> Published:
     """What a node of any version has published. An entry that cannot be read says nothing."""
     naming, former, disks = 1, set[str](), dict[str, DiskFacts]()
-    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP))}
+    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP, _KEPT))}
+    kept = dict(entry.removeprefix(_KEPT).partition(" ")[::2] for entry in entries if entry.startswith(_KEPT))
     old = frozenset(entry.removeprefix(_OLD_MAP) for entry in entries if entry.startswith(_OLD_MAP))
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     for entry in entries:
@@ -93,4 +102,4 @@ def read(entries: Collection[str]) -> Published:
             size, model, lun = said.split(":", 2)
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
-    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old)
+    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old, kept)

@@ -94,3 +94,4 @@ class Verdict:
     final: bool = True  # False: not for the record; a later gate judges the same mount, and records its verdict
     veto: str = ""  # which kind of mark objects, if Source.VETO; which cluster manager, if Source.VIEW
     judged: Judged | None = field(default=None, compare=False)  # None if the policy was not asked
+    commands_only: bool = False  # the open of a reservation tool: no lease, and no use

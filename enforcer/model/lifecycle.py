@@ -200,6 +200,15 @@ def _looked(state: State, unused: bool) -> Step:
     return state, _PUBLISH
 
 
+def is_idle(*, permits: bool, counted: bool, inherited: bool, lun_unknown: bool) -> bool:
+    """Tell whether a lease may be given back, as far as the counts go.
+
+    ``counted``: a device that is known to lie on it is in use, with a path or without. ``lun_unknown``: a device is in
+    use whose LUN nobody can tell. An ``inherited`` lease, whose use this daemon has not seen begin, may be for that.
+    """
+    return not (permits or counted or (inherited and lun_unknown))
+
+
 def phase_at(
     state: State, now_ns: int, *, expiring_ns: int, stop_ns: int, in_use: bool, guarantee: Guarantee = Guarantee.NONE
 ) -> Phase:

@@ -136,3 +136,4 @@ class Device:
         None  # its first sector on its LUN, if it is one piece of it: a disk, a map of paths, a partition
     )
     extents: tuple[tuple[ResourceId, Extents], ...] = ()  # of those resources that are partitions or volumes
+    lun_unknown: bool = False  # it lies on a LUN whose disks have gone, and which ``resources`` may lack

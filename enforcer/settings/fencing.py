@@ -90,6 +90,14 @@ class Fencing:
         },
     )
     nodes: Mapping[str, FenceAgent] = field(default_factory=dict)  # by name; tables, so no setting of the listing
+    reservation_tools: tuple[str, ...] = field(
+        default=("/usr/bin/sg_persist", "/usr/sbin/mpathpersist", "/sbin/mpathpersist", "/usr/sbin/blkpr"),
+        metadata={
+            "help": "Programs that are trusted to send only reservation commands, and need no lease",
+            "key": "",
+            "kind": "paths",
+        },
+    )
 
 
 def node_tables(section: object, keys: Sequence[str]) -> list[str]:

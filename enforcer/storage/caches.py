@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.paths import readable
 
 #: include/uapi/linux/fs.h
 BLKRRPART = 0x125F
@@ -46,7 +47,7 @@ def reread_partitions(disks: DiskAccess, dev: DevNum) -> bool:
     False if it refused because a partition is in use (EBUSY), or because the device has no partitions
     (EINVAL): then nothing has changed. Raises OSError for anything else.
     """
-    with disks.opened(dev) as disk:
+    with readable(disks, dev) as disk:
         try:
             disk.ioctl(BLKRRPART)
         except OSError as error:
@@ -65,7 +66,7 @@ class TableSeen(NamedTuple):
 
 def partition_table(disks: DiskAccess, dev: DevNum) -> TableSeen:
     """Look at the table on the disk itself, past every cache. Raises OSError."""
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         block: int = struct.unpack("=i", disk.ioctl(BLKSSZGET, bytes(4)))[0]
         head = disk.read(0, max(2 * block, 4096))
     return TableSeen(table_digest(head, block), hashlib.sha256(head).hexdigest() if _is_all(head, block) else "")

@@ -79,7 +79,12 @@ def read(disk: Path, attached_by: str) -> Report:
 
 def _scsi(disk: Path, attached_by: str) -> Report:
     device = disk / "device"
-    page80, page83 = read_bytes(device / "vpd_pg80"), read_bytes(device / "vpd_pg83")
+    return of_pages(disk, attached_by, read_bytes(device / "vpd_pg80"), read_bytes(device / "vpd_pg83"))
+
+
+def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes | None) -> Report:
+    """Name a SCSI disk that has these pages of vital product data. Raises Unreadable and VpdError."""
+    device = disk / "device"
     try:
         serial = names.usable_serial(vpd.parse_page80(page80)) if page80 else ""
     except vpd.VpdError:

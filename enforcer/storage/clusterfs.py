@@ -16,6 +16,7 @@ from enforcer.model.escape import from_bytes
 from enforcer.model.resource import DevNum
 from enforcer.policy.modes import DLM, GFS2, O2CB, OCFS2, ClusterFs
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.paths import readable
 from enforcer.storage.sysfs import Unreadable, children, read_text
 
 GFS2_AT, GFS2_SIZE = 128 * 512, 512  #: GFS2_SB_ADDR basic blocks; include/uapi/linux/gfs2_ondisk.h
@@ -27,7 +28,7 @@ _BODY = 0xC0  # id2 of struct ocfs2_dinode: struct ocfs2_super_block
 
 def cluster_fs(disks: DiskAccess, dev: DevNum) -> ClusterFs | None:
     """The cluster filesystem on a device. It takes as long as the disk does: not for an event loop. Raises OSError."""
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return gfs2(disk.read(GFS2_AT, GFS2_SIZE)) or ocfs2(disk.read(0, OCFS2_SIZE))
 
 

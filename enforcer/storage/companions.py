@@ -25,7 +25,10 @@ are not read.
 from __future__ import annotations
 
 import os
+import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from uuid import UUID
@@ -36,9 +39,14 @@ from enforcer.storage import stack, superblocks, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
 from enforcer.storage.mountdata import Options, last, parse_number, parse_options
+from enforcer.storage.paths import NoPath
 
 #: How much of a path from an option or a disk goes into a sentence.
 _SHOWN = 200
+
+#: A search among all devices waits this long for those that are slow, and then leaves them out.
+OTHERS_S = 4.0
+_NEXT_S = 0.02  # then the next device is asked, although this one has not answered
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +69,8 @@ def companions(
     """The other devices of the filesystem on ``dev``. Never raises for what is on a disk or in the options.
 
     ``options`` is the data of mount(2), or the same made of fsconfig(2) calls. ``resolve`` says what a path means to
-    the caller. For the types above it reads ``dev``, and for btrfs every device there is, which takes as long as the
-    slowest of them: call it in a thread, with a limit. Any other type is answered without a look.
+    the caller. For the types above it reads ``dev``, and for btrfs every device there is, which takes as long as
+    ``dev`` does: call it in a thread, with a limit. Any other type is answered without a look.
     """
     look = _TYPES.get(fstype)
     if look is None:
@@ -82,6 +90,8 @@ class _Unresolved(Exception):
 
 
 def _why(error: Exception) -> str:
+    if isinstance(error, NoPath):
+        return str(error)
     return os.strerror(error.errno) if isinstance(error, OSError) and error.errno else str(error) or repr(error)
 
 
@@ -145,6 +155,27 @@ class _Search:
                 if stack.is_multipath_path(layer):
                     continue
             yield dev
+
+    def read_others(self, offset: int, length: int) -> dict[DevNum, bytes | None]:
+        """Read from every other device; None for one that fails or is late. One that hangs delays no other."""
+        answers: dict[DevNum, Future[bytes]] = {}
+
+        def read(dev: DevNum, answer: Future[bytes]) -> None:
+            try:
+                answer.set_result(self.read(dev, offset, length))
+            except Exception as error:
+                answer.set_exception(error)
+
+        for dev in self.others():
+            answers[dev] = Future()
+            thread = threading.Thread(target=read, args=(dev, answers[dev]), name="companion", daemon=True)
+            thread.start()
+            thread.join(_NEXT_S)
+        end_s, found = time.monotonic() + OTHERS_S, dict[DevNum, bytes | None].fromkeys(answers)
+        for dev, answer in answers.items():
+            with suppress(OSError):  # TimeoutError too
+                found[dev] = answer.result(max(0.0, end_s - time.monotonic()))
+        return found
 
     def log(self, what: str, number: DevNum, uuid: bytes, uuid_on: Callable[[DevNum], bytes | None]) -> None:
         """Take a log device that the kernel opens by this very number, if it carries the log with this uuid.
@@ -229,12 +260,9 @@ def _btrfs(search: _Search) -> None:
     if own is None:
         return
     found, unread = {search.dev: own}, 0
-    for other in search.others():
-        try:
-            theirs = superblocks.btrfs(search.read(other, superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
-        except OSError:
-            unread += 1
-            continue
+    for other, data in search.read_others(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE).items():
+        unread += data is None
+        theirs = superblocks.btrfs(data or b"")
         if theirs is None:
             continue
         if theirs.fsid == own.fsid or (theirs.metadata_uuid == own.metadata_uuid and theirs.changing):

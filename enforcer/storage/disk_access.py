@@ -34,7 +34,7 @@ from enforcer.storage.usage import Usage, scan
 T = TypeVar("T")
 
 #: Device-mapper's control node: MISC_MAJOR, MAPPER_CTRL_MINOR in include/linux/miscdevice.h.
-_MAPPER = os.makedev(10, 236)
+_MAPPER = DevNum(10, 236)
 
 #: O_DIRECT wants offset, length and memory aligned to the logical block; no disk driver has more than a page.
 _ALIGN = 4096
@@ -137,13 +137,19 @@ class DiskAccess:
     @contextlib.contextmanager
     def device_mapper(self) -> Iterator[OpenDisk]:
         """Device-mapper's control node, whether /dev has it or not. Raises OSError."""
+        with self.control_node("mapper/control", _MAPPER) as mapper:
+            yield mapper
+
+    @contextlib.contextmanager
+    def control_node(self, name: str, number: DevNum) -> Iterator[OpenDisk]:
+        """The character device with this number, which /dev should have under this name. Raises OSError."""
         fd = -1
         with contextlib.suppress(OSError):
-            fd = os.open(self.root / "dev/mapper/control", os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
-        if fd < 0 or not _is_mapper(fd):
+            fd = os.open(self.root / "dev" / name, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+        if fd < 0 or not _is_control_node(fd, number):
             if fd >= 0:
                 os.close(fd)
-            with self._node("dm-control", stat.S_IFCHR, _MAPPER) as node:
+            with self._node(f"char-{number.major}-{number.minor}", stat.S_IFCHR, os.makedev(*number)) as node:
                 fd = os.open(node, os.O_RDWR | os.O_CLOEXEC)
         try:
             yield OpenDisk(fd)
@@ -255,6 +261,6 @@ def _open_checked(path: str, flags: int, dev: DevNum) -> int:
     return fd
 
 
-def _is_mapper(fd: int) -> bool:
+def _is_control_node(fd: int, number: DevNum) -> bool:
     found = os.fstat(fd)
-    return stat.S_ISCHR(found.st_mode) and found.st_rdev == _MAPPER
+    return stat.S_ISCHR(found.st_mode) and found.st_rdev == os.makedev(*number)

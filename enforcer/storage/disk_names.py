@@ -63,9 +63,9 @@ class DiskNames:
         if layer.kind is Kind.REMOTE:
             why = f"{layer.name} is a network block device, and the kernel does not say who else uses its storage"
             return hardware.nameless(layer.name, self._node, why)
-        why = f"{layer.name} is a virtual device and the kernel does not say what is below"
         if layer.dm_uuid:
-            return Hardware("", problem=why)
+            return Hardware("", problem=f"{layer.dm_name} has no path, and nobody can tell which LUN it led to")
+        why = f"{layer.name} is a virtual device and the kernel does not say what is below"
         return Hardware("", problem=f"{why}: {hardware.REMEDY}", unidentified=why)
 
     def _replica(self, layer: Layer) -> Hardware:

@@ -176,8 +176,16 @@ def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
 
 def targets_of(disks: DiskAccess, dev: DevNum, *, loaded: bool = False) -> tuple[DmTarget, ...]:
     """The live table of a map, or the ``loaded`` one that is not live yet. Raises OSError without such a map."""
-    number = _number(dev)
-    flags, size = _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0), 4096
+    return _targets(disks, dev, _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0))
+
+
+def status_of(disks: DiskAccess, dev: DevNum) -> tuple[DmTarget, ...]:
+    """The live targets of a map, each with its status as parameters. Raises OSError without such a map."""
+    return _targets(disks, dev, 0)
+
+
+def _targets(disks: DiskAccess, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
+    number, size = _number(dev), 4096
     with disks.device_mapper() as mapper:
         while True:
             header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, flags, 0, 0, number, b"", b"")

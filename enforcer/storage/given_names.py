@@ -32,6 +32,7 @@ from enforcer.storage.contents import read_marks
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
 from enforcer.storage.in_time import InTime
+from enforcer.storage.paths import readable
 from enforcer.storage.stack import multipath_maps
 from enforcer.storage.sysfs import Unreadable
 
@@ -151,7 +152,7 @@ class NamesOfDisks:
         return self._marks_on(device.below[0])
 
     def _marks_on(self, dev: DevNum) -> frozenset[Mark]:
-        with self._disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        with readable(self._disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
             return read_marks(disk.read)
 
     def _waits_for_link(self, dev: DevNum) -> bool:

@@ -7,6 +7,7 @@ DRBD                its volume, and the resources below: somebody may see that d
 partition           LUN + ``p<number>``
 logical volume      every resource below + ``lv-<uuid>``: an LV over three PVs is three resources
 multipath map       the resource of its paths, which must agree; map and paths are carriers
+the same, no path   the resource that its paths had last (``map_memory``)
 other dm, md, ...   the resources below, as they are: a linear map on sda uses sda whole
 loop on a device    the resources of that device
 loop on a file      none: it is not a use of the LUN beyond the mount which holds the file
@@ -24,8 +25,8 @@ A loop over an image on a network or cluster filesystem, which two nodes could a
 covered: the image has no name here. Nor is the cache device of a bcache set, which the kernel does not link
 in ``slaves``.
 
-No device is remembered between calls: a number has no identity of its own and may be another device's by now. What
-all disks call themselves is, but only to find two of one name.
+No other device is remembered between calls: a number has no identity of its own and may be another device's by now.
+What all disks call themselves is, but only to find two of one name.
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from enforcer.storage import dmtable, hardware, names, sysfs
 from enforcer.storage.disk_names import DiskNames
 from enforcer.storage.lvm import tables
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.map_memory import MapMemory
 from enforcer.storage.stack import Kind, Layer, carries_paths, holders, is_multipath_path, made_by_open, read_layer
 
 #: Kinds that name a LUN, so that a partition of theirs is a part of it.
@@ -72,6 +74,8 @@ class _Found:
     start: int | None = None  # as in ``Device``
     extents: Mapping[ResourceId, Extents] = field(default_factory=dict)  # of ``resources`` and ``former``
     writes: bool = False  # by itself, right on a disk
+    disk: hardware.Hardware | None = None  # of a device that names a LUN
+    lun_unknown: bool = False  # as in ``Device``
 
 
 @dataclass(slots=True)
@@ -93,13 +97,14 @@ class Identities:
         system: Mapping[DevNum, str] | None = None,
         given: hardware.GivenNames | None = None,
         volumes: VolumeMaps | None = None,
+        memory: MapMemory | None = None,
     ) -> None:
         """``node`` is this node's name in the cluster, for disks without identity; default: the host name.
 
         ``given`` tells the names that an administrator gave, which come before all that the hardware says. Without
-        ``volumes``, no extents are looked for.
+        ``volumes``, no extents are looked for. Without ``memory``, a multipath map that has no path has a problem.
         """
-        self.root, self.volumes = root, volumes
+        self.root, self.volumes, self._memory = root, volumes, memory
         self.node = node or sysfs.read_text(root / "proc/sys/kernel/hostname") or "unnamed"
         self.system: Mapping[DevNum, str] = system or {}
         self._names, self._learns = DiskNames(root, self.node, given), given is not None
@@ -182,13 +187,17 @@ class Identities:
         except sysfs.Unreadable:
             return None
 
+    def _name(self, layer: Layer) -> hardware.Hardware:
+        recalled = self._memory.recall(layer) if self._memory and names.is_multipath(layer.dm_uuid) else None
+        return recalled or self._names.of(layer)
+
     def _describe(self, dev: DevNum) -> Device:
-        found = self._resolve(dev, _Walk(self._names.of), ())
+        found = self._resolve(dev, _Walk(self._name), ())
         resources = tuple(sorted(found.resources)) + _by_hardware(found)
         system = self.system.get(dev, "")
         if found.layer is None:
             return Device(dev, str(dev), resources, (), found.below, system=system, problem=found.problem)
-        layer, size, carrier, problem = found.layer, 0, found.layer.kind is Kind.MULTIPATH, found.problem
+        layer, size, carrier, problem = found.layer, 0, names.is_multipath(found.layer.dm_uuid), found.problem
         model = ""
         aliases: tuple[str, ...] = tuple(map(str, resources))
         try:
@@ -219,6 +228,7 @@ class Identities:
             in_use="being copied" if found.writes else "",
             start=found.start,
             extents=_extents_by_all_names(found),
+            lun_unknown=found.lun_unknown,
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -231,12 +241,11 @@ class Identities:
         try:
             new = None if above else made_by_open(self.root, dev)  # below another device, it must be there
             layer = new or read_layer(self.root, dev)
-        except sysfs.Unreadable as error:
-            found = _Found(None, problem=str(error))
-        else:
             lower = [self._resolve(each, walk, (*above, dev)) for each in layer.below]
-            named = layer.kind in (Kind.DISK, Kind.REPLICA, Kind.REMOTE, Kind.UNKNOWN)
-            found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
+            found = self._over(layer, lower, walk)
+        except sysfs.Unreadable as error:
+            found = _Found(None, problem=str(error), lun_unknown=bool(above) and self.generation(dev) is None)
+        else:
             if self.volumes is not None and found.resources:
                 try:
                     found = _placed(found, layer, lower, self.volumes)
@@ -244,6 +253,19 @@ class Identities:
                     found = replace(found, problem=found.problem or f"it cannot be told where it lies: {error}")
         walk.found[dev] = found
         return found
+
+    def _over(self, layer: Layer, lower: list[_Found], walk: _Walk) -> _Found:
+        """Resolve a device over these. Raises Unreadable."""
+        named = layer.kind in (Kind.DISK, Kind.REPLICA, Kind.REMOTE, Kind.UNKNOWN)
+        found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
+        if layer.gone:
+            problem = f"{layer.gone[0]} below {layer.dm_name or layer.name} went away"
+            return replace(found, problem=problem, lun_unknown=True)
+        if not names.is_multipath(layer.dm_uuid):
+            return replace(found, lun_unknown=True) if any(each.lun_unknown for each in lower) else found
+        if self._memory and lower and lower[0].disk and found.resources and not found.problem:
+            self._memory.note(layer, lower[0].disk)
+        return replace(found, lun_unknown=not found.resources)
 
 
 def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) -> _Found:
@@ -329,6 +351,7 @@ def _of_disk(layer: Layer, disk: hardware.Hardware, lower: list[_Found]) -> _Fou
             *((disk.lun, below.lun) for each in lower for below in each.resources if disk.lun),
             *(pair for each in lower for pair in each.backing),
         ),
+        disk=disk,
     )
 
 

@@ -14,6 +14,7 @@ import subprocess
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable, names, sysfs
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.paths import readable
 
 TIME_OUT_S = 6.0
 #: What block/partitions/msdos.c lets an extended partition be, in sectors of 512 bytes: room for a boot loader.
@@ -25,7 +26,7 @@ def on_disk(disks: DiskAccess, dev: DevNum) -> dict[int, tuple[int, int]]:
 
     Empty if there is no table. Raises OSError, TimeoutExpired.
     """
-    with disks.opened(dev) as disk:
+    with readable(disks, dev) as disk:
         command = ["partx", "--raw", "--noheadings", "--output", "NR,START,SECTORS", f"/proc/self/fd/{disk.fd}"]
         done = subprocess.run(
             command, pass_fds=(disk.fd,), capture_output=True, text=True, timeout=TIME_OUT_S, check=False

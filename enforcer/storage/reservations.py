@@ -23,6 +23,7 @@ from typing import Final, Protocol
 from enforcer.model.lease import Lease
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.marks import Damaged
 from enforcer.storage.vetoes.medium import Disk
 from enforcer.storage.vetoes.reservation import PersistentReserveIn, Reservation, keys, kind, reservation
@@ -187,5 +188,5 @@ class DevicePort:
 @contextmanager
 def opened(disks: DiskAccess, dev: DevNum) -> Iterator[DevicePort]:
     """The way to a LUN by this device. Raises OSError."""
-    with disks.opened(dev) as disk:
+    with readable(disks, dev) as disk:
         yield DevicePort(disk)

@@ -73,6 +73,7 @@ class Layer:
     partition: int = 0  # number, for PARTITION and PIECE
     dm_name: str = ""  # escaped
     dm_uuid: str = ""  # escaped
+    gone: tuple[str, ...] = ()  # of a map: devices below it that the kernel has removed
 
 
 def read_layer(root: Path, dev: DevNum) -> Layer:
@@ -86,10 +87,9 @@ def read_layer(root: Path, dev: DevNum) -> Layer:
         if whole is None:
             raise Unreadable(f"the disk of {directory.name} went away")
         return Layer(dev, directory.name, directory, Kind.PARTITION, (whole,), number)
-    multipath = names.is_multipath(read_text(directory / "dm/uuid") or "")
-    below = tuple(lower for _, lower in linked_devices(directory / "slaves", some=multipath))
     if (directory / "dm").exists():
-        return _dm_layer(dev, directory, below)
+        return _dm_layer(dev, directory)
+    below = tuple(lower for _, lower in linked_devices(directory / "slaves"))
     if re.fullmatch(r"drbd\d+", directory.name):
         return Layer(dev, directory.name, directory, Kind.REPLICA, below)
     if below:
@@ -143,7 +143,10 @@ def carries_paths(uuid: str) -> bool:
     return names.is_multipath(part[1] if part else uuid)
 
 
-def _dm_layer(dev: DevNum, directory: Path, below: tuple[DevNum, ...]) -> Layer:
+def _dm_layer(dev: DevNum, directory: Path) -> Layer:
+    """A map keeps the link of a device that is gone, until it gets another table."""
+    linked = {name: read_dev(directory / "slaves" / name) for name in children(directory / "slaves")}
+    below = tuple(lower for lower in linked.values() if lower is not None)
     dm_name = read_text(directory / "dm/name") or ""
     uuid = read_text(directory / "dm/uuid") or ""
     kind, number = Kind.USE, 0
@@ -157,7 +160,8 @@ def _dm_layer(dev: DevNum, directory: Path, below: tuple[DevNum, ...]) -> Layer:
         kind = Kind.MULTIPATH
     elif part := names.kpartx_part(uuid):
         kind, number = Kind.PIECE, part[0]
-    return Layer(dev, directory.name, directory, kind, below, number, dm_name, uuid)
+    gone = () if names.is_multipath(uuid) else tuple(name for name, lower in linked.items() if lower is None)
+    return Layer(dev, directory.name, directory, kind, below, number, dm_name, uuid, gone)
 
 
 def _virtual_layer(root: Path, dev: DevNum, directory: Path) -> Layer:

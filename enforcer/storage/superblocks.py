@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.paths import readable
 
 #: Most that is read at once, in bytes.
 LIMIT = 1 << 16
@@ -27,7 +28,7 @@ def read_device(disks: DiskAccess, dev: DevNum, offset: int, length: int) -> byt
     """Bytes of a device, as ``OpenDisk.read`` gives them; at most LIMIT. Not for an event loop. Raises OSError."""
     if not 0 < length <= LIMIT or offset < 0:
         raise OSError(errno.EINVAL, "no sensible range", str(dev))
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return disk.read(offset, length)
 
 

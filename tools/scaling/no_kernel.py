@@ -15,6 +15,7 @@ NAMES = (
     "guard",
     "ledger",
     "closes",
+    "unwritten",
     "tasks",
     "params",
     "asks",

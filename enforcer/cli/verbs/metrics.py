@@ -20,6 +20,7 @@ from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, NotRunning
 from enforcer.model.escape import for_terminal
+from enforcer.model.kept import Cause
 from enforcer.model.lease import Liveness
 
 METRICS = {
@@ -31,6 +32,8 @@ METRICS = {
     "deadline_seconds": ("gauge", "Time until the kernel stops trusting this node's leases."),
     "waiting_callers": ("gauge", "Callers that wait for a verdict."),
     "conflicts": ("gauge", "Devices that are in use on this node and on another one."),
+    "leases_kept": ("gauge", "Leases that this node keeps although it sees no use of them, by cause."),
+    "wrong_paths": ("gauge", "Paths that lead to another LUN than the kernel thinks."),
     "verdicts_total": ("counter", "Verdicts since enforcerd started."),
     "verdict_duration_seconds": ("histogram", "How long each stage of a verdict took."),
     "leases_held": ("gauge", "Leases of this node."),
@@ -86,6 +89,10 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
             yield Sample(metric, value)
     yield Sample("waiting_callers", number(mapping(status, "counters"), "waiting"))
     yield Sample("conflicts", sum(each.startswith("IN USE ON TWO NODES") for each in texts(status, "warnings")))
+    if "kept" in status:  # an older daemon does not say
+        causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))
+        yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in Cause)
+        yield Sample("wrong_paths", len(texts(status, "wrong_paths")))
     verdicts, latency = mapping(status, "verdicts"), mapping(status, "latency")
     yield from (Sample("verdicts_total", number(verdicts, effect), {"effect": effect}) for effect in verdicts)
     for stage in latency:

@@ -291,6 +291,7 @@ class EtcdStore:
             if (node, boot_id) in now.witness.fenced and not force:
                 return
             known = [read_holder(self._layout, self._layout.conflicts, kv) for kv in seen.conflicts]
+            known += [each.holder for each in await seen.nodes()]  # one that was preempted has no lease any more
             check_fence(
                 now.witness, [*known, *(s.lease.holder for s in now.stored)], self.holder, node, boot_id, force=force
             )

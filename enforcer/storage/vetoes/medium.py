@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.reservation import PersistentReserveIn
 
 COMMAND_MS: Final = 2000  # a target that takes longer over one command is not answering
@@ -67,20 +68,25 @@ class Disk:
         raise OSError(errno.EIO, f"PERSISTENT RESERVE IN failed with status {status:#x}")
 
     def _command(self, cdb: bytes) -> tuple[int, int, bytes]:
-        command = (ctypes.c_ubyte * 10).from_buffer_copy(cdb + ANSWER_BYTES.to_bytes(2, "big") + b"\0")
-        answer, sense = (ctypes.c_ubyte * ANSWER_BYTES)(), (ctypes.c_ubyte * 64)()
-        header = SgIo(ord("S"), _FROM_DEVICE, 10, 64, 0, ANSWER_BYTES)
-        header.dxferp, header.cmdp, header.sbp = map(ctypes.addressof, (answer, command, sense))
-        header.timeout = COMMAND_MS
-        self._disk.ioctl(_SG_IO, header)
-        status = header.status or header.host_status or header.driver_status & 0x7
-        return status, sense_key(bytes(sense[: header.sb_len_wr])), bytes(answer)[: ANSWER_BYTES - header.resid]
+        return data_in(self._disk, cdb + ANSWER_BYTES.to_bytes(2, "big") + b"\0", ANSWER_BYTES, COMMAND_MS)
+
+
+def data_in(disk: OpenDisk, cdb: bytes, length: int, timeout_ms: int) -> tuple[int, int, bytes]:
+    """Send a SCSI command that reads. Returns its status, its sense key and its data. Raises OSError."""
+    command = (ctypes.c_ubyte * len(cdb)).from_buffer_copy(cdb)
+    answer, sense = (ctypes.c_ubyte * length)(), (ctypes.c_ubyte * 64)()
+    header = SgIo(ord("S"), _FROM_DEVICE, len(cdb), 64, 0, length)
+    header.dxferp, header.cmdp, header.sbp = map(ctypes.addressof, (answer, command, sense))
+    header.timeout = timeout_ms
+    disk.ioctl(_SG_IO, header)
+    status = header.status or header.host_status or header.driver_status & 0x7
+    return status, sense_key(bytes(sense[: header.sb_len_wr])), bytes(answer)[: length - header.resid]
 
 
 @contextmanager
 def opened(disks: DiskAccess, dev: DevNum) -> Iterator[Disk]:
     """The disk with this number. Raises OSError."""
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         yield Disk(disk)
 
 

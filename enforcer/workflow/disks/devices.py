@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.kernel.abi import GuardFlag
-from enforcer.kernel.tables import Tables
+from enforcer.kernel.tables import Present, Tables
 from enforcer.model.disk_facts import Published
 from enforcer.model.index import Index
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -31,7 +31,7 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.lvm.commands import is_command
 from enforcer.storage.names import is_node_only
 from enforcer.storage.system import SystemDevices
-from enforcer.storage.usage import Usage
+from enforcer.storage.usage import MOUNTED_AT, Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, most_specific
 from enforcer.workflow.disks.guard_table import GuardTable
@@ -159,10 +159,18 @@ class Devices:
         for _ in range(TRIES):
             if left := [dev for dev in devices if dev not in found]:
                 found.update(await self._look(left, self.resolve, opened=True))
+        await self.look_at({dev for device in found.values() for dev in device.below if self._outdated(dev, device)})
         return tuple(
             found.get(dev) or Device(dev, str(dev), (), (), problem=f"{dev} kept changing while it was looked at")
             for dev in devices
         )
+
+    def _outdated(self, dev: DevNum, above: Device) -> bool:
+        """True if a device is known under other LUNs than one above it has now. A rescan renames without an event."""
+        known = self.known.get(dev)
+        found = known.found if known is not None else None
+        luns = {r.lun for r in above.resources}
+        return found is not None and bool(luns) and not luns.issuperset(r.lun for r in found.resources)
 
     async def _look(
         self, devices: Sequence[DevNum], resolve: Callable[[DevNum], Device], *, opened: bool = False
@@ -226,7 +234,8 @@ class Devices:
             resources = tuple(sorted({*device.resources, *before.own.resources}))
             extents = tuple(sorted(dict((*before.device.extents, *device.extents)).items()))
             aliases = device.aliases or before.device.aliases
-            device = replace(device, resources=resources, aliases=aliases, extents=extents)
+            unknown = device.lun_unknown and before.device.lun_unknown
+            device = replace(device, resources=resources, aliases=aliases, extents=extents, lun_unknown=unknown)
         device = widened(device, self._coming.get(dev, {}).values())
         also = self.others.also_taken(device, self.table.grips)
         device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
@@ -266,7 +275,7 @@ class Devices:
             self._above.put(device.dev, device.below)
             self._exactly.put(device.dev, (*device.resources, *device.former))
             self._inside.put(device.dev, (whole for r in (*device.resources, *device.former) for whole in r.wholes()))
-            if before is not None and before.device.extents != device.extents:
+            if before is not None and _place(before.device) != _place(device):
                 self.unsettled.update(self._above.of(device.dev))
         (self._perhaps_lost.add if known.may_be_lost else self._perhaps_lost.discard)(device.dev)
         (self._of_system.add if device.system else self._of_system.discard)(device.dev)
@@ -285,6 +294,11 @@ class Devices:
             for some in (self._gone, self._loading, self._perhaps_lost, self._of_system):
                 some.discard(dev)
         self.table.delete(dev)
+
+    def forget_closed(self) -> None:
+        """Forget the devices that are gone, and whose last use has ended."""
+        for dev in [dev for dev in self._gone if not self._in_use(dev)]:
+            self.forget(dev)
 
     def _in_use(self, dev: DevNum) -> bool:
         counts = self._tables.ledger.get(dev.to_kernel())
@@ -402,6 +416,8 @@ class Devices:
         """Remember a use that began before enforcement did ("mounted at /srv"), or that it ended ("")."""
         if sentence:
             self._adopted[dev] = sentence
+            if not sentence.startswith(MOUNTED_AT):  # the kernel will not see what its close leaves in the cache
+                self._tables.unwritten.put(dev.to_kernel(), Present())
         else:
             self._adopted.pop(dev, None)
         if dev in self.known and self.known[dev].device.in_use != sentence:
@@ -414,11 +430,10 @@ class Devices:
     def lost(self) -> list[DevNum]:
         """Devices whose LUN nobody can tell, and which may be what a lease from before this daemon is for.
 
-        They are multipath maps whose paths had gone before, and disks whose given name cannot be told.
+        They are maps whose disks had gone before, all that stands on them, and disks whose given name cannot be told.
         """
-        return [
-            dev for dev in self._perhaps_lost if self.known[dev].device.resources or self._identities.is_multipath(dev)
-        ]
+        perhaps = (self.known[dev].device for dev in self._perhaps_lost)
+        return [d.dev for d in perhaps if d.lun_unknown or d.resources or self._identities.is_multipath(d.dev)]
 
     def on_lun(self, lun: str) -> list[Device]:
         """All devices that lie on a LUN, whole disks first."""
@@ -468,3 +483,8 @@ class Devices:
             self._last_look[known.device.dev] = self._looks  # a look that has begun may see the table of before
             self._loading.add(known.device.dev)
             self.table.delete(known.device.dev)
+
+
+def _place(device: Device) -> tuple[object, ...]:
+    """All of a device that those above it inherit."""
+    return device.resources, device.extents, device.problem

@@ -17,7 +17,7 @@ from typing import Any
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId
 from enforcer.model.volumes import lies_on_volumes, volume_name
-from enforcer.storage import caches, dmtable
+from enforcer.storage import caches, dmtable, paths
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
@@ -63,8 +63,8 @@ class Freshness:
 
     async def _still_cached(self, device: Device, failed: Exception) -> str:
         """What is wrong if the caches of a device could not be dropped, or "" if that does not matter."""
-        if isinstance(failed, FileNotFoundError):
-            return ""  # it has gone meanwhile
+        if isinstance(failed, FileNotFoundError) or paths.is_down(failed):
+            return ""  # it has gone, or nobody can open it; the table must still be read by another path
         if isinstance(failed, TimeoutError):
             return f"{device.name} did not answer within {CACHES.within_s:g} s"
         if not isinstance(failed, (OSError, EnforcerError)):

@@ -37,6 +37,8 @@ class Known:
     @property
     def may_be_lost(self) -> bool:
         """True if nobody can tell its LUN, so that a lease from before this daemon may be for it."""
+        if self.device.lun_unknown:
+            return self.guarding.guarded
         if self.device.resources:
             return bool(self.device.problem and self.device.unidentified and not self.device.system)
         return self.guarding.guarded

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Collection, Mapping
 from functools import partial
 from subprocess import SubprocessError
@@ -18,7 +19,7 @@ from typing import Any
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import volume_name
-from enforcer.storage import caches, parttable
+from enforcer.storage import caches, parttable, paths
 from enforcer.storage.caches import TableSeen
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.workflow.disks.devices import Devices
@@ -28,6 +29,7 @@ from enforcer.workflow.portions import in_portions
 log = logging.getLogger(__name__)
 TABLE = Patience(4.0)  # a disk that does not answer within this is looked at another time, or denied
 LIST = Patience(4.0)
+SELDOM_S = 60.0  # a table that cannot be read is tried less and less often, but so often
 Listing = dict[int, tuple[int, int]]  # number of a partition -> (start, size)
 
 
@@ -39,21 +41,24 @@ class PartitionTables:
         self._digests: dict[DevNum, str] = {}
         self._lists: dict[DevNum, tuple[str, Listing]] = {}  # what partx said, and of which table
         self._looks: dict[DevNum, asyncio.Task[None]] = {}
+        self._failed: dict[DevNum, tuple[float, float]] = {}  # when a look failed first, and when to try again
 
     def forget(self, dev: DevNum) -> None:
         """The kernel has read the table anew, or the disk is another one."""
         self._digests.pop(dev, None)
         self._lists.pop(dev, None)
+        self._failed.pop(dev, None)
 
     async def learn(self) -> None:
         """Look at the tables of guarded disks that are not known yet. Raises nothing, and waits for no dead disk."""
         guarded = {r.lun for k in self._devices.known.values() if k.guarding.guarded for r in k.device.resources}
         async for lun in in_portions(sorted(guarded)):
             for device in self._wholes(lun):
-                if device.dev not in self._digests and device.dev not in self._looks:
+                due = self._failed.get(device.dev, (0.0, 0.0))[1] <= time.monotonic()
+                if due and device.dev not in self._digests and device.dev not in self._looks:
                     self._looks[device.dev] = asyncio.create_task(self._learn(device))
-        if self._looks:
-            await asyncio.wait(self._looks.values(), timeout=TABLE.within_s)
+        if first := [look for dev, look in self._looks.items() if dev not in self._failed]:
+            await asyncio.wait(first, timeout=TABLE.within_s)
 
     async def _learn(self, device: Device) -> None:
         """One look at a time for a disk."""
@@ -61,6 +66,9 @@ class PartitionTables:
             self._digests[device.dev] = (await self._table(device)).digest
         except (OSError, EnforcerError) as error:
             log.debug("the partition table of %s cannot be read: %s", device.name, error)
+            now_s = time.monotonic()
+            since_s = self._failed.get(device.dev, (now_s, 0.0))[0]
+            self._failed[device.dev] = since_s, now_s + min(SELDOM_S, now_s - since_s)
         finally:
             self._looks.pop(device.dev, None)
 
@@ -80,7 +88,8 @@ class PartitionTables:
 
         ``tables``: by disk, the answers to :meth:`questions`. A disk that is newer than they are is asked now.
         """
-        for device in self._wholes(lun):
+        wholes, down = self._wholes(lun), list[str]()
+        for device in wholes:
             try:
                 table = tables[device.dev] if device.dev in tables else await self._table(device)
                 if isinstance(table, Exception):
@@ -92,12 +101,15 @@ class PartitionTables:
                     await asyncio.to_thread(caches.reread_partitions, self._disks, device.dev)
                     await self._devices.look_again(lun)
             except (OSError, TimeoutError, EnforcerError) as error:
-                return _unread(device, error)
+                if not paths.is_down(error):
+                    return _unread(device, error)
+                down.append(_unread(device, error))  # another path may do
+                continue
             self._digests[device.dev] = digest
             trouble = await self._misplaced(device, wanted, whole)
             if trouble:
                 return trouble
-        return ""
+        return down[0] if down and len(down) == len(wholes) else ""
 
     async def _misplaced(self, disk: Device, wanted: Collection[ResourceId], table: str = "") -> str:
         """Why a wanted partition of a disk is not the one that the disk's table means, or "".

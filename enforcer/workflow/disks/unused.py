@@ -4,7 +4,8 @@
 Counts alone are not enough: a claim inside the kernel may be older than they are, so every device must let itself be
 opened exclusively. And a writer that has closed its file may have left dirty pages: the kernel writes them back at the
 close only if nobody else has the device open, not even for reading (bdev_release, block/bdev.c). What is written back
-after the lease has gone is written into somebody else's filesystem.
+after the lease has gone is written into somebody else's filesystem. A path that is down cannot be written back, so it
+keeps the lease if its last close has left such pages.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ import logging
 from collections.abc import Container, Iterable, Mapping
 from functools import partial
 
+from enforcer.model.kept import Cause, Kept
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
-from enforcer.storage import caches, claims
+from enforcer.storage import caches, claims, paths
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
@@ -32,7 +34,7 @@ CACHES = Patience(8.0)
 def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     """True if something on this node has claimed the device, or if that cannot be told. Maps that carry it are no use:
     what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
-    return claims.probe_exclusive(disks, dev) is not False and not devices.carries(dev)
+    return not devices.carries(dev) and claims.probe_exclusive(disks, dev) is not False
 
 
 class Vacancy:
@@ -44,7 +46,18 @@ class Vacancy:
 
     def lost_in_use(self) -> bool:
         """True if a map is in use whose LUN nobody can tell."""
-        return any(self._uses.busy(dev) or self._devices.used_uncounted([dev]) for dev in self._devices.lost())
+        return self.lost() is not None
+
+    def lost(self) -> Kept | None:
+        """Find such a map. Any lease of the daemon before this one may be for it."""
+        for dev in self._devices.lost():
+            if self._uses.busy(dev) or self._devices.used_uncounted([dev]):
+                return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
+        return None
+
+    def _name(self, dev: DevNum) -> str:
+        known = self._devices.known.get(dev)
+        return known.device.name if known is not None else str(dev)
 
     async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """True if the whole machine, looked at once more, still shows a use of one of them."""
@@ -89,24 +102,34 @@ class Vacancy:
         ``held``: everything that this node holds; ``wrote``: something may wait. If not, a disk that takes no writes
         here keeps no lease that another node could use.
         """
+        return await self.doubt(resource, devices, held, wrote) is None
+
+    async def doubt(
+        self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool
+    ) -> Kept | None:
+        """Say why it is not :meth:`sure`."""
         if is_change(resource):
-            return True  # LVM writes past the cache, and whatever claims its disks has another lease
-        for dev in devices:
-            if not self._disks.exists(dev):
-                continue
+            return None  # LVM writes past the cache, and whatever claims its disks has another lease
+        for dev in filter(self._disks.exists, devices):
             try:
                 if await self._claimed(resource, dev, held):
-                    log.info("%s is kept: %s is still claimed", resource, dev)
-                    return False
-                if wrote:
-                    await self._disks.ask(CACHES, dev, partial(caches.drop_caches, self._disks, dev))
-            except FileNotFoundError:
-                if self._disks.exists(dev):
-                    return False  # its node changed under our hands; it is still there
-            except (OSError, TimeoutError) as error:
-                log.warning("%s is kept: %s could not be written back: %s", resource, dev, error or "no answer")
-                return False
-        return True
+                    return Kept(Cause.OPEN, f"{self._name(dev)} is still claimed")
+            except TimeoutError:
+                return Kept(Cause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM.within_s:g} s")
+            if wrote and (trouble := await self._write_back(dev)):
+                return Kept(Cause.UNWRITTEN, f"{self._name(dev)} could not be written back: {trouble}")
+        return None
+
+    async def _write_back(self, dev: DevNum) -> str:
+        """Returns why something may still wait to be written, or ""."""
+        try:
+            await self._disks.ask(CACHES, dev, partial(caches.drop_caches, self._disks, dev))
+        except OSError as error:  # also TimeoutError, which says nothing
+            if paths.is_down(error) and self._disks.exists(dev):
+                return "it is down, and has dirty pages" if self._uses.unwritten(dev) else ""
+            return (str(error) or "no answer") if self._disks.exists(dev) else ""
+        self._uses.written(dev)
+        return ""
 
     async def _claimed(self, resource: ResourceId, dev: DevNum, held: Container[ResourceId]) -> bool:
         look = partial(claimed, self._devices, self._disks, dev)

@@ -66,6 +66,14 @@ class Uses:
         counts = self._tables.ledger.get(dev.to_kernel())
         return counts.opened - counts.uses if counts is not None else 0
 
+    def unwritten(self, dev: DevNum) -> bool:
+        """Tell whether the last close of the device has left dirty pages."""
+        return self._tables.unwritten.get(dev.to_kernel()) is not None
+
+    def written(self, dev: DevNum) -> None:
+        """Note that the cache of a device was written back while nobody could use it."""
+        self._tables.unwritten.delete(dev.to_kernel())
+
     def seems_used(self, dev: DevNum) -> bool:
         """True if the device is in use, or if a count of an open inside the kernel was left over."""
         return self.permitted(dev) > 0 or self._opened_by_kernel(dev)
@@ -100,7 +108,7 @@ class Uses:
 
     async def unopened(self, devices: Iterable[DevNum]) -> bool:
         """True if the kernel itself counts no opener of any of these devices. A doubt is none."""
-        for dev in devices:
+        for dev in filter(self._disks.exists, devices):  # nothing reaches a LUN through a disk that is gone
             try:
                 if await self._disks.ask(OPENERS, dev, partial(self._openers, dev)) != 0:
                     return False

@@ -11,6 +11,7 @@ from functools import partial
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.paths import readable
 from enforcer.storage.vetoes import lvm
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.storage.vetoes.marks import Damaged
@@ -26,7 +27,7 @@ async def group_of(disks: DiskAccess, dev: DevNum) -> str:
 
 def _read(disks: DiskAccess, dev: DevNum) -> str:
     try:
-        with disks.opened(dev) as disk:
+        with readable(disks, dev) as disk:
             return lvm.volume_group(disk.read(0, HEAD_BYTES), disk.read)
     except Damaged:
         return ""

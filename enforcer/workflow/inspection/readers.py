@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The disks, /proc and the cluster manager read for ``enforcer who``: slow things, off the loop, each bounded.
 
-A disk that hangs keeps its thread for as long as it hangs. So these looks have a few threads of their own, never those
+A disk that hangs keeps its thread for as long as it hangs. So these looks have threads of their own, never those
 that verdicts need, and a device whose last look has not come back is not looked at again: that is told instead.
 """
 
@@ -27,7 +27,7 @@ from enforcer.workflow.inspection.layers import Sign
 LOOK_S = 3.0  # for all disks, each time they are looked at
 WATCH_S = 6.5  # a mark that is alive moves within this: ext4 writes its MMP block every 5 s
 POLL_S = 0.5
-THREADS = 4
+THREADS = 1 << 16  # made when they are needed: disks that hang must not use them up
 MOST = 32  # devices in one answer
 USES = Patience(5.0)
 

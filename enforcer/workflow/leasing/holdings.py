@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from enforcer.model.extents import union, within
 from enforcer.model.index import Index
+from enforcer.model.kept import Kept
 from enforcer.model.lease import Claim, Denied, Granted, Handover, Lease, Standing
 from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, step
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
@@ -30,6 +31,7 @@ class Held:
     left_over_ns: int = 0  # for counts without a use
     mapped: bool | None = None  # maps may have taken the device under it; None: its facts say what it is for
     unsaid: bool = False  # ``lease`` has stricter terms than the store has confirmed
+    kept: Kept | None = None  # why the last try to give it back has failed, although nothing seemed to use it
 
     @property
     def for_one_process(self) -> bool:

@@ -27,10 +27,12 @@ from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import Hold, most_specific, reaches
 from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.partitions import PartitionTables
+from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.holdings import Held, forgetful, grows
+from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger, Tell
 from enforcer.workflow.leasing.lun_locks import Turns
@@ -75,11 +77,14 @@ class Leases:
         self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
         self._held, self._others, self._turns = ledger.held, ledger.others, ledger.turns
         self._sharing = Sharing(self._held, devices, uses)
+        self.kept = KeptLeases(self._held)
         # what is done with the disks themselves
+        self.paths = PathChecks(devices, disks)
         self._partitions = PartitionTables(devices, disks)
         self._freshness = Freshness(devices, uses, self._partitions, disks)
         self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
-        self._releases = Releases(ledger, uses, self._partitions, Vacancy(devices, uses, disks))
+        self._vacancy = Vacancy(devices, uses, disks)
+        self._releases = Releases(ledger, uses, self._partitions, self._vacancy)
 
     @property
     def partitions(self) -> PartitionTables:
@@ -136,10 +141,15 @@ class Leases:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""
         return any(ResourceId(r.lun, (*r.path, f"p{number}")) in self._held for r in disk.resources)
 
+    def inherited(self, lun: str) -> bool:
+        """Tell whether a live lease on this LUN may be for a device whose LUN nobody can tell."""
+        return any(self._held[r].readopted and self._held[r].life.live for r in self._held.on(lun))
+
     def use_ended(self, dev: DevNum) -> None:
         """Something may have let go of a device: look soon whether its lease can go."""
         known = self._devices.known.get(dev)
         self._releases.look_soon(known.device.resources if known is not None else None)
+        self._devices.forget_closed()
 
     async def acquire(
         self,
@@ -169,6 +179,7 @@ class Leases:
         if isinstance(outcome, Denied):
             return outcome
         self._releases.look_soon(device.resources)
+        self.paths.ask_again([device.dev])
         if device.in_use:
             self.mark_uncounted(device)
         return None
@@ -185,6 +196,9 @@ class Leases:
             settled = self._ours(wanted, need) or self._sharing.in_the_way(need.device, want)
             if settled is not None:
                 return settled
+            left_s = budget_s - (boot_ns() - asked_ns) / 1e9
+            if not need.in_use and (denied := await self.paths.against(need.device, left_s)):
+                return denied
             await self._ledger.reservations.look(wanted, in_use=need.in_use)
             left_s = budget_s - (boot_ns() - asked_ns) / 1e9
             outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s)
@@ -257,9 +271,11 @@ class Leases:
         """Keep the leases until the use has begun. One that has begun already is found by its count."""
         for lease in leases:
             held = self._held[lease.resource]
-            held.refused = False
-            if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
-                self._ledger.publish()
+            held.refused, held.kept = False, None
+            if need.facts.get("kind") == UseKind.DM_LOAD:
+                held.readopted |= self._vacancy.lost_in_use()  # the table may give that device its paths back
+                if self._held.note_maps(lease.resource, mapped=True):
+                    self._ledger.publish()
             if need.request is not None:
                 held.permits[need.request] = boot_ns() + PERMIT_NS
 
@@ -280,6 +296,7 @@ class Leases:
             on_luns.setdefault(lease.resource.lun, []).append(lease)
         async for leases in in_portions(on_luns.values()):
             told += self._take_up(leases)
+        self.paths.ask_again(dev for lease in ours for dev in self._devices.counted_for(lease.resource))
         return told
 
     def _take_up(self, told: list[Lease]) -> list[str]:

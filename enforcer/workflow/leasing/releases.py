@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
+from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
@@ -62,9 +63,12 @@ class Releases:
             self._wake.clear()
             ended, self._ended = self._ended, set()
             if ended is None or clock() >= all_at:
+                self._devices.forget_closed()
                 ended, all_at = self._held.keys() | self._ledger.reservations.left_by_earlier_boots(), clock() + ALL_S
             async for resource in in_portions(ended - self._giving.keys()):
-                if resource not in self._giving and not self._has_files(resource):
+                if self._has_files(resource):
+                    self._held[resource].kept = None
+                elif resource not in self._giving:
                     self._giving[resource] = asyncio.create_task(self._give_back(resource))
 
     def _has_files(self, resource: ResourceId) -> bool:
@@ -83,8 +87,8 @@ class Releases:
             while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
                 await asyncio.sleep(REOPENED_POLL_S)
             await self.try_release(resource)
-        except EnforcerError as error:
-            log.warning("%s cannot be given back yet: %s", resource, error)
+        except (EnforcerError, OSError) as error:
+            log.warning("%s cannot be given back yet: %s", resource, str(error) or "no answer")
         except Exception:
             log.exception("giving back %s failed; it is kept", resource)
         finally:
@@ -99,61 +103,81 @@ class Releases:
             self._ledger.publish()
 
     async def release_unused(self) -> None:
-        """One pass over everything, now. Raises nothing."""
-        for resource in list(self._held):
-            with contextlib.suppress(EnforcerError, OSError, TimeoutError):
-                await self.try_release(resource)
+        """One pass over everything, now. A LUN that hangs delays no other. Raises nothing."""
+
+        async def on(lun: str) -> None:
+            for resource in self._held.on(lun):
+                with contextlib.suppress(EnforcerError, OSError, TimeoutError):
+                    await self.try_release(resource)
+
+        await asyncio.gather(*map(on, dict.fromkeys(resource.lun for resource in self._held)))
 
     async def try_release(self, resource: ResourceId) -> None:
         """Give one lease back if nothing uses it. Raises EnforcerError, OSError, TimeoutError."""
         held = self._held.get(resource)
         if held is None:
             await self._ledger.reservations.end_earlier(resource.lun, self._ledger.turns.of({resource}), self._held)
-        if held is None or not (self.idle(resource, held) or self._only_in_flight(resource, held)):
+            return
+        if not (self.idle(resource, held) or self._only_in_flight(resource, held)):
+            if held.permits or self._has_files(resource):
+                held.kept = None
+            elif held.readopted and (lost := self._vacancy.lost()):
+                _keep(held, lost)
             return
         async with self._ledger.turns.of(frozenset({resource})):
             if self._held.get(resource) is not held:
                 return
             devices = self._devices.counted_for(resource)
             if not held.uncounted:
-                held.uncounted = self._devices.used_uncounted(devices) or await self._part_strays(resource)
+                held.uncounted = self._devices.used_uncounted(devices) or await self._part_strays(resource, held)
             if held.uncounted and not await self._counted_again(resource, held, devices):
                 return
             left_over = self._uses.in_flight(devices)
             if left_over and not await self._uses.unopened(left_over):
-                return
-            if held.permits:
-                return
-            if Action.LOOK not in self._held.happened(resource, lifecycle.Unused()):
-                return
-            self._ledger.publish()
-            devices = self._devices.counted_for(resource)  # a grant whose request was cancelled is not published yet
-            looked = released = False
-            try:
-                if left_over and await self._uses.unopened(left_over):  # once more: nothing new passes now
-                    self._uses.write_off(left_over)
-                sure = self.idle(resource, held) and not self._devices.used_uncounted(devices)
-                sure = sure and not await self._part_strays(resource)  # nobody writes a partition table now
-                sure = sure and await self._vacancy.sure(resource, devices, self._held, wrote=not held.refused)
-                unused = sure and self.idle(resource, held)
-                looked = True
-                if Action.RELEASE not in self._held.happened(resource, lifecycle.Looked(unused)):
-                    return
-                try:
-                    await self._ledger.reservations.give_up(held.lease)
-                    await self._ledger.store.release(frozenset({resource}), held.lease.token)
-                except LeaseLost as lost:
-                    log.info("%s: given back already: %s", resource, lost)
+                _keep(held, Kept(Cause.OPEN, f"something in the kernel may have {left_over[0]} open"))
+            elif not held.permits and Action.LOOK in self._held.happened(resource, lifecycle.Unused()):
+                await self._close(resource, held, left_over)
+
+    async def _close(self, resource: ResourceId, held: Held, left_over: list[DevNum]) -> None:
+        """Close the guard's table, look once more, and tell the store. Raises EnforcerError, OSError."""
+        self._ledger.publish()
+        devices = self._devices.counted_for(resource)  # a grant whose request was cancelled is not published yet
+        looked = released = False
+        try:
+            if left_over and await self._uses.unopened(left_over):  # once more: nothing new passes now
+                self._uses.write_off(left_over)
+            sure = self.idle(resource, held) and not self._devices.used_uncounted(devices)
+            sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
+            if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, wrote=not held.refused)):
+                _keep(held, doubt)
+                sure = False
+            unused = sure and self.idle(resource, held)
+            looked = True
+            if Action.RELEASE in self._held.happened(resource, lifecycle.Looked(unused)):
+                await self._release(resource, held)
                 released = True
-            finally:
-                if released:
-                    self._held.happened(resource, lifecycle.Released())
-                    if not resource.path:  # partitions may have got other sizes under it
-                        self._devices.unsettled.update(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
-                elif not looked:
-                    self._held.happened(resource, lifecycle.Looked(unused=False))
-                # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
-                self._ledger.publish()
+        finally:
+            if released:
+                self._held.happened(resource, lifecycle.Released())
+                if not resource.path:  # partitions may have got other sizes under it
+                    self._devices.unsettled.update(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
+            elif not looked:
+                self._held.happened(resource, lifecycle.Looked(unused=False))
+            # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
+            self._ledger.publish()
+
+    async def _release(self, resource: ResourceId, held: Held) -> None:
+        """End the reservation, and then the lease. Raises EnforcerError, OSError."""
+        cause, what = Cause.RESERVATION, "the storage has not ended its reservation"
+        try:
+            await self._ledger.reservations.give_up(held.lease)
+            cause, what = Cause.STORE, "the lease store has not taken it back"
+            await self._ledger.store.release(frozenset({resource}), held.lease.token)
+        except LeaseLost as lost:
+            log.info("%s: given back already: %s", resource, lost)
+        except (EnforcerError, OSError) as error:
+            held.kept = Kept(cause, f"{what}: {str(error) or 'no answer'}")
+            raise
 
     def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""
@@ -170,17 +194,20 @@ class Releases:
         for request, until_ns in list(held.permits.items()):
             if until_ns < now:
                 del held.permits[request]
-        if held.permits or (held.readopted and self._vacancy.lost_in_use()):  # perhaps for that
-            return False
         # Who waits for such a lease may wait for it to go, and then has a permit until its file counts as permitted.
         used = self._uses.seems_used if held.for_one_process else self._uses.busy
-        return not any(map(used, self._devices.counted_for(resource)))
+        return lifecycle.is_idle(
+            permits=bool(held.permits),
+            counted=any(map(used, self._devices.counted_for(resource))),
+            inherited=held.readopted,
+            lun_unknown=held.readopted and self._vacancy.lost_in_use(),  # the look is not for free
+        )
 
-    async def _part_strays(self, resource: ResourceId) -> bool:
+    async def _part_strays(self, resource: ResourceId, held: Held) -> bool:
         """True if a part of it is held here, too, and lies elsewhere than its lease says. That uses the whole."""
         trouble = await self._partitions.strayed(resource, self._held.on(resource.lun))
         if trouble:
-            log.info("%s is kept: %s", resource, trouble)
+            _keep(held, Kept(Cause.PARTITION, trouble))
         return bool(trouble)
 
     async def _counted_again(self, resource: ResourceId, held: Held, devices: list[DevNum]) -> bool:
@@ -188,6 +215,18 @@ class Releases:
         if boot_ns() - held.looked_ns < RESCAN_USES_NS:
             return False
         held.looked_ns = boot_ns()
-        strays = await self._partitions.strayed(resource, self._held.on(resource.lun))
-        held.uncounted = bool(strays) or await self._vacancy.used_uncounted(devices)
+        if await self._part_strays(resource, held):
+            return False
+        held.uncounted = await self._vacancy.used_uncounted(devices)
+        known = filter(None, map(self._devices.known.get, devices))
+        if held.uncounted and not any(each.device.in_use for each in known):
+            _keep(held, Kept(Cause.PROCESSES, "a look at all processes has not ruled out a use"))
+        elif held.uncounted:
+            held.kept = None
         return not held.uncounted
+
+
+def _keep(held: Held, kept: Kept) -> None:
+    if held.kept != kept:
+        log.warning("%s is kept: %s", held.lease.resource, kept.why)
+    held.kept = kept

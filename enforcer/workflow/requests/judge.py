@@ -49,6 +49,7 @@ class Judge:
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
             ("classify", resolver.find),  # which devices does it touch?
+            ("classify", resolver.await_path),  # do they have a live path?
             ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
             ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
             ("classify", volumes.recognise),  # is it the table of a logical volume?
@@ -70,5 +71,6 @@ class Judge:
             verdict = await stage(request)
             took_ns[name] = took_ns.get(name, 0) + boot_ns() - began_ns
             if verdict is not None:
-                return replace(verdict, stages_ns=took_ns, carrier=verdict.carrier or request.volume is not None)
+                carrier = verdict.carrier or request.found.no_use or request.volume is not None
+                return replace(verdict, stages_ns=took_ns, carrier=carrier)
         raise AssertionError("the last stage always comes to a verdict")

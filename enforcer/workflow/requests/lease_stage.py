@@ -125,7 +125,8 @@ class LeaseStage:
 
     def _refusal(self, request: Request, denied: Denied) -> Verdict:
         source = Source.VETO if denied.veto else Source.STORE
-        refusal = request.refuse(source, self._reason(request, denied), _remedy(request, denied))
+        reason = self._leases.kept.explain(self._reason(request, denied), denied.blocking)
+        refusal = request.refuse(source, reason, _remedy(request, denied))
         return replace(refusal, blocking=denied.blocking, veto=denied.veto)
 
     def _reason(self, request: Request, denied: Denied) -> str:

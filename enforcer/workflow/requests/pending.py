@@ -164,7 +164,9 @@ class PendingRequests:
             intent=request.number,
             verdict=-(verdict.errno or errno.EBUSY) if verdict.effect is Effect.REFUSE else 0,
             dev=dev.to_kernel() if dev else 0,
-            flags=(verdict.carrier and abi.ReplyFlag.CARRIER) | (verdict.shared and abi.ReplyFlag.CLUSTER),
+            flags=(verdict.carrier and abi.ReplyFlag.CARRIER)
+            | (verdict.shared and abi.ReplyFlag.CLUSTER)
+            | (verdict.commands_only and abi.ReplyFlag.NO_USE),
         )
         self._by_read.pop(read, None)
         self._by_key.pop(request.entry.key, None)

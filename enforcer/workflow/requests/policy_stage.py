@@ -19,14 +19,15 @@ from enforcer.policy.words import spelling
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import widened
-from enforcer.workflow.requests.request import GO_ON, Found, Request
+from enforcer.workflow.requests.request import GO_ON, Found, Request, Stage
 
 
 class PolicyStage:
     """What the policy in force says of a request."""
 
-    def __init__(self, policy: CurrentPolicy, devices: Devices) -> None:
-        self._policy, self._devices = policy, devices
+    def __init__(self, policy: CurrentPolicy, devices: Devices, tools: Stage | None = None) -> None:
+        """``tools`` judges reservation tools on a guarded device, unless a rule refuses them."""
+        self._policy, self._devices, self._tools = policy, devices, tools
 
     async def pass_carrier(self, request: Request) -> Verdict | None:
         """A multipath map takes its paths on every node, without a lease."""
@@ -42,6 +43,10 @@ class PolicyStage:
         found = request.found
         decision = request.decision = self._strictest(request)
         request.judged = self._judged(found, decision)
+        by_default = decision.action is PolicyVerdict.REFUSE and not decision.rule
+        guarded = decision.action is PolicyVerdict.LEASE or by_default
+        if self._tools and guarded and (verdict := await self._tools(request)):
+            return verdict
         if decision.action is PolicyVerdict.REFUSE:
             device = request.found.device if decision.multi_attached else None
             why, remedy = (device and self._devices.others.objection(device)) or ("", "")

@@ -110,6 +110,7 @@ class Found:
     scratch: Effect | None = None  # it touches only a scratch device of the self-test, which has asked for this
     table: DmTable | None = None  # that is to be loaded
     paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
+    no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
 
 
 @dataclass(slots=True, eq=False)

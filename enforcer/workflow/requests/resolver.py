@@ -2,9 +2,6 @@
 """The stage that finds out which devices a request touches: the one that the gate named or whose path the caller gave,
 the others of its filesystem, or those below a device-mapper table. It looks each time, because any of it may have
 changed.
-
-A multipath map, and the partitions that kpartx puts on one, are carriers: they keep the devices below them open, on
-every node, and write nothing by themselves. Whatever uses a carrier is judged by the carrier's own device number.
 """
 
 from __future__ import annotations
@@ -15,16 +12,19 @@ from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.volumes import volume_name
-from enforcer.storage import dmtable, names, parttable, sources
+from enforcer.storage import dmtable, names, parttable, paths, sources
 from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.hardware import LOCAL
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests.carriers import Carriers, Carries
 from enforcer.workflow.requests.mount_options import read_options
 from enforcer.workflow.requests.request import GO_ON, Entry, Found, Request
 
@@ -37,12 +37,16 @@ SUPERBLOCKS = Patience(60.0, at_once=4)
 PATHS = Patience(2.0, at_once=4)
 TABLES = Patience(8.0, at_once=4)  # they name paths, too
 
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 4.0  # between two looks for a path
+LAST_STAGES_S = 3.0  # of the caller's time is kept for the stages that follow
+
 
 class Resolver:
     """Looks at devices through ``Devices``; its own reads wait in threads."""
 
     def __init__(self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess) -> None:
         self._devices, self._leases, self._tables, self._disks = devices, leases, tables, disks
+        self._carriers = Carriers(devices, leases, disks)
 
     async def find(self, request: Request) -> Verdict | None:
         """Write down what the request touches now. A device that cannot be resolved is a problem for the next stage."""
@@ -52,6 +56,24 @@ class Resolver:
             request.found = await self._device(request, request.found)
         if not request.found.others and (effect := self._devices.table.scratch.effect(request.found.dev)):
             request.found = replace(request.found, scratch=effect)
+        return GO_ON
+
+    async def await_path(self, request: Request) -> Verdict | None:
+        """Let a caller wait for a path where its own I/O would wait. No thread waits for it, and nothing is open."""
+        device, pause_s = request.found.device, FIRST_PAUSE_S
+        uses = request.entry.op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC, abi.Op.FILE_OPEN)
+        if not uses or device is None or (device.attached_by == LOCAL and not device.below and not device.carrier):
+            return GO_ON
+        waited = False
+        while (dead := await asyncio.to_thread(paths.no_path, self._disks, device.dev)) and dead.queues:
+            left_s = (request.deadline_ns - boot_ns()) / 1e9 - LAST_STAGES_S
+            if left_s <= 0:
+                return GO_ON
+            await asyncio.sleep(min(pause_s, left_s))
+            pause_s, waited = min(2 * pause_s, LONGEST_PAUSE_S), True
+        if waited or request.found.problem:  # the path may have come between the two looks
+            request.forget_found()
+            await self.find(request)
         return GO_ON
 
     async def _device(self, request: Request, found: Found) -> Found:
@@ -131,7 +153,8 @@ class Resolver:
             below.append(known.device)
         if not below:
             return found
-        carrier = await asyncio.to_thread(self._carries, table, kinds, below)
+        carries = await self._carriers.judge(table, mapped, below)
+        carrier = carries is Carries.YES
         strays = await self._strays(table, mapped, below[0]) if carrier and kinds == {"linear"} else ""
         return replace(
             found,
@@ -142,6 +165,7 @@ class Resolver:
             problem=next((device.problem for device in below if device.problem), ""),
             carrier=carrier and not strays,
             strays=strays,
+            no_use=carries is Carries.UNDER_LEASE,
             paths=tuple((path, dev) for path, dev in lower if path and dev),
         )
 
@@ -153,20 +177,6 @@ class Resolver:
             for each in dmtable.lower_devices(table)
         ]
         return table, self._devices.map_of(table), lower
-
-    def _same_lun(self, table: dmtable.DmTable, paths: list[Device]) -> bool:
-        """True if all paths lead to one LUN, and to that of the map if it is there: open files must not come to lie
-        elsewhere. A map that is in use and lost its lease needs it back before it gets a path to write by."""
-        luns = {device.resources for device in paths}
-        known = self._devices.map_of(table)
-        if len(luns) != 1 or not next(iter(luns)):
-            return False
-        if known is None:
-            return True
-        used = self._leases.uses.busy(known.dev) or known.in_use
-        if not known.resources:
-            return not used  # what is open there may have been another LUN's
-        return luns == {known.resources} and (not used or self._leases.covered(known))
 
     async def _strays(self, table: dmtable.DmTable, piece: Device | None, disk: Device) -> str:
         """Why a piece of a multipath map would lie elsewhere than the partition table has it, or "".
@@ -192,19 +202,3 @@ class Resolver:
         if part is None:
             raise EnforcerError("its uuid names no partition")
         return part[0]
-
-    def _carries(self, table: dmtable.DmTable, kinds: set[str], below: list[Device]) -> bool:
-        """True for the table of a multipath map, and for that of a piece of one (by the uuids of their makers)."""
-        try:
-            uuid = dmtable.uuid_of(self._disks, table)
-        except OSError:
-            return False  # no such map: the kernel refuses the load itself
-        if kinds == {"multipath"}:
-            return names.is_multipath(uuid) and self._same_lun(table, below)
-        part = names.kpartx_part(uuid)
-        return (
-            kinds == {"linear"}
-            and part is not None
-            and names.is_multipath(part[1])
-            and all(device.carrier and device.below for device in below)
-        )

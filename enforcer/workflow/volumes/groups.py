@@ -19,13 +19,15 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.lvm.metadata import BadMetadata, Group
+from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.marks import Damaged, Read
 from enforcer.workflow.disks.devices import Devices
 
 METADATA = Patience(6.0, at_once=2)
 MOST_BYTES = 16 << 20  # of one text; 500 volumes take 170 kB
 SEARCH_AGAIN_NS = 30_000_000_000  # for a disk that is missing
-AT_ONCE = 4  # disks that a search reads
+AT_ONCE = 4  # disks that a search reads, not counting those that are slow
+SLOW_S = 0.05
 _parse = lru_cache(maxsize=4)(metadata.parse)  # all disks of a group have the same text
 
 
@@ -91,12 +93,17 @@ class Groups:
         left = [dev for dev, known in self._devices.known.items() if self._may_be_labelled(known.device)]
         self._last = {dev: self._last[dev] for dev in left if dev in self._last}
 
-        async def read() -> None:
-            while left:
-                with contextlib.suppress(OSError, BadMetadata):
-                    await self._read(left.pop())
+        async def read(dev: DevNum) -> None:
+            with contextlib.suppress(OSError, BadMetadata):
+                await self._read(dev)
 
-        await asyncio.gather(*(read() for _ in range(AT_ONCE)))
+        async def begin(reads: asyncio.TaskGroup) -> None:
+            while left:
+                await asyncio.wait({reads.create_task(read(left.pop()))}, timeout=SLOW_S)
+
+        async with asyncio.TaskGroup() as reads:
+            for _ in range(AT_ONCE):
+                reads.create_task(begin(reads))
 
     def _may_be_labelled(self, device: Device) -> bool:
         """A LUN with a multipath map is read through that."""
@@ -128,7 +135,7 @@ class Groups:
         return found
 
     def _read_now(self, dev: DevNum, before: _Disk | None) -> _Disk:
-        with self._disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        with readable(self._disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
             with contextlib.suppress(BadMetadata):  # another node may just be writing
                 return _disk(disk.read, before)
             return _disk(disk.read, before)

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from lab_waiting import HANG_S, LONG_S, wait_for
 
-from enforcer.keeper import progress
 from enforcer.keeper.progress import Progress
+from enforcer.kernel import upcall_mount
 from enforcer.kernel.upcall import PROBE
 
 SLEEP = "import sys, time; print(flush=True); time.sleep(60)"
@@ -26,13 +26,8 @@ SLEEP = "import sys, time; print(flush=True); time.sleep(60)"
 @pytest.fixture
 def connections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """/sys redirected; everything else is as it is."""
-    redirected = tmp_path / "sys"
-
-    def path(text: object) -> Path:
-        return redirected / str(text)[5:] if str(text).startswith("/sys/") else Path(str(text))
-
-    monkeypatch.setattr(progress, "Path", path)
-    return redirected / "fs/fuse/connections"
+    monkeypatch.setattr(upcall_mount, "CONNECTIONS", tmp_path / "connections")
+    return tmp_path / "connections"
 
 
 @pytest.fixture
@@ -159,7 +154,7 @@ def test_rescue(
     tmp_path: Path, connections: Path, monkeypatch: pytest.MonkeyPatch, daemon: subprocess.Popen[bytes]
 ) -> None:
     (connections / "57").mkdir(parents=True)
-    monkeypatch.setattr(progress, "_mount_device", lambda where: os.makedev(0, 57))
+    monkeypatch.setattr(upcall_mount, "_mount_device", lambda where: os.makedev(0, 57))
     (tmp_path / "enforcerd.lock").write_text(f"{daemon.pid}\n")
     started = tmp_path / "started"
     watch = Progress(tmp_path, ("touch", str(started)), 1)
@@ -189,5 +184,5 @@ def test_nothing_to_end_and_nothing_to_start(tmp_path: Path) -> None:
 
 
 def test_mount_device_asks_the_table_and_not_the_file_system(tmp_path: Path) -> None:
-    assert progress._mount_device(tmp_path) is None
-    assert progress._mount_device(Path("/proc")) == Path("/proc").stat().st_dev
+    assert upcall_mount._mount_device(tmp_path) is None
+    assert upcall_mount._mount_device(Path("/proc")) == Path("/proc").stat().st_dev

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.thorough
 TABLES = {
     "asks",
     "closes",
+    "unwritten",
     "refused",
     "config",
     "deadline",

@@ -3,19 +3,24 @@
 
 from __future__ import annotations
 
+import errno
 from dataclasses import replace
 
 import pytest
+from lab_disks import Does
 from lab_node import DISK, MAP, PATH2, SECOND, B, Node, disk, multipath, run
 from lab_waiting import LONG_S
 
 from enforcer.kernel.abi import GuardState
-from enforcer.model.resource import Device
-from enforcer.storage.dmtable import DmTable
+from enforcer.kernel.tables import Present
+from enforcer.model.kept import Cause
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.storage.usage import Usage
-from enforcer.workflow.requests.resolver import Resolver
+from enforcer.workflow.requests.carriers import Carriers, Carries
 
 HELD = Usage(holders=("dm-9",))
+PIECE, B1 = DevNum(253, 10), ResourceId(B.lun, ("p1",))
 
 
 @pytest.mark.parametrize("problem", ["", "sdb in dm-9/slaves went away"])
@@ -97,40 +102,116 @@ def test_a_map_that_lost_its_paths_before_a_restart_keeps_what_was_held(node: No
     run(scenario())
 
 
-@pytest.mark.parametrize(
-    ("path", "uses", "covered", "carrier"),
-    [
-        (PATH2, 0, False, True),
-        (PATH2, 1, True, True),
-        (PATH2, 1, False, False),
-        (PATH2, -1, False, False),
-        (DISK, 0, False, False),
-        (None, 0, False, True),
-        (None, 1, False, False),
-    ],
-    ids=[
-        "idle",
-        "in use under its lease",
-        "in use without a lease",
-        "in use uncounted without a lease",
-        "another LUN",
-        "idle, of a LUN that nobody knows",
-        "in use, of a LUN that nobody knows",
-    ],
-)
-def test_what_a_map_may_take_without_a_lease(node: Node, path: object, uses: int, covered: bool, carrier: bool) -> None:
-    async def scenario() -> None:
+def with_piece(node):
+    multipath(node)
+    return node.add(disk(PIECE, "dm-10", B1, below=(MAP, SECOND, PATH2), carrier=True))
+
+
+def restarted_without_paths(node):
+    for dev in (SECOND, PATH2):
+        del node.there[dev]
+    node.there[MAP] = disk(MAP, "dm-9", carrier=True, lun_unknown=True)
+    node.there[PIECE] = disk(PIECE, "dm-10", below=(MAP,), problem="no LUN", lun_unknown=True)
+    node.build()
+
+
+def test_a_use_above_a_map_of_an_unknown_lun_keeps_only_what_was_held_before(node):
+    async def scenario():
+        await node.hold(with_piece(node))
+        node.count(PIECE, uses=1)
+        restarted_without_paths(node)
+        await node.leases.adopt()
+        await node.hold(node.there[DISK])
+        await node.leases.release_unused()
+        assert list(node.store.ours()) == [B1]
+        ((lease, kept),) = node.leases.kept.here()
+        assert (lease.resource, kept.cause) == (B1, Cause.UNKNOWN_LUN) and "dm-10" in kept.why
+        node.count(PIECE, uses=0)
+        await node.leases.release_unused()
+        assert not node.store.ours() and not node.leases.kept.here()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("dirty", [False, True])
+def test_a_path_that_is_down_keeps_the_lease_only_for_its_dirty_pages(node, dirty):
+    async def scenario():
         multipath(node)
-        if path is None:  # the daemon began when it had no path
-            node.devices.known.pop(MAP)
-            node.add(replace(node.there[MAP], resources=(), below=()))
-        if covered:
-            await node.take(node.there[MAP])
-        if uses < 0:
-            node.devices.note_use(MAP, "mounted at /srv")
-        node.count(MAP, uses=max(uses, 0))
-        resolver = Resolver(node.devices, node.leases, node.tables, node.disks)
-        table = DmTable("mpatha", "mpath-x", MAP, ())
-        assert resolver._carries(table, {"multipath"}, [node.there[path or PATH2]]) is carrier
+        await node.hold(node.there[MAP])
+        node.disks.fail(Does.DROP, PATH2, errno.ENXIO)
+        if dirty:
+            node.tables.unwritten.put(PATH2.to_kernel(), Present())
+        await node.leases.release_unused()
+        assert [kept.cause for _, kept in node.leases.kept.here()] == [Cause.UNWRITTEN] * dirty
+        assert bool(node.store.ours()) is dirty
+        node.disks.first.clear()
+        await node.leases.release_unused()
+        assert not node.store.ours() and node.tables.unwritten.get(PATH2.to_kernel()) is None
+
+    run(scenario())
+
+
+def test_a_release_that_the_store_does_not_answer_is_shown_as_the_reason(node):
+    async def scenario():
+        await node.hold(node.there[DISK])
+        node.store.out_of_reach = True
+        await node.leases.release_unused()
+        assert [kept.cause for _, kept in node.leases.kept.here()] == [Cause.STORE]
+
+    run(scenario())
+
+
+def test_a_disk_that_is_gone_is_forgotten_at_its_last_close(node):
+    node.count(SECOND, uses=1)
+    del node.there[SECOND]
+    node.devices.forget(SECOND)
+    assert SECOND in node.devices.known
+    node.count(SECOND, uses=0)
+    node.leases.use_ended(SECOND)
+    assert SECOND not in node.devices.known
+
+
+async def carries(node, path):
+    table = DmTable("mpatha", "mpath-x", MAP, (DmTarget(0, 2048, "multipath", b""),))
+    mapped = node.devices.known[MAP].device
+    return await Carriers(node.devices, node.leases, node.disks).judge(table, mapped, [node.there[path]])
+
+
+@pytest.mark.parametrize("used", [MAP, PIECE], ids=["the map", "a partition on it"])
+@pytest.mark.parametrize(
+    ("use", "answer"),
+    [("none", Carries.YES), ("leased", Carries.YES), ("counted", Carries.UNDER_LEASE), ("found", Carries.UNDER_LEASE)],
+)
+def test_a_map_gets_a_path_without_a_lease_unless_a_use_has_none(node, used, use, answer):
+    async def scenario():
+        with_piece(node)
+        if use == "leased":
+            await node.take(node.there[used])
+        if use == "found":
+            node.devices.note_use(used, "mounted at /srv")
+        node.count(used, uses=int(use in ("leased", "counted")))
+        assert await carries(node, PATH2) is answer
+
+    run(scenario())
+
+
+def test_a_map_gets_no_path_to_another_lun(node):
+    multipath(node)
+    assert run(carries(node, DISK)) is Carries.NO
+
+
+@pytest.mark.parametrize(
+    ("uses", "held", "answer"), [(0, False, Carries.YES), (1, True, Carries.YES), (1, False, Carries.UNDER_LEASE)]
+)
+def test_a_map_of_an_unknown_lun_gets_a_path_under_the_lease_of_the_daemon_before(node, uses, held, answer):
+    async def scenario():
+        piece = with_piece(node)
+        if held:
+            await node.hold(piece)
+        node.count(PIECE, uses=uses)
+        restarted_without_paths(node)
+        await node.leases.adopt()
+        node.add(disk(PATH2, "sdc", B))
+        assert await carries(node, PATH2) is answer
 
     run(scenario())

@@ -54,6 +54,7 @@ class Kernel:
         stage: Any = SimpleNamespace(
             judge=None, find=self.find, pass_carrier=None, decide=None, possible=None, reach=None, choose=None
         )
+        stage.await_path = None
         nothing = Preparation(policy, stage, self.find, stage)
         judge = AnswerInTime(Judge(stage, stage, stage, stage, stage, VolumeStages()), nothing, policy, devices, "etcd")
         tables: Any = SimpleNamespace(asks=self.table)

@@ -193,12 +193,12 @@ def test_a_mount_that_waits_for_the_holder_is_no_use(
 
 def test_a_program_that_only_reads_is_told_how_it_may(held: str, two: Node, cluster: Cluster) -> None:
     since = cluster.now_ns(two)
-    assert "busy" in two.run(f"sg_persist --in -k {held} 2>&1").out.lower()
+    assert "busy" in two.run(f"sg_readcap {held} 2>&1").out.lower()
     remedy = cluster.only_record(two, since)["remedy"]
-    way = "sg_persist --readonly"
+    way = "sg_readcap --readonly"
     assert remedy.endswith(f"only to read: {way}")
     since = cluster.now_ns(two)
-    assert "busy" not in two.run(f"{way} --in -k {held} 2>&1").out.lower()  # QEMU's disks know no reservations
+    assert two.run(f"{way} {held}").ok
     time.sleep(1)
     assert cluster.new_records(two, since, least=0) == []
 

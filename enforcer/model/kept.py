@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The reasons for which a node keeps a lease although it sees no use of it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class Cause(StrEnum):
+    """The kinds of reasons, as the metrics name them."""
+
+    UNKNOWN_LUN = "unknown-lun"  # a device is in use, and nobody can tell which LUN it lies on
+    PROCESSES = "processes"  # a look at all processes has not ruled out a use
+    OPEN = "open"  # something in the kernel has the device open, or that cannot be told
+    PARTITION = "partition"  # a partition in use may lie elsewhere than its own lease says
+    UNWRITTEN = "unwritten"  # dirty pages could not be written back
+    RESERVATION = "reservation"  # the storage has not ended the reservation
+    STORE = "store"  # the lease store has not answered the release
+
+
+class Kept(NamedTuple):
+    """One reason. ``why`` is a clause for people."""
+
+    cause: Cause
+    why: str

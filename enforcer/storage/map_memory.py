@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Remembers which LUN each multipath map leads to, also for the next daemon.
+
+Only its paths tell that, and they may all go while the map is in use. What waits in the map is still for that LUN. The
+map's uuid is no proof: it stays when a rescan finds another LUN behind the paths.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import threading
+from dataclasses import asdict
+from pathlib import Path
+
+from enforcer.model.resource import DevNum
+from enforcer.storage import sysfs
+from enforcer.storage.hardware import Hardware
+from enforcer.storage.stack import Layer
+
+log = logging.getLogger(__name__)
+
+
+class MapMemory:
+    """``place`` gets a file for each device number. No boot needs to survive there."""
+
+    def __init__(self, place: Path) -> None:
+        self._place, self._lock = place, threading.Lock()
+        self._maps: dict[DevNum, tuple[str, Hardware]] = {}
+
+    def note(self, layer: Layer, path: Hardware) -> None:
+        """Note what the paths of a map say now. Raises Unreadable."""
+        now, file = (_which(layer), path), self._place / str(layer.dev)
+        with self._lock:
+            if self._maps.get(layer.dev) == now:
+                return
+            self._maps[layer.dev] = now
+            try:
+                self._place.mkdir(exist_ok=True)
+                draft = file.with_suffix(".new")
+                draft.write_text(json.dumps({"map": now[0], "path": asdict(path)}))
+                draft.replace(file)
+            except OSError as error:
+                log.warning("the next enforcerd will not know which LUN %s leads to: %s", layer.dm_name, error)
+                with contextlib.suppress(OSError):
+                    file.unlink()
+
+    def recall(self, layer: Layer) -> Hardware | None:
+        """Tell what the paths of this very map said last. Raises Unreadable."""
+        which, path = self._maps.get(layer.dev) or self._read(layer.dev)
+        return path if which == _which(layer) else None
+
+    def _read(self, dev: DevNum) -> tuple[str, Hardware | None]:
+        try:
+            body = json.loads((self._place / str(dev)).read_bytes())
+            fields = {name: tuple(value) if isinstance(value, list) else value for name, value in body["path"].items()}
+            return body["map"], Hardware(**fields)  # type: ignore[arg-type]
+        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+            return "", None
+
+
+def _which(layer: Layer) -> str:
+    """Tell the map from every other one that had or gets its number."""
+    return f"{sysfs.read_text(layer.directory / 'diskseq')} {layer.dm_uuid}"

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stage for the host's own reservation tools, such as sg_persist under fence_scsi.
+
+They open a disk for writing, and only send it commands. A cluster fences with them, just when another node holds the
+lease or the store is away. So they need neither. The exception is a reservation of ours: it may be all that holds back
+the writes of another boot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from enforcer.kernel import abi
+from enforcer.model.errors import EnforcerError
+from enforcer.model.intent import Source, Verdict
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.storage import guests, reservations
+from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.requests import callers
+from enforcer.workflow.requests.request import GO_ON, Request
+
+HOLDER = Patience(3.0, at_once=2)
+# sg_persist(8) and mpathpersist(8) change nothing without --out or a batch file. Both take options in short forms.
+_READ_UNLESS_TOLD = ("sg_persist", "mpathpersist")
+_CHANGES = re.compile(r"--(o|ou|out|b.*)|-(?!-).*[of].*", re.DOTALL)
+
+
+def only_reads(line: Sequence[str], program: str) -> bool:
+    """Tell whether a command line of this program surely changes no reservation."""
+    known = program.rpartition("/")[2] in _READ_UNLESS_TOLD
+    return known and bool(line) and not any(map(_CHANGES.fullmatch, line[1:]))
+
+
+class ReservationTools:
+    """``programs`` are trusted to write no data through such an open."""
+
+    def __init__(self, programs: Sequence[str], client: LeaseClient, reserved: ReservedLuns, disks: DiskAccess) -> None:
+        self._programs, self._client, self._reserved, self._disks = programs, client, reserved, disks
+
+    async def judge(self, request: Request) -> Verdict | None:
+        """Any other request goes on."""
+        entry, disk = request.entry, request.found.device
+        if entry.op is not abi.Op.FILE_OPEN or request.kind is not UseKind.WRITE_OPEN or disk is None:
+            return GO_ON
+        program = next((each for each in self._programs if callers.runs(entry.tid, each)), None)
+        if program is None or abi.AskFlag.EXCLUSIVE in entry.flags:
+            return GO_ON
+        reads = only_reads(await asyncio.to_thread(guests.command_line, entry.tgid), program)
+        key = None if reads else await self._our_key(disk)
+        if key is None:
+            return replace(request.permit(Source.POLICY, "a reservation tool needs no lease"), commands_only=True)
+        if objection := await self._other_writer(disk, kept=reservations.is_kept(key)):
+            why, remedy = objection
+            return request.refuse(Source.POLICY, f"enforcer has reserved {disk.name}, and {why}", remedy)
+        return GO_ON  # under the lease, no other node takes the reservation meanwhile
+
+    async def _our_key(self, disk: Device) -> int | None:
+        """Read the key of the reservation, if one of our nodes has made it. 0 if one may have."""
+        try:
+            return await self._disks.ask(HOLDER, disk.dev, partial(self._read_key, disk.dev))
+        except OSError as error:
+            named = any(self._reserved.named(r.lun) for r in (*disk.resources, *disk.former))
+            return 0 if named and error.errno not in (errno.ENOTSUP, errno.ENXIO) else None
+
+    def _read_key(self, dev: DevNum) -> int | None:
+        with reservations.opened(self._disks, dev) as port:
+            found = port.holder()
+        return found.key if found is not None and not reservations.foreign(found) else None
+
+    async def _other_writer(self, disk: Device, *, kept: bool) -> tuple[str, str] | None:
+        """Say which other boot could write without the reservation, and what to do.
+
+        ``kept``: some holder was preempted. The store does not say which, so each node counts that is gone.
+        """
+        store, luns = self._client.store, {r.lun for r in disk.resources}
+        try:
+            others = [held for lun in luns for held in await store.leases(lun) if not self._client.is_mine(held)]
+            nodes, fenced = await store.nodes() if kept else (), await store.fences()
+        except EnforcerError as error:
+            return f"the lease store does not say who could write to it: {error}", "enforcer status"
+        live = {each.holder.node for each in nodes if each.live}
+        gone = [each.holder for each in nodes if each.holder.node not in live and not luns.isdisjoint(each.luns)]
+        for holder in (*(held.lease.holder for held in others), *gone):
+            if (holder.node, holder.boot_id) not in fenced:
+                confirm = f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
+                return f"{holder.node} could still write to it", f"end its use there; if that node is off: {confirm}"
+        return None

@@ -1,0 +1,204 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The disk itself says who it is, on all of its paths. /sys is made up, and each path answers as a test says."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import shutil
+import threading
+
+import pytest
+from lab_disks import LabDisks
+from lab_machine import A, C, Machine, naa, page, page83, three_luns
+from lab_node import ME, SAN, Store, run
+from lab_waiting import HANG_S, LONG_S, in_vain, until
+
+from enforcer.daemon.workers import Workers
+from enforcer.model.lease import Denied, Granted
+from enforcer.model.resource import DevNum
+from enforcer.policy.rules import Defaults, Policy
+from enforcer.storage.disk_access import OpenDisk
+from enforcer.storage.system import SystemDevices
+from enforcer.storage.vetoes.medium import SgIo
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks import path_checks
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.lease_reservations import Reservations
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.leases import Leases
+from tools.scaling.no_kernel import DictTables
+
+SDA, SDB, SDD = DevNum(8, 0), DevNum(8, 16), DevNum(8, 48)  # the first two are paths of one LUN
+
+
+class Path(OpenDisk):
+    def __init__(self, disks, dev, below):
+        super().__init__(below.fd)
+        self.disks, self.dev, self.below, self.read = disks, dev, below, below.read
+
+    def ioctl(self, request, argument=0):
+        if not isinstance(argument, SgIo) or ctypes.string_at(argument.cmdp, 1) != b"\x12":
+            return self.below.ioctl(request, argument)
+        self.disks.asked.append(self.dev)
+        if self.dev in self.disks.silent:
+            self.disks.answers.wait(HANG_S)
+        code, name = ctypes.string_at(argument.cmdp, 3)[2], self.disks.behind.get(self.dev)
+        if self.dev not in self.disks.behind:
+            answer = (self.disks.root / f"sys/dev/block/{self.dev}/device/vpd_pg{code:x}").read_bytes()
+        elif name is None:
+            answer = b"\x7f\0\0\0"  # no logical unit
+        else:
+            answer = page83(naa(name.removeprefix("wwn-0x"))) if code == 0x83 else page(code, name.encode())
+        ctypes.memmove(argument.dxferp, answer, len(answer))
+        argument.resid = argument.dxfer_len - len(answer)
+        return 0
+
+
+class Array(LabDisks):
+    def __init__(self, root):
+        super().__init__(root)
+        self.behind, self.silent, self.asked, self.answers = {}, set(), [], threading.Event()
+
+    @contextlib.contextmanager
+    def opened(self, dev, flags=0):
+        with super().opened(dev, flags) as disk:
+            yield Path(self, dev, disk)
+
+
+class Host:
+    def __init__(self, root):
+        self.machine, self.array, self.store, self.alarms = three_luns(Machine(root)), Array(root), Store(), []
+
+    def begin(self):
+        tables, identities = DictTables(), self.machine.ids()
+        policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults()))
+        self.devices = Devices(tables, identities, policy=policy, system=lambda **_: SystemDevices({}), deadline=False)
+        luns = ReservedLuns((), self.machine.root, ME.boot_id)
+        reservations = Reservations(self.devices, self.store, ME, self.array, luns, lambda _: (0, 0))
+        client = LeaseClient(self.store, ME, lambda: None)
+        self.leases = Leases(client, self.devices, Uses(tables, self.array), self.array, reservations)
+        self.leases.paths.notice = lambda _kind, sentence: self.alarms.append(sentence)
+        for dev in identities.devices():
+            self.array.write(dev, 0, b"")
+            self.devices.classify(dev)
+        return self
+
+    async def ask(self, dev=SDA):
+        return await self.leases.acquire(self.devices.known[dev].device, 1, {}, budget_s=LONG_S)
+
+    def state(self, name):
+        return self.machine.dirs[name] / "device/state"
+
+    async def rounds_until(self, true):
+        async with asyncio.timeout(LONG_S):
+            while not true():
+                await self.leases.paths.once()
+                await asyncio.sleep(0.002)
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = Host(tmp_path).begin()
+    yield host
+    host.array.answers.set()
+
+
+def test_all_paths_are_asked_before_a_new_lease(host):
+    assert isinstance(run(host.ask()), Granted)
+    assert set(host.array.asked) == {SDA, SDB}
+
+
+@pytest.mark.parametrize("wrong", [SDA, SDB])
+def test_one_path_to_another_lun_refuses_before_the_store_is_asked(host, monkeypatch, wrong):
+    monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
+    host.array.behind[wrong] = C
+    denied, name = run(host.ask()), host.devices.known[wrong].device.name
+    assert denied.veto == "identity" and f"{C} behind {name}" in denied.reason and A in denied.reason
+    assert f"for d in {name};" in denied.remedy and "rescan-scsi-bus.sh" in denied.remedy
+    assert not host.store.calls and not host.alarms
+
+
+@pytest.mark.parametrize("how", ["mapped back", "deleted"])
+def test_the_warning_about_a_path_ends_with_its_cause(host, how):
+    async def scenario():
+        host.array.behind = {SDA: C, SDB: C}
+        assert isinstance(await host.ask(), Denied)
+        await until(lambda: len(host.leases.paths.warnings()) == 2)
+        if how == "deleted":
+            for name in ("sda", "sdb"):
+                shutil.rmtree(host.machine.dirs[name])
+        else:
+            host.array.behind.clear()
+        await host.rounds_until(lambda: not host.leases.paths.warnings())
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("how", ["down", "no LUN"])
+def test_one_answer_is_enough_and_none_is_not(host, how):
+    def silence(name, dev):
+        host.state(name).write_text("transport-offline\n") if how == "down" else host.array.behind.update({dev: None})
+
+    async def scenario():
+        silence("sdb", SDB)
+        assert isinstance(await host.ask(), Granted)
+        silence("sdd", SDD)
+        denied = await host.ask(SDD)
+        assert denied.veto == "identity" and "no path confirms" in denied.reason
+
+    run(scenario())
+
+
+def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(host):
+    async def scenario():
+        host.state("sdb").write_text("transport-offline\n")
+        assert isinstance(await host.ask(), Granted)
+        host.array.behind[SDB] = C
+        host.state("sdb").write_text("running\n")
+        await host.rounds_until(lambda: host.alarms)
+        assert host.state("sdb").read_text() == "offline\n" and not host.state("sda").exists()
+
+    run(scenario())
+
+
+def test_a_disk_that_has_shown_the_kernel_no_page_is_not_asked(tmp_path):
+    host = Host(tmp_path)
+    host.machine.scsi("sde", "8:64", wire="rport-3:0-1", wwid="naa.6" + "e" * 31)
+    assert isinstance(run(host.begin().ask(DevNum(8, 64))), Granted)
+    assert not host.array.asked
+
+
+def test_one_thread_waits_for_a_path_however_often_it_is_asked(host, monkeypatch):
+    async def scenario():
+        monkeypatch.setattr(path_checks, "FIRST_ANSWER_S", 0.01)
+        host.array.silent = {SDD}
+        for _ in range(5):
+            assert "no answer" in (await in_vain(host.ask(SDD), lambda: host.array.asked)).reason
+        assert host.array.asked == [SDD]
+        host.array.answers.set()
+
+    run(scenario())
+
+
+def test_a_healthy_lun_is_leased_while_a_hundred_others_hang(tmp_path):
+    host = Host(tmp_path)
+    for n in range(100):
+        host.machine.scsi(f"sdx{n}", f"65:{100 + n}", wire="rport-5:0-1", vpd83=page83(naa(f"6{n:031x}")))
+        host.array.silent.add(DevNum(65, 100 + n))
+
+    async def scenario():
+        asyncio.get_running_loop().set_default_executor(Workers())
+        waiting = [asyncio.create_task(host.ask(dev)) for dev in host.array.silent]
+        try:
+            await until(lambda: len(host.array.asked) == 100)
+            assert isinstance(await host.ask(), Granted)
+        finally:
+            host.array.answers.set()
+        await asyncio.gather(*waiting)
+
+    host.begin()
+    run(scenario())
