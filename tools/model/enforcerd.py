@@ -28,6 +28,7 @@ from enforcer.model.lifecycle import (
     State,
     Stored,
     Unused,
+    is_idle,
     step,
 )
 from enforcer.model.resource import Mode
@@ -35,7 +36,7 @@ from enforcer.workflow.leasing.holdings import mode_known
 from enforcer.workflow.leasing.sharing import covers
 from tools.model import reserve
 from tools.model.machines import Next, stop_ns
-from tools.model.state import NAMES, Answer, Message, Node, Scenario, Violation, World, holder
+from tools.model.state import NAMES, Answer, Message, Node, Paths, Scenario, Violation, World, holder
 from tools.model.store import AT_ONCE, granted, noted, request, ruled, sent
 
 
@@ -116,8 +117,16 @@ def _held(node: Node) -> bool:
 
 def _idle(node: Node, scenario: Scenario) -> bool:
     """What the kernel's counts and the permits say."""
-    counted = node.use == 2 or (node.use == 3 and "release-at-fentry" not in scenario.breaks)
-    return not counted and not node.permit
+    used, unknown = _used(node, scenario), node.paths is Paths.UNKNOWN
+    return is_idle(
+        permits=node.permit, counted=used and not unknown, inherited=node.inherited, lun_unknown=used and unknown
+    )
+
+
+def _used(node: Node, scenario: Scenario) -> bool:
+    if node.paths is not Paths.LIVE and "no-path-no-use" in scenario.breaks:
+        return False
+    return node.use == 2 or (node.use == 3 and "release-at-fentry" not in scenario.breaks)
 
 
 # ---- asking
@@ -282,8 +291,8 @@ def _reconcile(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 def _adopted(world: World, n: int, scenario: Scenario) -> World:
     node, store = world.nodes[n], world.store
     record, records = store.records[n], list(store.records)
-    idle = node.use in (0, 1) or not (node.use == 2 or "release-at-fentry" not in scenario.breaks)
-    after = node._replace(adopted=True)
+    after = node._replace(adopted=True, inherited=True)
+    idle = _idle(after, scenario)
     if record is not None and record.boot != node.boot:
         records[n] = None  # that kernel is gone
     elif record is not None:

@@ -14,12 +14,13 @@ from enforcer.workflow.leasing.sharing import covers
 from tools.model.enforcerd import daemon, started
 from tools.model.machines import Next, caller, faults, keeper, takes, tick
 from tools.model.reserve import carried_out
-from tools.model.state import NAMES, Grant, Node, Record, Scenario, Violation, World
+from tools.model.state import NAMES, Grant, Node, Paths, Record, Scenario, Violation, World
 from tools.model.store import arrived, told
 
 BREAKS = {
     "guard-not-attached": "every open passes, whoever asked",
     "release-at-fentry": "a use ends for the kernel's counts when its last close begins, not when it has flushed",
+    "no-path-no-use": "a use of a device that has no path does not count",
     "stale-token": "the store deletes for a release whatever token it names",
     "hypervisor-pauses": "machines whose lease promises a cut may be paused, and their clocks with them",
     "session-ended-early": "the store may end a session before its time, while its lease promises a cut",
@@ -114,6 +115,8 @@ def calm(world: World, scenario: Scenario) -> Next | None:
             return f"storage: carries out what {NAMES[n]} has given up", carried_out(world, n)
         if node.paused:
             return f"{NAMES[n]}: goes on", world.having(n, node._replace(paused=False))
+        if node.paths is not Paths.LIVE:
+            return f"{NAMES[n]}: a path returns", world.having(n, node._replace(paths=Paths.LIVE))
         if not node.daemon:
             return f"{NAMES[n]}: enforcerd starts", started(world, n)
         options = list(_steps(world, n, scenario))

@@ -15,7 +15,20 @@ from enforcer.kernel.abi import GuardState as Entry
 from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide
 from enforcer.model.lifecycle import State
 from enforcer.model.resource import Mode
-from tools.model.state import FIGURES, NAMES, OVER, TICK_NS, TTL, WAITED, Node, Scenario, Session, Violation, World
+from tools.model.state import (
+    FIGURES,
+    NAMES,
+    OVER,
+    TICK_NS,
+    TTL,
+    WAITED,
+    Node,
+    Paths,
+    Scenario,
+    Session,
+    Violation,
+    World,
+)
 
 Next = tuple[str, World]
 
@@ -55,6 +68,10 @@ def faults(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         return
     if node.paused:
         yield "goes on", world.having(n, node._replace(paused=False))
+    if node.paths is not Paths.LIVE:
+        yield "a path returns", world.having(n, node._replace(paths=Paths.LIVE))
+    if node.paths is Paths.NONE and not node.daemon:
+        yield "it is forgotten which LUN its map leads to", world.having(n, node._replace(paths=Paths.UNKNOWN))
     if not world.faults or n in scenario.steady:
         return
     less = world._replace(faults=world.faults - 1)
@@ -148,7 +165,7 @@ def caller(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             yield f"{what} is refused by the guard", world.having(n, node._replace(use=0, permit=False))
     elif node.use == 2:
         yield "its last close begins to flush", world.having(n, node._replace(use=3))
-    else:
+    elif node.paths is Paths.LIVE:
         yield "its last close ends", world.having(n, node._replace(use=0))
 
 

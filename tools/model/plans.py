@@ -15,6 +15,7 @@ from tools.model.state import (
     held,
     outrun,
     parting,
+    pathless,
     reserved,
     shared,
     stalled,
@@ -52,6 +53,7 @@ PLANS = (
     _plan("nothing held, both nodes ask", free(1), 10, 6),
     _plan("node-1 has it mounted", held(1), 11, 7),
     _plan("node-1 has it mounted and promises a cut", held(1), 11, 7, guarantee=Guarantee.CUT),
+    _plan("node-1 has it mounted, and no path", pathless(1), 13, 9, steady=STEADY),
     _plan("both want the same part", held(1), 9, 6, wants=((Claim(PART),), (Claim(PART),))),
     _plan("node-1 fails, node-2 does not", held(1), 15, 9, steady=STEADY),
     _plan("node-1 promises a cut and fails, node-2 does not", held(1), 14, 9, guarantee=Guarantee.CUT, steady=STEADY),
@@ -97,6 +99,7 @@ PLANS = (
 BROKEN = {
     "guard-not-attached": ("node-1 has it mounted", 2),
     "release-at-fentry": ("node-1 has it mounted", 7),
+    "no-path-no-use": ("node-1 has it mounted, and no path", 5),
     "stale-token": ("node-1 fails, node-2 does not", 12),
     "hypervisor-pauses": ("node-1 promises a cut and fails, node-2 does not", 10),
     "session-ended-early": ("node-1 promises a cut and fails, node-2 does not", 7),

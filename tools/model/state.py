@@ -9,6 +9,7 @@ histories that led to the same situation are one state.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import NamedTuple
 
 from enforcer.kernel.abi import GuardState as Entry
@@ -113,6 +114,14 @@ class Answer(NamedTuple):
     mode: Mode = Mode.EX
 
 
+class Paths(IntEnum):
+    """The state of a node's paths to the LUN. Without one, writes wait, and go out when one returns."""
+
+    LIVE = 0
+    NONE = 1
+    UNKNOWN = 2  # none, and the daemon cannot tell which LUN the device in use lies on
+
+
 class Node(NamedTuple):
     """One machine. ``use``: 0 none, 1 permitted, 2 open, 3 its last close is flushing."""
 
@@ -124,12 +133,14 @@ class Node(NamedTuple):
     t0: int = OVER  # ticks since the renewal that the kernel's deadline counts from
     use: int = 0
     using: Mode = Mode.EX  # what that use is
+    paths: Paths = Paths.LIVE
     old: bool = False  # cached blocks are older than what another node could write
     keeper: int = 1  # 0 dead, 1 without a session, 2 with one
     session: int = 0  # what the keeper told the daemon: create revision
     renewal: tuple[int, int] | None = None  # (ticks since it was sent, create revision in the answer or 0: lost)
     daemon: bool = True
     adopted: bool = True
+    inherited: bool = False  # its lease is from the daemon before, and the device had no path then
     life: State = State()
     mode: Mode = Mode.EX  # of the lease that it holds
     sure: int = 0
@@ -250,6 +261,8 @@ def _tidy(node: Node) -> Node:
         node = node._replace(using=Mode.EX)
     if node.mode is not Mode.EX and node.life.phase in (Phase.FREE, Phase.ACQUIRING):
         node = node._replace(mode=Mode.EX)
+    if node.inherited and node.paths is Paths.LIVE:
+        node = node._replace(inherited=False)
     if not node.doing and (node.asked is not Mode.EX or node.mine or node.there):
         node = node._replace(asked=Mode.EX, mine=None, there=None)
     return node
@@ -296,6 +309,12 @@ def forgotten(faults: int) -> World:
 def held(faults: int, mode: Mode = Mode.EX) -> World:
     """The first node has a mount."""
     return _mounted(free(faults), 0, mode, 3)
+
+
+def pathless(faults: int) -> World:
+    """The first node has a mount, and has lost its last path."""
+    world = held(faults)
+    return world.having(0, world.nodes[0]._replace(paths=Paths.NONE))
 
 
 def unmounted(faults: int) -> World:
