@@ -42,6 +42,11 @@ class Volume:
         return f"uuid.{fabric.uuid(self.number)}"
 
     @property
+    def lun(self) -> str:
+        """Its name in leases and rules."""
+        return self.wwid.replace("naa.", "wwn-0x") if self.transport == fabric.ISCSI else f"nvme-{self.wwid}"
+
+    @property
     def start(self) -> int:
         """Its first byte on the array's disk."""
         return self.number * MOST_MIB << 20
@@ -64,7 +69,7 @@ class Array:
     def forget(self) -> None:
         """Drop all settings and the record, while the guest is off."""
         self._mib: dict[Volume, int] = {}
-        self._luns: dict[tuple[str, int], Volume] = {}
+        self._luns: dict[tuple[str, int, int], Volume] = {}  # by transport, number and portal
         self._cuts: set[tuple[str, str]] = set()
         self._record = Record()
         self._off = False  # by ``power_off``, which has read the record to its end
@@ -74,7 +79,7 @@ class Array:
         self._call(
             ("begin", record.PROBES),
             *(self._creating(volume) for volume in self._mib),
-            *(_attaching(volume, lun) for (_, lun), volume in self._luns.items()),
+            *(_attaching(volume, lun, portal) for (_, lun, portal), volume in self._luns.items()),
             *(("cut", *ends, True) for ends in self._cuts),
             ("serve", True),
         )
@@ -90,11 +95,21 @@ class Array:
             self.map(volume, lun)
         return volume
 
-    def map(self, volume: Volume, lun: int) -> None:
-        """Put a volume behind a LUN number or namespace ID, in the place of what is there. No node rescans for it."""
-        before = [("detach", volume.transport, lun)] if (volume.transport, lun) in self._luns else []
-        self._luns[volume.transport, lun] = volume
-        self._set(*before, _attaching(volume, lun))
+    def map(self, volume: Volume, lun: int, portals: tuple[int, ...] = fabric.PORTALS[fabric.ISCSI]) -> None:
+        """Put a volume behind a LUN number or namespace ID, in the place of what is there. No node rescans for it.
+
+        With iSCSI, it may be done for some portals only.
+        """
+        calls = list[Call]()
+        for portal in portals if volume.transport == fabric.ISCSI else (0,):
+            place = volume.transport, lun, portal
+            calls += [("detach", *place)] if place in self._luns else []
+            calls.append(_attaching(volume, lun, portal))
+            self._luns[place] = volume
+        self._set(*calls)
+
+    def mib(self, volume: Volume) -> int:
+        return self._mib[volume]
 
     def grow(self, volume: Volume, mib: int) -> None:
         """Give a volume a new size. Raises ValueError."""
@@ -173,5 +188,5 @@ class Array:
         return self.machine.py(_CALL, 120, checkout=str(CHECKOUT), calls=calls)
 
 
-def _attaching(volume: Volume, lun: int) -> Call:
-    return ("attach", volume.name, volume.number, volume.transport, lun)
+def _attaching(volume: Volume, lun: int, portal: int) -> Call:
+    return ("attach", volume.name, volume.number, volume.transport, lun, portal)

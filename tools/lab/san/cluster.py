@@ -7,12 +7,13 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
 from tools.lab.kernels import newest
 from tools.lab.network import Network
 from tools.lab.san import array, fabric
-from tools.lab.san.array import Array
+from tools.lab.san.array import Array, Volume
 from tools.lab.san.fabric import ISCSI, NVME
 from tools.lab.san.initiator import Initiator
 from tools.lab.vm import Node
@@ -80,6 +81,20 @@ class San(Cluster):
         node.start()
         self.ready(node, daemon=self.furnish(node))
         self._log_in(node)
+
+    def leases_on(self, volume: Volume) -> dict[str, Any]:
+        """The records of the store for a volume and its parts, by their keys."""
+        assert self.lab.etcd is not None
+        return dict(self.lab.etcd.records(f"/enforcer/lab/res/{volume.lun}/"))
+
+    def wait_unleased(self, volume: Volume, timeout_s: float = 30) -> None:
+        """Wait until the store has no lease on a volume. Raises TooLate."""
+
+        def kept() -> str:
+            reasons = [self.ask(node, "status").get("kept") for node in self.nodes if node.alive]
+            return f"{volume.name} is still leased: {list(self.leases_on(volume))}, kept: {reasons}"
+
+        pace.until(timeout_s, lambda: not self.leases_on(volume), kept)
 
     def state_of(self, node: Node, device: str) -> dict[str, Any]:
         return super().state_of(node, _kernel_name(node, device))

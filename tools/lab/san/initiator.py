@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A node's side of the SAN: udev, open-iscsi, multipathd and nvme-cli, with their default time limits."""
+"""A node's side of the SAN: udev, open-iscsi, multipathd and nvme-cli. By default, with their own time limits."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ blacklist {
     devnode "^(vd|nvme)"
 }
 """
+_QUICK_MULTIPATH = "defaults {\n polling_interval 2\n max_polling_interval 4\n fast_io_fail_tmo 2\n}\n"
+_QUICK_ISCSID = "node.conn[0].timeo.noop_out_interval = 2\nnode.conn[0].timeo.noop_out_timeout = 4\n"
 MULTIPATHD = "exec multipathd -d >>/run/multipathd.log 2>&1"
 _DAEMONS = """
 set -e
@@ -29,10 +31,10 @@ mkdir -p /run/lock/iscsi
 iscsid
 """
 _RESCAN = {
-    ISCSI: "set -e; iscsiadm -m session --rescan; udevadm settle;"
-    " for map in $(multipathd show maps raw format %n); do multipathd resize map $map; done",
+    ISCSI: "iscsiadm -m session --rescan",
     NVME: "set -e; for each in /sys/class/nvme/nvme*; do nvme ns-rescan /dev/${each##*/}; done",
 }
+_RESIZE = "set -e; udevadm settle; for m in $(multipathd show maps raw format %n); do multipathd resize map $m; done"
 _ISCSI_PORTALS = """
 import glob
 result = []
@@ -58,20 +60,28 @@ for path in glob.glob("/sys/class/nvme/nvme*/nvme*c*n*"):
 class Initiator:
     """Commands raise CommandFailed, and waits raise TooLate."""
 
-    def __init__(self, node: Node) -> None:
-        self.node = node
+    def __init__(self, node: Node, *, quick: bool = False) -> None:
+        """``quick``: it notices within seconds that a path has gone or is back."""
+        self.node, self._quick = node, quick
 
     def begin(self) -> None:
         """Give a node that has booted its identity, and start its daemons."""
         node = self.node
         node.put("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={fabric.name(ISCSI, node.name)}\n")
-        node.put("/etc/iscsi/iscsid.conf", "")
+        node.put("/etc/iscsi/iscsid.conf", _QUICK_ISCSID if self._quick else "")
         node.put("/etc/nvme/hostnqn", fabric.name(NVME, node.name) + "\n")
         node.put("/etc/nvme/hostid", f"{uuid.uuid5(uuid.UUID(node.uuid), NVME)}\n")
-        node.put("/etc/multipath.conf", MULTIPATH_CONF)
+        node.put("/etc/multipath.conf", MULTIPATH_CONF + (_QUICK_MULTIPATH if self._quick else ""))
         node.run(_DAEMONS, 120, check=True)
-        node.spawn(MULTIPATHD)
-        pace.until(60, lambda: "idle" in node.run("multipathd show daemon").out, "multipathd does not start")
+        self.start_multipathd()
+
+    def start_multipathd(self) -> None:
+        self.node.spawn(MULTIPATHD)
+        pace.until(60, lambda: "idle" in self.node.run("multipathd show daemon").out, "multipathd does not start")
+
+    def configure(self, sections: str) -> None:
+        """Add to the settings of multipathd, and have it read them."""
+        self.node.run("cat >>/etc/multipath.conf && multipathd reconfigure", stdin=sections.encode(), check=True)
 
     def login(self, transport: str, *portals: int) -> None:
         """Log in to these portals, or to all."""
@@ -81,6 +91,7 @@ class Initiator:
                 command = f"{_iscsiadm(portal)} -o new && {_iscsiadm(portal)} --login"
             else:
                 command = f"nvme connect -t tcp -a {address} -s {fabric.PORT[NVME]} -n {fabric.name(NVME)}"
+                command += " --reconnect-delay 2" if self._quick else ""
             self.node.run(command, check=True)
 
     def logout(self, transport: str, *portals: int) -> None:
@@ -95,7 +106,9 @@ class Initiator:
 
     def rescan(self, transport: str) -> None:
         """Look for new LUNs and sizes, as an administrator does."""
-        self.node.run(_RESCAN[transport], check=True)
+        self.node.run(_RESCAN[transport], 120, check=True)
+        if transport == ISCSI:  # multipathd refuses to resize a new map until udev has told it of that
+            pace.until(60, lambda: self.node.run(_RESIZE, 120).ok, "multipathd does not resize its maps", every_s=1)
 
     @staticmethod
     def device(volume: Volume) -> str:

@@ -42,10 +42,10 @@ def _set(place: Path, **values: object) -> None:
 
 def begin(probes: list[tuple[str, str, str]]) -> None:
     """Make the targets, with closed portals and no volume. ``probes``: name, place and filter of each kprobe."""
+    Path("/etc/target/pr").mkdir(parents=True, exist_ok=True)  # LIO looks for it when it is loaded
     _run("modprobe", "-a", *MODULES)
     if not os.path.ismount(CONFIG):
         _run("mount", "-t", "configfs", "none", str(CONFIG))
-    Path("/etc/target/pr").mkdir(parents=True, exist_ok=True)
     _ip(
         *(
             f"addr add {fabric.portal_address(transport, portal)}/32 dev lo"
@@ -113,29 +113,27 @@ def grow(name: str, transport: str, start: int, sectors: int) -> None:
             _set(space, revalidate_size=1)
 
 
-def attach(name: str, number: int, transport: str, lun: int) -> None:
-    """Show a volume to both nodes under a free LUN number or namespace ID."""
+def attach(name: str, number: int, transport: str, lun: int, portal: int) -> None:
+    """Show a volume to both nodes under a free LUN number of one portal, or a namespace ID of all."""
     if transport == NVME:
         space = SUBSYSTEM / f"namespaces/{lun}"
         _set(space, device_path=f"/dev/mapper/{name}", device_uuid=fabric.uuid(number), resv_enable=1, enable=1)
         return
-    for group in GROUPS:
-        for initiator in INITIATORS:
-            mapped = group / f"acls/{initiator}/lun_{lun}"
-            mapped.mkdir()
-            (mapped / "lun").symlink_to(group / f"lun/lun_{number}")
+    for initiator in INITIATORS:
+        mapped = GROUPS[portal - 1] / f"acls/{initiator}/lun_{lun}"
+        mapped.mkdir()
+        (mapped / "lun").symlink_to(GROUPS[portal - 1] / f"lun/lun_{number}")
 
 
-def detach(transport: str, lun: int) -> None:
+def detach(transport: str, lun: int, portal: int) -> None:
     if transport == NVME:
         _set(SUBSYSTEM / f"namespaces/{lun}", enable=0)
         (SUBSYSTEM / f"namespaces/{lun}").rmdir()
         return
-    for group in GROUPS:
-        for initiator in INITIATORS:
-            mapped = group / f"acls/{initiator}/lun_{lun}"
-            (mapped / "lun").unlink()
-            mapped.rmdir()
+    for initiator in INITIATORS:
+        mapped = GROUPS[portal - 1] / f"acls/{initiator}/lun_{lun}"
+        (mapped / "lun").unlink()
+        mapped.rmdir()
 
 
 def drain() -> str:
