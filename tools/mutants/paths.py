@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wrong lines about paths that go and return, which the tests on the SAN find."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+SAN = "tests/vm/san"
+RESTART = f"{SAN}/test_no_path.py::test_a_restart_keeps_the_lease_of_what_is_mounted_without_a_path[partition-iscsi]"
+
+MUTANTS = (
+    Mutant(
+        "pathless-partition-uncounted",
+        "A partition on a map without a path keeps its lease over a restart.",
+        "enforcer/storage/identity.py",
+        "        if not names.is_multipath(layer.dm_uuid):\n",
+        "        if any(each.layer and not each.layer.below and each.layer.dm_uuid for each in lower):\n"
+        "            return _Found(layer)\n"
+        "        if not names.is_multipath(layer.dm_uuid):\n",
+        RESTART,
+    ),
+    Mutant(
+        "cached-name-trusted",
+        "The disk itself says who it is before a new lease.",
+        "enforcer/workflow/disks/path_checks.py",
+        "await self._compare(path, names) if names else _Answer()",
+        "_Answer()",
+        f"{SAN}/test_remapped.py::test_a_lun_behind_an_old_number_is_not_mounted_under_the_old_name",
+    ),
+    Mutant(
+        "dead-path-keeps-the-lease",
+        "A path that is down and has nothing to write keeps no lease.",
+        "enforcer/workflow/disks/unused.py",
+        ' if self._uses.unwritten(dev) else ""',
+        "",
+        f"{SAN}/test_paths.py::test_a_lease_is_given_back_while_a_path_is_down[iscsi]",
+    ),
+    Mutant(
+        "dirty-path-given-back",
+        "A path that is down keeps the lease while it has dirty pages.",
+        "bpf/ledger.h",
+        "\t\tbpf_map_update_elem(&unwritten, &dev, &any, BPF_ANY);\n",
+        "\t\t(void)any;\n",
+        f"{SAN}/test_paths.py::test_a_path_that_is_down_with_dirty_pages_keeps_the_lease_and_everybody_is_told_why",
+    ),
+)
