@@ -22,6 +22,8 @@ from datetime import UTC, datetime
 
 from tools.chaos.history import Clock, Tenure, Won, Write
 
+LATEST = 8  # leases of a node on one LUN that may cover a write: of the LUN, of its parts, and those just before
+
 
 @dataclass(frozen=True, slots=True)
 class Violation:
@@ -58,7 +60,7 @@ def check(tenures: Sequence[Tenure], writes: Iterable[Write], clock: Clock) -> V
         key = write.lun, write.node
         until = bisect.bisect_right(begins.get(key, []), write.at_s)
         begun = of.get(key, [])[:until]
-        covering = [t for t in begun[-2:] if _covers(t, write, clock)]  # times of revisions are in their order
+        covering = [t for t in begun[-LATEST:] if _covers(t, write, clock)]  # times of revisions are in their order
         if not covering:
             found.append(Violation(write.lun, write.at_s, _accused(write, tenures, clock)))
         elif not any(_surely(t, write, clock) for t in covering):

@@ -46,8 +46,9 @@ class Write:
 class Clock:
     """Between which times a revision was made."""
 
-    def __init__(self, changes: Iterable[Change], beats: Iterable[tuple[int, float]]) -> None:
-        """``beats``: (revision, when it was sent)."""
+    def __init__(self, changes: Iterable[Change], beats: Iterable[tuple[int, float]], slack_s: float = 0.0) -> None:
+        """``beats``: (revision, when it was sent). ``slack_s``: by so much the storage's clock may be wrong."""
+        self._slack_s = slack_s
         first: dict[int, float] = {}
         for change in changes:
             first[change.revision] = min(change.heard_s, first.get(change.revision, change.heard_s))
@@ -65,12 +66,12 @@ class Clock:
     def earliest(self, revision: int) -> float:
         """It was not made before that."""
         index = bisect.bisect_left(self._beats, revision)
-        return self._sent[index - 1] if index else float("-inf")
+        return self._sent[index - 1] - self._slack_s if index else float("-inf")
 
     def latest(self, revision: int) -> float:
         """It was made by then."""
         index = bisect.bisect_left(self._revisions, revision)
-        return self._heard[index] if index < len(self._heard) else float("inf")
+        return self._heard[index] + self._slack_s if index < len(self._heard) else float("inf")
 
     def width(self, revision: int) -> float:
         """How much is not known about when it was made, seconds."""

@@ -49,11 +49,7 @@ class Evidence:
             for r in d.requests()
             if r.changes
         ]
-        asked_s = time.time()
-        while not self.watch.heard_until(asked_s):
-            if time.time() > asked_s + 30:
-                raise CommandFailed("the store's revisions are not heard of any more")
-            time.sleep(0.1)
+        self.watch.catch_up()
         return tenures(self.watch.changes(), RES), writes, self.watch.clock()
 
     def well(self) -> bool:

@@ -20,6 +20,7 @@ from typing import Any
 
 from tools.chaos.history import Change, Clock
 from tools.lab.etcd import EtcdServer, Member
+from tools.lab.vm import CommandFailed
 
 BEAT = "/chaos/beat"
 BEAT_EVERY_S = 0.15
@@ -58,17 +59,25 @@ class Watch:
         with self._lock:
             return sorted((c for c in self._changes.values() if c.key != BEAT), key=lambda c: (c.revision, c.key))
 
-    def clock(self) -> Clock:
+    def clock(self, slack_s: float = 0.0) -> Clock:
         """What the beats say about the times of all revisions."""
         with self._lock:
             heard = list(self._changes.values())
         beats = [(c.revision, float(c.value["sent_s"])) for c in heard if c.key == BEAT and c.value]
-        return Clock(heard, beats)
+        return Clock(heard, beats, slack_s)
 
     def heard_until(self, at_s: float) -> bool:
         """Whether a beat that was sent after that time has come back: all earlier revisions were heard by then."""
         with self._lock:
             return self._sent_s > at_s
+
+    def catch_up(self) -> None:
+        """Wait until all revisions up to now have been heard. Raises CommandFailed."""
+        asked_s = time.time()
+        while not self.heard_until(asked_s):
+            if time.time() > asked_s + 30:
+                raise CommandFailed("the store's revisions are not heard of any more")
+            time.sleep(0.1)
 
     # -- hearing
 

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The SAN of a chaos run: a volume for each stack, and two spare volumes that take turns behind one number."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from tools.chaos.san.plan import STACKS
+from tools.lab import pace
+from tools.lab.san.array import Volume
+from tools.lab.san.cluster import San
+from tools.lab.san.fabric import ISCSI, NVME
+from tools.lab.san.initiator import Initiator
+from tools.lab.san.stacks import Stack
+from tools.lab.vm import Node
+
+PORTALS = (1, 2)  # of both transports: each further path costs udev seconds at every login
+SPARE = 9  # LUN number and namespace ID
+MIB = 64
+_PATHS = """
+import glob, os, subprocess
+rows = subprocess.run(["multipathd", "show", "paths", "raw", "format", "%m %t %T"], capture_output=True, text=True)
+result = [row.split()[0] for row in rows.stdout.splitlines() if row.split()[1:] == ["active", "ready"]]
+for path in glob.glob("/sys/class/nvme/nvme*/nvme*c*n*"):
+    try:
+        if open(f"{path}/../state").read().strip() == "live":
+            result.append("nvme-" + open(f"{path}/wwid").read().strip())
+    except OSError:  # it has just gone
+        pass
+"""
+
+
+class ChaosSan(San):
+    """The stacks are made before the machines are saved."""
+
+    def __init__(self, kernel: str, say: Callable[[str], None]) -> None:
+        super().__init__(kernel, say=say)
+        self.initiators = {node: Initiator(node, quick=True) for node in self.nodes}
+
+    def _first_volumes(self) -> None:
+        self.array.forget()
+        self.stacks = [
+            Stack(layer, self.array.create(f"{layer}{number}", transport, MIB, lun=number + 1))
+            for number, (layer, transport) in enumerate(STACKS)
+        ]
+        self.spares = {
+            by: [self.array.create(f"{by}a", by, MIB, lun=SPARE), self.array.create(f"{by}b", by, MIB)]
+            for by in (ISCSI, NVME)
+        }
+
+    def volumes(self) -> list[Volume]:
+        """List the volumes that the nodes should see now."""
+        return [*(stack.volume for stack in self.stacks), *(pair[0] for pair in self.spares.values())]
+
+    def _begin(self) -> None:
+        super()._begin()
+        for stack in self.stacks:
+            stack.make(self)
+
+    def _log_in(self, node: Node) -> None:
+        self.initiators[node].begin()
+        for transport in (ISCSI, NVME):
+            self.initiators[node].login(transport, *PORTALS)
+        self.wait_for_paths(node)
+
+    def boot(self, node: Node) -> None:
+        super().boot(node)
+        node.run(" && ".join(stack.activate for stack in self.stacks), check=True)
+
+    def wait_for_paths(self, node: Node) -> None:
+        """Wait until each volume has all of its paths, and udev has done its work. Raises TooLate."""
+        wanted = [Initiator.device(volume).rpartition("/")[2] for volume in self.volumes()]
+
+        def lacking() -> list[str]:
+            live = node.py(_PATHS, 120)
+            return [name for name in wanted if live.count(name) != len(PORTALS)]
+
+        pace.until(90, lambda: not lacking(), lambda: f"{node.name} lacks paths of {lacking()}", every_s=0.5)
+        node.run("udevadm settle", 120, check=True)
