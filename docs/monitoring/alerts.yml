@@ -8,6 +8,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A device is in use on {{ $labels.instance }} and on another node. Type: enforcer who"
+      - alert: EnforcerWrongPath
+        expr: enforcer_wrong_paths > 0
+        for: 0s
+        labels: {severity: critical}
+        annotations:
+          summary: "A path on {{ $labels.instance }} leads to another LUN than the kernel thinks. Type: enforcer status"
       - alert: EnforcerDown
         expr: enforcer_up == 0
         for: 1m
@@ -32,6 +38,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A silent node holds leases. Type: enforcer who"
+      - alert: EnforcerLeaseKept
+        expr: enforcer_leases_kept > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps a lease without a use ({{ $labels.cause }}). Type: enforcer status"
       - alert: EnforcerRefused
         expr: increase(enforcer_verdicts_total{effect="refuse"}[10m]) > 0
         for: 0s
