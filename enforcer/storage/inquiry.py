@@ -92,6 +92,11 @@ def names_now(disks: DiskAccess, path: DiskPath) -> tuple[str, ...] | None:
     return tuple(each.name for each in sorted(found, key=lambda each: bool(each.shipped_with)))
 
 
+def unnamed(path: DiskPath) -> bool:
+    """Tell whether the disk has given the kernel no usable name. Raises Unreadable and VpdError."""
+    return not candidates.read(path.disk, hardware.transport(path.disk)).candidates
+
+
 def rescan_command(wrong: list[DiskPath]) -> str:
     """Say how an administrator makes the kernel find the LUNs that are behind these paths now."""
     if controllers := [path.controller.name for path in wrong if path.controller]:

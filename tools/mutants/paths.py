@@ -23,7 +23,7 @@ MUTANTS = (
         "cached-name-trusted",
         "The disk itself says who it is before a new lease.",
         "enforcer/workflow/disks/path_checks.py",
-        "await self._compare(path, names) if names else _Answer()",
+        "await self._compare(path, names) if names is not None else _Answer()",
         "_Answer()",
         f"{SAN}/test_remapped.py::test_a_lun_behind_an_old_number_is_not_mounted_under_the_old_name",
     ),

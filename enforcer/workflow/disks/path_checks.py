@@ -61,7 +61,8 @@ class PathChecks:
 
     async def against(self, device: Device, within_s: float) -> Denied | None:
         """Say why the device must get no new lease now."""
-        luns, end_s = {r.lun for r in device.resources}, time.monotonic() + min(within_s, FIRST_ANSWER_S)
+        luns = {r.lun for r in device.resources}
+        end_s = time.monotonic() + min(max(within_s, OTHERS_S), FIRST_ANSWER_S)
         if denied := await self._of_killed(luns):
             return denied
         asked = {lun: {path: self._ask(path) for path in self._paths(lun)} for lun in sorted(luns)}
@@ -106,13 +107,15 @@ class PathChecks:
         for path, since_s in list(self._due.items()):
             if since_s < old_s and held.isdisjoint(self._luns(path)):
                 del self._due[path]
-        watched = [path for path in {**self._wrong, **self._due} if path not in self._asking]
+        watched = [path for path in {**self._due, **self._wrong} if path not in self._asking]
         running, gone = await asyncio.to_thread(_sorted_out, watched)
         for path in gone:
             self._due.pop(path, None)
             self._wrong.pop(path, None)
         for path in running[:AT_ONCE]:
             self._ask(path)
+            if path in self._wrong:
+                self._wrong[path] = self._wrong.pop(path)  # at the end: the others have their turn first
 
     def _luns(self, path: DiskPath) -> set[str]:
         known = self._devices.known.get(path.dev)
@@ -141,7 +144,7 @@ class PathChecks:
         since_s = self._due.pop(path, None)
         try:
             names = await asyncio.to_thread(inquiry.names_now, self._disks, path)
-            answer = await self._compare(path, names) if names else _Answer()
+            answer = await self._compare(path, names) if names is not None else _Answer()
         except (OSError, EnforcerError) as error:
             answer = _Answer(silent=getattr(error, "strerror", None) or str(error))
             if since_s is not None:
@@ -154,6 +157,9 @@ class PathChecks:
 
     async def _compare(self, path: DiskPath, names: tuple[str, ...]) -> _Answer:
         before = self._luns(path)
+        if not names:  # as ever, if the kernel has found none either
+            unnamed = await asyncio.to_thread(inquiry.unnamed, path)
+            return _Answer(silent="" if unnamed else "it has no name any more")
         if names[0] not in self._names(path):
             await self._devices.look_at([path.dev])  # a rescan may have told the kernel already
             if names[0] in self._names(path) and before.isdisjoint(self._luns(path)):
@@ -161,7 +167,7 @@ class PathChecks:
                 return _Answer(silent=f"it is a path of {names[0]} now")
         known = self._names(path)
         if not known:
-            return _Answer(silent="it has gone")
+            return _Answer(silent="it has gone, or this node cannot tell its name")
         if names[0] in known:
             return _Answer()
         said = f"the array has put {names[0]} behind {path.name}, which this node knows as {known[0]}"
@@ -174,7 +180,8 @@ class PathChecks:
 
     def _names(self, path: DiskPath) -> tuple[str, ...]:
         known = self._devices.known.get(path.dev)
-        return (known.found or known.device).aliases if known is not None else ()
+        device = (known.found or known.device) if known is not None else None
+        return device.aliases if device is not None and device.resources else ()
 
     def _may_be_written(self, path: DiskPath) -> bool:
         """Tell whether a lease lets programs write through the path, under a rule that enforces."""

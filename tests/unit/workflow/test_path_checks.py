@@ -49,6 +49,8 @@ class Path(OpenDisk):
         code, name = ctypes.string_at(argument.cmdp, 3)[2], self.disks.behind.get(self.dev)
         if self.dev not in self.disks.behind:
             answer = (self.disks.root / f"sys/dev/block/{self.dev}/device/vpd_pg{code:x}").read_bytes()
+        elif name == "":
+            answer = page(code, b"")
         elif name is None:
             answer = b"\x7f\0\0\0"  # no logical unit
         else:
@@ -138,10 +140,13 @@ def test_the_warning_about_a_path_ends_with_its_cause(host, how):
     run(scenario())
 
 
-@pytest.mark.parametrize("how", ["down", "no LUN"])
+@pytest.mark.parametrize("how", ["down", "no LUN", "no name"])
 def test_one_answer_is_enough_and_none_is_not(host, how):
     def silence(name, dev):
-        host.state(name).write_text("transport-offline\n") if how == "down" else host.array.behind.update({dev: None})
+        if how == "down":
+            host.state(name).write_text("transport-offline\n")
+        else:
+            host.array.behind[dev] = None if how == "no LUN" else ""
 
     async def scenario():
         silence("sdb", SDB)
@@ -161,6 +166,39 @@ def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(hos
         host.state("sdb").write_text("running\n")
         await host.rounds_until(lambda: host.alarms)
         assert host.state("sdb").read_text() == "offline\n" and not host.state("sda").exists()
+
+    run(scenario())
+
+
+def test_a_path_whose_name_this_node_cannot_read_stays_online(host, monkeypatch):
+    async def scenario():
+        host.devices.note_use(SDB, "mounted at /srv")
+        assert isinstance(await host.ask(), Granted)
+        host.machine.write(host.machine.dirs["sdb"] / "device/vpd_pg83", b"\0\x83\0\x40\1")
+        host.array.behind[SDB] = A
+        await host.devices.look_at([SDB])
+        assert host.devices.known[SDB].device.problem and host.devices.known[SDB].device.resources
+        monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
+        assert await host.leases.paths.against(host.devices.known[SDA].device, LONG_S) is None
+        assert not host.alarms and not host.leases.paths.warnings()
+
+    run(scenario())
+
+
+def test_a_request_without_time_left_blames_no_healthy_path(host, monkeypatch):
+    monkeypatch.setattr(path_checks, "OTHERS_S", LONG_S)
+    assert run(host.leases.paths.against(host.devices.known[SDA].device, -1)) is None
+
+
+def test_wrong_paths_keep_no_path_of_a_leased_lun_from_being_asked(host, monkeypatch):
+    async def scenario():
+        monkeypatch.setattr(path_checks, "AT_ONCE", 1)
+        host.array.behind = {SDD: C}
+        host.state("sdb").write_text("transport-offline\n")
+        assert isinstance(await host.ask(SDD), Denied) and isinstance(await host.ask(), Granted)
+        host.state("sdb").write_text("running\n")
+        await host.leases.paths.once()
+        await until(lambda: SDB in host.array.asked)
 
     run(scenario())
 
