@@ -88,7 +88,7 @@ class PartitionTables:
 
         ``tables``: by disk, the answers to :meth:`questions`. A disk that is newer than they are is asked now.
         """
-        wholes, down = self._wholes(lun), list[str]()
+        wholes, down, live = self._wholes(lun), dict[DevNum, str](), None
         for device in wholes:
             try:
                 table = tables[device.dev] if device.dev in tables else await self._table(device)
@@ -103,18 +103,23 @@ class PartitionTables:
             except (OSError, TimeoutError, EnforcerError) as error:
                 if not paths.is_down(error):
                     return _unread(device, error)
-                down.append(_unread(device, error))  # another path may do
+                down[device.dev] = _unread(device, error)  # another path may do
                 continue
-            self._digests[device.dev] = digest
+            self._digests[device.dev], live = digest, device
             trouble = await self._misplaced(device, wanted, whole)
             if trouble:
                 return trouble
-        return down[0] if down and len(down) == len(wholes) else ""
+        for device in (each for each in wholes if each.dev in down):  # its parts are under the same leases
+            if trouble := await self._misplaced(device, wanted, by=live) if live else down[device.dev]:
+                return trouble
+        return ""
 
-    async def _misplaced(self, disk: Device, wanted: Collection[ResourceId], table: str = "") -> str:
+    async def _misplaced(
+        self, disk: Device, wanted: Collection[ResourceId], table: str = "", by: Device | None = None
+    ) -> str:
         """Why a wanted partition of a disk is not the one that the disk's table means, or "".
 
-        ``table``: ``TableSeen.whole`` of a moment ago.
+        ``table``: ``TableSeen.whole`` of a moment ago. ``by``: another path, through which the table is read.
         """
         inside = {whole for resource in wanted for whole in resource.wholes()}
         parts = [
@@ -127,7 +132,7 @@ class PartitionTables:
                 there = await asyncio.to_thread(parttable.in_kernel, self._disks, part.dev)
             except (OSError, EnforcerError) as error:
                 return _unread(disk, error)
-            if there is not None and (trouble := await self.misfit(disk, f"{part.name} is not", there, table)):
+            if there is not None and (trouble := await self.misfit(by or disk, f"{part.name} is not", there, table)):
                 return f"{trouble} (partx --update {disk.name})"
         return ""
 
