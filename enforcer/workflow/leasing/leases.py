@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.store import Telling
@@ -141,9 +141,15 @@ class Leases:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""
         return any(ResourceId(r.lun, (*r.path, f"p{number}")) in self._held for r in disk.resources)
 
-    def inherited(self, lun: str) -> bool:
-        """Tell whether a live lease on this LUN may be for a device whose LUN nobody can tell."""
-        return any(self._held[r].readopted and self._held[r].life.live for r in self._held.on(lun))
+    def inherited(self, resource: ResourceId) -> bool:
+        """Tell whether this lease is live, and may be for a device whose LUN nobody can tell."""
+        held = self._held.get(resource)
+        return held is not None and held.readopted and held.life.live
+
+    def keep_for_lost(self, leases: Iterable[Lease]) -> None:
+        """Keep these leases while a device of an unknown LUN is in use: it may get its paths back under them."""
+        for held in filter(None, (self._held.get(lease.resource) for lease in leases)):
+            held.readopted |= self._vacancy.lost_in_use()
 
     def use_ended(self, dev: DevNum) -> None:
         """Something may have let go of a device: look soon whether its lease can go."""
@@ -272,10 +278,8 @@ class Leases:
         for lease in leases:
             held = self._held[lease.resource]
             held.refused, held.kept = False, None
-            if need.facts.get("kind") == UseKind.DM_LOAD:
-                held.readopted |= self._vacancy.lost_in_use()  # the table may give that device its paths back
-                if self._held.note_maps(lease.resource, mapped=True):
-                    self._ledger.publish()
+            if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
+                self._ledger.publish()
             if need.request is not None:
                 held.permits[need.request] = boot_ns() + PERMIT_NS
 

@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Sequence
 from enum import Enum
 
-from enforcer.model.resource import Device
-from enforcer.storage import dmtable, names
+from enforcer.model.resource import Device, ResourceId
+from enforcer.storage import dmtable, names, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -61,8 +61,15 @@ class Carriers:
         if mapped.resources:
             leased = all(self._leases.covered(each) or self._devices.table.of_metadata(each) for each in used)
         else:
-            leased = not used or self._leases.inherited(resources[0].lun)
+            leased = all(self._inherited(resources[0], each) for each in used)
         return Carries.YES if leased else Carries.UNDER_LEASE
+
+    def _inherited(self, lun: ResourceId, device: Device) -> bool:
+        """Tell whether the daemon before has left the lease of the LUN, or of the partition that the device lies on."""
+        uuids = (self._disks.root / f"sys/dev/block/{dev}/dm/uuid" for dev in (device.dev, *device.below))
+        pieces = filter(None, (names.kpartx_part(sysfs.read_text(uuid) or "") for uuid in uuids))
+        parts = [ResourceId(lun.lun, (f"p{number}",)) for number, of in pieces if names.is_multipath(of)]
+        return any(map(self._leases.inherited, (lun, *parts)))
 
     def _needs_lease(self, device: Device) -> bool:
         known = self._devices.known.get(device.dev)

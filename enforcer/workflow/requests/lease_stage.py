@@ -77,6 +77,8 @@ class LeaseStage:
         outcome = await self._ask(request, device)
         if isinstance(outcome, Denied):
             return await self._denied(request, outcome)
+        if request.found.no_use:
+            self._leases.keep_for_lost(outcome.leases)
         if boot_ns() - asked_ns > STALE_S * 1e9:  # the manager may have changed its mind
             objection = await self._consent.ask(request)
             if objection is not None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from lab_disks import Does
-from lab_node import DISK, MAP, PATH2, SECOND, B, Node, disk, multipath, run
+from lab_node import DISK, MAP, ME, PATH2, SECOND, B, Node, disk, multipath, run
 from lab_waiting import LONG_S
 
 from enforcer.kernel.abi import GuardState
@@ -104,6 +104,11 @@ def test_a_map_that_lost_its_paths_before_a_restart_keeps_what_was_held(node: No
 
 def with_piece(node):
     multipath(node)
+    uuid = node.sysfs / f"sys/dev/block/{PIECE}/dm/uuid"
+    uuid.parent.mkdir(parents=True)
+    uuid.write_text("part1-mpath-x\n")
+    node.disks.partition(MAP, 2048, 4096)
+    node.disks.linear[PIECE] = (2048, 4096)
     return node.add(disk(PIECE, "dm-10", B1, below=(MAP, SECOND, PATH2), carrier=True))
 
 
@@ -201,13 +206,14 @@ def test_a_map_gets_no_path_to_another_lun(node):
 
 
 @pytest.mark.parametrize(
-    ("uses", "held", "answer"), [(0, False, Carries.YES), (1, True, Carries.YES), (1, False, Carries.UNDER_LEASE)]
+    ("uses", "held", "answer"),
+    [(0, "", Carries.YES), (1, "p1", Carries.YES), (1, "p2", Carries.UNDER_LEASE), (1, "", Carries.UNDER_LEASE)],
 )
 def test_a_map_of_an_unknown_lun_gets_a_path_under_the_lease_of_the_daemon_before(node, uses, held, answer):
     async def scenario():
-        piece = with_piece(node)
+        with_piece(node)
         if held:
-            await node.hold(piece)
+            node.store.hold(ResourceId(B.lun, (held,)), ME)
         node.count(PIECE, uses=uses)
         restarted_without_paths(node)
         await node.leases.adopt()
