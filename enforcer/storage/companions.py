@@ -31,7 +31,9 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from uuid import UUID
+from weakref import WeakKeyDictionary
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import DevNum
@@ -47,6 +49,7 @@ _SHOWN = 200
 #: A search among all devices waits this long for those that are slow, and then leaves them out.
 OTHERS_S = 4.0
 _NEXT_S = 0.02  # then the next device is asked, although this one has not answered
+_LATE = WeakKeyDictionary[DiskAccess, set[DevNum]]()  # devices in which a thread of an earlier search still waits
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,15 +169,19 @@ class _Search:
             except Exception as error:
                 answer.set_exception(error)
 
-        for dev in self.others():
+        late, others = _LATE.setdefault(self.disks, set()), list(self.others())
+        for dev in (each for each in others if each not in late):
             answers[dev] = Future()
             thread = threading.Thread(target=read, args=(dev, answers[dev]), name="companion", daemon=True)
             thread.start()
             thread.join(_NEXT_S)
-        end_s, found = time.monotonic() + OTHERS_S, dict[DevNum, bytes | None].fromkeys(answers)
+        end_s, found = time.monotonic() + OTHERS_S, dict[DevNum, bytes | None].fromkeys(others)
         for dev, answer in answers.items():
             with suppress(OSError):  # TimeoutError too
                 found[dev] = answer.result(max(0.0, end_s - time.monotonic()))
+            if not answer.done():
+                late.add(dev)
+                answer.add_done_callback(partial(_returned, late, dev))
         return found
 
     def log(self, what: str, number: DevNum, uuid: bytes, uuid_on: Callable[[DevNum], bytes | None]) -> None:
@@ -196,6 +203,10 @@ class _Search:
                     trouble += f"; it is on {self.name(other)}, in numbers 0x{superblocks.encode_dev(other):x}"
                     break
         raise _Unresolved(trouble)
+
+
+def _returned(late: set[DevNum], dev: DevNum, _answer: Future[bytes]) -> None:
+    late.discard(dev)
 
 
 def _ext4(search: _Search) -> None:
