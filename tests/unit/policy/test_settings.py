@@ -47,7 +47,7 @@ def test_everything(tmp_path: Path) -> None:
         '[keeper]\nrestart = ["x", "y"]\nprogress_timeout = "2s"\n'
         '[lost]\ncut = "1s"\nhypervisor_pauses = "no"\nwatchdog = "/dev/watchdog1"\nwatchdog_timeout = "20s"\n'
         'reservation = ["wwn-*"]\n'
-        '[fencing]\non_demand = true\n[fencing.node-2]\nagent = "fence_ipmilan"\n'
+        '[fencing]\non_demand = true\nreservation_tools = ["/opt/pr"]\n[fencing.node-2]\nagent = "fence_ipmilan"\n'
     )
     settings = load(file)
     assert settings.file == str(file)
