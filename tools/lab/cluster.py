@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 from enforcer.model.places import CONTROL_SOCKET
 from tools.lab import clock, pace, ways
@@ -151,7 +151,7 @@ class Cluster:
         self.forgotten = SharedDisk("forgotten", 32 << 20, wwn=0x5000D2000000000A, serial="FORGOTTEN")
         return [self.disk, self.ext4, self.xfs, self.twin, self.private, self.forgotten]
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> Self:
         try:
             self.lab.prepare()
             self._attempt = ways.build(self.lab.workdir)
