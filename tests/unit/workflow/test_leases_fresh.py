@@ -302,3 +302,16 @@ def test_a_disk_that_answers_too_late_is_told_as_such(node: Node) -> None:
         answers.set()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(("start", "granted"), [(2048, True), (4096, False)])
+def test_the_partitions_of_a_path_that_is_down_are_compared_through_another(node, start, granted):
+    other = node.add(disk(DevNum(8, 64), "sde", A))
+    part = node.add(disk(DevNum(8, 65), "sde1", *node.there[PART].resources, below=(other.dev,)))
+    place(node, PART, 2048, 64)
+    place(node, part.dev, start, 64)
+    node.disks.partition(DISK, 2048, 64)
+    node.disks.fail(Does.TABLE, other.dev, errno.ENXIO)
+    outcome = run(node.leases.acquire(node.there[PART], 1, {}, budget_s=LONG_S))
+    assert (node.state(part.dev) is GuardState.LIVE) is granted
+    assert granted or "sde1 is not where the partition table on sda has it" in outcome.reason
