@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import struct
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from typing import Any
 from enforcer.model.resource import DevNum
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.vetoes.medium import SgIo
 
 MAJOR = 240  # for local use (Documentation/admin-guide/devices.txt)
 _NAA = 3  # designator type in VPD page 83h
@@ -31,6 +33,8 @@ class _Blank(OpenDisk):
         return bytes(length)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
+        if isinstance(argument, SgIo):
+            raise OSError(errno.ENOTTY, "a made-up disk takes no SCSI commands")
         return struct.pack("=i", 512) if request == caches.BLKSSZGET else 0
 
 
