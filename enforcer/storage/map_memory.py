@@ -55,7 +55,7 @@ class MapMemory:
         try:
             body = json.loads((self._place / str(dev)).read_bytes())
             fields = {name: tuple(value) if isinstance(value, list) else value for name, value in body["path"].items()}
-            return body["map"], Hardware(**fields)  # type: ignore[arg-type]
+            return body["map"], Hardware(**fields)  # type: ignore[arg-type]  # JSON has no types
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return "", None
 
