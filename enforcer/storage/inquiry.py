@@ -23,7 +23,7 @@ TIMEOUT_MS = 30_000  # as for the kernel's own commands: a time-out starts the e
 _SHORT_PAGE = 252  # devices before SPC-3 read only the low byte of the length
 _ILLEGAL_REQUEST = 5
 _NO_UNIT = 0x1F  # peripheral device type
-_NOT_PASSED_ON = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP, errno.ENOENT})
+_NOT_PASSED_ON = frozenset({errno.ENOTTY, errno.EOPNOTSUPP})
 
 _NVME_IOCTL_ADMIN_CMD = 0xC0484E41  # include/uapi/linux/nvme_ioctl.h
 _ADMIN_COMMAND = struct.Struct("=B3xI16xQ4xII28x")  # opcode, nsid, addr, data_len, cdw10 of struct nvme_passthru_cmd

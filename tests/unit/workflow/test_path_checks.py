@@ -158,6 +158,11 @@ def test_one_answer_is_enough_and_none_is_not(host, how):
     run(scenario())
 
 
+def test_a_path_that_cannot_be_opened_confirms_nothing(host):
+    host.array.remove(SDD)
+    assert "no path confirms" in run(host.leases.paths.against(host.devices.known[SDD].device, LONG_S)).reason
+
+
 def test_a_path_that_returns_with_another_lun_under_a_lease_is_taken_offline(host):
     async def scenario():
         host.state("sdb").write_text("transport-offline\n")
