@@ -9,8 +9,11 @@ from __future__ import annotations
 import struct
 
 from companion_disks import NONE, RAW, A, B, C, D, Disks
+from lab_disks import Does
 
+from enforcer.storage import companions
 from enforcer.storage.companions import Companions
+from enforcer.storage.superblocks import BTRFS_AT
 
 
 def test_xfs_opens_its_devices_before_it_looks_at_the_superblock() -> None:
@@ -92,3 +95,15 @@ def test_reiserfs_journal() -> None:
             (B,), "the journal of 8:0 should be on 8:16, which is not there"
         )
         assert Disks().put(A, offset, reiserfs(0)).look("reiserfs") == NONE
+
+
+def test_one_thread_waits_for_a_dead_disk_however_often_a_btrfs_is_mounted(monkeypatch) -> None:
+    monkeypatch.setattr(companions, "OTHERS_S", 0.01)
+    head = bytes(48) + struct.pack("<QQ", BTRFS_AT, 0) + b"_BHRfS_M"
+    disks = Disks().put(A, BTRFS_AT, head).put(B, 0, b"")
+    answers = disks.hang(Does.READ, B)
+    try:
+        assert [disks.look("btrfs") for _ in range(5)] == [NONE] * 5
+        assert disks.times(Does.READ, B) <= 1
+    finally:
+        answers.set()

@@ -221,3 +221,21 @@ def test_a_map_of_an_unknown_lun_gets_a_path_under_the_lease_of_the_daemon_befor
         assert await carries(node, PATH2) is answer
 
     run(scenario())
+
+
+def test_a_lease_under_which_a_map_of_an_unknown_lun_takes_paths_stays_while_that_map_is_used(node):
+    async def scenario():
+        with_piece(node)
+        node.count(PIECE, uses=1)
+        restarted_without_paths(node)
+        await node.leases.adopt()
+        granted = await node.take(node.add(disk(PATH2, "sdc", B)))
+        node.leases.keep_for_lost(granted.leases)
+        node.leases.permit_over(1)
+        await node.leases.release_unused()
+        assert list(node.store.ours()) == [B]
+        node.count(PIECE, uses=0)
+        await node.leases.release_unused()
+        assert not node.store.ours()
+
+    run(scenario())
