@@ -15,7 +15,7 @@ there is what the gate does.)
 """
 
 # pathlib, contextlib and typing would cost their import at every boot.
-# ruff: noqa: PTH101, PTH103, PTH108, PTH110, PTH112, PTH120, PTH208
+# ruff: noqa: PTH101, PTH103, PTH108, PTH110, PTH112, PTH120, PTH207, PTH208
 
 from __future__ import annotations
 
@@ -225,6 +225,34 @@ def call(path: str, line: str, timeout_s: float) -> str:
         return ""
 
 
+def multipathd(command: str) -> str:
+    """The answer of multipathd, or nothing. Each message is its length and a C string (libmpathcmd/mpath_cmd.c)."""
+    data = command.encode() + b"\0"
+    try:
+        with socket.socket(socket.AF_UNIX) as peer:
+            peer.settimeout(20)
+            peer.connect("\0/org/kernel/linux/storage/multipathd")
+            peer.sendall(len(data).to_bytes(8, "little") + data)
+            with peer.makefile("rb") as answers:
+                return answers.read(int.from_bytes(answers.read(8), "little"))[:-1].decode()
+    except OSError:
+        return ""
+
+
+def texts(pattern: str) -> dict[str, str]:
+    """The contents of the files that match, by their paths."""
+    import glob
+
+    found = {}
+    for path in glob.glob(pattern):
+        try:
+            with open(path) as file:
+                found[path] = file.read().strip()
+        except OSError:  # it has just gone
+            continue
+    return found
+
+
 def disks(wwid: str) -> list[str]:
     """The devices that have this identity."""
     found = []
@@ -253,6 +281,13 @@ def look(request: Request) -> Request:
         return {"line": call(request["call"], request["line"], request["within_s"])}
     if "disks" in request:
         return {"devices": disks(request["disks"])}
+    if "multipathd" in request:
+        return {"text": multipathd(request["multipathd"])}
+    if "texts" in request:
+        return {"texts": texts(request["texts"])}
+    if "import" in request:  # once here, instead of in each snippet
+        sys.path.insert(0, request["from"])
+        __import__(request["import"])
     if "work" in request:
         return {"seconds": work(request["work"])}
     if "ping" in request:

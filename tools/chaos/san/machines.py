@@ -17,17 +17,6 @@ from tools.lab.vm import Node
 PORTALS = (1, 2)  # of both transports: each further path costs udev seconds at every login
 SPARE = 9  # LUN number and namespace ID
 MIB = 64
-_PATHS = """
-import glob, os, subprocess
-rows = subprocess.run(["multipathd", "show", "paths", "raw", "format", "%m %t %T"], capture_output=True, text=True)
-result = [row.split()[0] for row in rows.stdout.splitlines() if row.split()[1:] == ["active", "ready"]]
-for path in glob.glob("/sys/class/nvme/nvme*/nvme*c*n*"):
-    try:
-        if open(f"{path}/../state").read().strip() == "live":
-            result.append("nvme-" + open(f"{path}/wwid").read().strip())
-    except OSError:  # it has just gone
-        pass
-"""
 
 
 class ChaosSan(San):
@@ -69,11 +58,11 @@ class ChaosSan(San):
 
     def wait_for_paths(self, node: Node) -> None:
         """Wait until each volume has all of its paths, and udev has done its work. Raises TooLate."""
-        wanted = [Initiator.device(volume).rpartition("/")[2] for volume in self.volumes()]
+        initiator = self.initiators[node]
 
         def lacking() -> list[str]:
-            live = node.py(_PATHS, 120)
-            return [name for name in wanted if live.count(name) != len(PORTALS)]
+            live = initiator.paths(ISCSI) | initiator.paths(NVME)
+            return [each.name for each in self.volumes() if live.get(initiator.device(each)) != list(PORTALS)]
 
-        pace.until(90, lambda: not lacking(), lambda: f"{node.name} lacks paths of {lacking()}", every_s=0.5)
-        node.run("udevadm settle", 120, check=True)
+        pace.until(90, lambda: not lacking(), lambda: f"{node.name} lacks paths of {lacking()}", every_s=1)
+        pace.until(120, initiator.settled, f"udev of {node.name} does not settle")

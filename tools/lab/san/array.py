@@ -17,8 +17,6 @@ from tools.lab.vm import Node
 KERNEL = "6.18"  # the nvmet of 6.12 has no reservations
 MOST_MIB, MOST_VOLUMES = 512, 128  # each volume has room for the first on the array's disk, which is sparse
 _CALL = """
-import sys
-sys.path.insert(0, checkout)
 from tools.lab.san import target
 for name, *arguments in calls:
     result = getattr(target, name)(*arguments)
@@ -76,6 +74,7 @@ class Array:
 
     def begin(self) -> None:
         """Give a guest that has just booted its settings, and open the portals."""
+        self.machine.ask({"import": "tools.lab.san.target", "from": str(CHECKOUT)}, 120)
         self._call(
             ("begin", record.PROBES),
             *(self._creating(volume) for volume in self._mib),
@@ -185,7 +184,7 @@ class Array:
             self._call(*calls)
 
     def _call(self, *calls: Call) -> Any:
-        return self.machine.py(_CALL, 120, checkout=str(CHECKOUT), calls=calls)
+        return self.machine.py(_CALL, 120, calls=calls)
 
 
 def _attaching(volume: Volume, lun: int, portal: int) -> Call:

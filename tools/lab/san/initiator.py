@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import uuid
+from collections.abc import Iterator
 
 from tools.lab import pace
 from tools.lab.san import fabric
@@ -21,6 +22,8 @@ blacklist {
 """
 _QUICK_MULTIPATH = "defaults {\n polling_interval 2\n max_polling_interval 4\n fast_io_fail_tmo 2\n}\n"
 _QUICK_ISCSID = "node.conn[0].timeo.noop_out_interval = 2\nnode.conn[0].timeo.noop_out_timeout = 4\n"
+# These rules start nine programs for each event of a path. Without them, scsi_id tells who a disk is.
+_QUICK_UDEV = "mkdir -p /run/udev/rules.d && touch /run/udev/rules.d/55-scsi-sg3_id.rules"
 MULTIPATHD = "exec multipathd -d >>/run/multipathd.log 2>&1"
 _DAEMONS = """
 set -e
@@ -35,33 +38,13 @@ _RESCAN = {
     NVME: "set -e; for each in /sys/class/nvme/nvme*; do nvme ns-rescan /dev/${each##*/}; done",
 }
 _RESIZE = "set -e; udevadm settle; for m in $(multipathd show maps raw format %n); do multipathd resize map $m; done"
-_ISCSI_PORTALS = """
-import glob
-result = []
-for host in hosts:
-    for path in glob.glob(f"/sys/class/scsi_host/host{host}/device/session*/connection*/iscsi_connection/*"):
-        try:
-            result.append(open(f"{path}/persistent_address").read().strip())
-        except OSError:  # it has just gone
-            pass
-"""
-_NVME_PORTALS = """
-import glob
-result = []
-for path in glob.glob("/sys/class/nvme/nvme*/nvme*c*n*"):
-    try:
-        if open(f"{path}/wwid").read().strip() == wwid and open(f"{path}/../state").read().strip() == "live":
-            result.append(open(f"{path}/../address").read().split(",")[0].removeprefix("traddr="))
-    except OSError:  # it has just gone
-        pass
-"""
 
 
 class Initiator:
     """Commands raise CommandFailed, and waits raise TooLate."""
 
     def __init__(self, node: Node, *, quick: bool = False) -> None:
-        """``quick``: it notices within seconds that a path has gone or is back."""
+        """``quick``: it notices within seconds that a path has gone or is back, and udev does less."""
         self.node, self._quick = node, quick
 
     def begin(self) -> None:
@@ -72,12 +55,12 @@ class Initiator:
         node.put("/etc/nvme/hostnqn", fabric.name(NVME, node.name) + "\n")
         node.put("/etc/nvme/hostid", f"{uuid.uuid5(uuid.UUID(node.uuid), NVME)}\n")
         node.put("/etc/multipath.conf", MULTIPATH_CONF + (_QUICK_MULTIPATH if self._quick else ""))
-        node.run(_DAEMONS, 120, check=True)
+        node.run((_QUICK_UDEV if self._quick else "") + _DAEMONS, 120, check=True)
         self.start_multipathd()
 
     def start_multipathd(self) -> None:
         self.node.spawn(MULTIPATHD)
-        pace.until(60, lambda: "idle" in self.node.run("multipathd show daemon").out, "multipathd does not start")
+        pace.until(60, lambda: "idle" in self._multipathd("show daemon"), "multipathd does not start")
 
     def configure(self, sections: str) -> None:
         """Add to the settings of multipathd, and have it read them."""
@@ -123,13 +106,38 @@ class Initiator:
 
     def portals(self, volume: Volume) -> list[int]:
         """The portals by which I/O to a volume goes now, as multipathd or the NVMe driver has it."""
-        if volume.transport == ISCSI:
-            rows = map(str.split, self.node.run("multipathd show paths raw format '%m %t %T %i'").out.splitlines())
-            working = [self.device(volume).rpartition("/")[2], "active", "ready"]
-            live = self.node.py(_ISCSI_PORTALS, hosts=[row[3].partition(":")[0] for row in rows if row[:3] == working])
-        else:
-            live = self.node.py(_NVME_PORTALS, wwid=volume.wwid)
-        return [p for p in fabric.PORTALS[volume.transport] if fabric.portal_address(volume.transport, p) in live]
+        return self.paths(volume.transport).get(self.device(volume), [])
+
+    def paths(self, transport: str) -> dict[str, list[int]]:
+        """The same for each ``device`` of a transport. It starts no process, because callers poll."""
+        live = set(self._iscsi_paths() if transport == ISCSI else self._nvme_paths())
+        portals = {portal: fabric.portal_address(transport, portal) for portal in fabric.PORTALS[transport]}
+        return {device: [p for p, address in portals.items() if (device, address) in live] for device, _ in live}
+
+    def settled(self) -> bool:
+        """Tell whether udev has no event left."""
+        return not self._texts("/run/udev/queue")
+
+    def _iscsi_paths(self) -> Iterator[tuple[str, str]]:
+        found = self._texts("/sys/class/scsi_host/*/device/session*/connection*/iscsi_connection/*/persistent_address")
+        addresses = {path.split("/")[4]: address for path, address in found.items()}
+        for row in map(str.split, self._multipathd('show paths raw format "%m %t %T %i"').splitlines()):
+            if row[1:3] == ["active", "ready"]:
+                yield f"/dev/mapper/{row[0]}", addresses.get(f"host{row[3].partition(':')[0]}", "")
+
+    def _nvme_paths(self) -> Iterator[tuple[str, str]]:
+        states, addresses = self._texts("/sys/class/nvme/*/state"), self._texts("/sys/class/nvme/*/address")
+        for path, wwid in self._texts("/sys/class/nvme/*/nvme*c*n*/wwid").items():
+            controller = path.rsplit("/", 2)[0]
+            if states.get(f"{controller}/state") == "live":
+                address = addresses.get(f"{controller}/address", "").split(",")[0]
+                yield f"/dev/disk/by-id/nvme-{wwid}", address.removeprefix("traddr=")
+
+    def _texts(self, pattern: str) -> dict[str, str]:
+        return dict(self.node.ask({"texts": pattern}, 60)["texts"])
+
+    def _multipathd(self, command: str) -> str:
+        return str(self.node.ask({"multipathd": command}, 60)["text"])
 
     def wait_for(self, volume: Volume, portals: tuple[int, ...] | None = None, timeout_s: float = 60) -> None:
         """Wait until I/O goes by exactly these portals, or by all, and udev has done its work."""
