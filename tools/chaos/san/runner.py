@@ -22,6 +22,12 @@ from tools.lab.vm import Node, Spawned
 HURT_S = 2.0  # both faults last so long at least
 PERIOD_MS = 300
 RENEW_S = 2.0
+# As under systemd, only after the last thread has ended. If one hangs in a disk, the keeper must start the daemon.
+_RESTART = """
+killed=$(cat /run/enforcer/enforcerd.lock)
+while grep -qs '^State:.[^Z]' /proc/$killed/task/*/status; do sleep 2; done
+pgrep -f '[e]nforcer.daemon.main' || exec /bin/bash /run/start-enforcerd
+"""
 
 
 class NotLive(Exception):
@@ -104,8 +110,8 @@ class Runner:
         theirs = second_faults.Scene(self._san, scene.node, self._etcd)
         inflict(theirs)
         yield
-        if name == "kill-enforcerd":  # the keeper starts one too, if a thread of the killed one hangs
-            self._san.start_daemon(scene.node)
+        if name == "kill-enforcerd":
+            scene.node.spawn(_RESTART)
             self._san.ready(scene.node)
             time.sleep(HURT_S)
         elif name != POWER_OFF:
