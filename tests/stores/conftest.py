@@ -83,6 +83,17 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtcdServer]:
     server.kill()
 
 
+@pytest.fixture
+def own_etcd(tmp_path: Path) -> Iterator[EtcdServer]:
+    """A server for one test that counts revisions or requests.
+
+    On the common server, the session of an earlier test can expire at any moment, and that raises the revision.
+    """
+    server = serve(tmp_path)
+    yield server
+    server.kill()
+
+
 @pytest.fixture(scope="session")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
     """Three members for all tests that hurt them; fast elections, so that none need wait long."""
@@ -164,3 +175,9 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 def etcd_cluster(etcd: EtcdServer) -> Cluster:
     """A fresh etcd store."""
     return Cluster("etcd", etcd.url)
+
+
+@pytest.fixture
+def quiet_cluster(own_etcd: EtcdServer) -> Cluster:
+    """An etcd store in which nothing happens but what the test does."""
+    return Cluster("etcd", own_etcd.url, ttl_s=3600)

@@ -67,7 +67,7 @@ async def costs(client: CountingClient, work: object) -> Traffic:
 async def quiet(cluster: Cluster, nodes: int) -> tuple[Node, CountingClient]:
     """A node that knows all others already."""
     await join(cluster, nodes)
-    client = CountingClient([str(cluster.where)])
+    client = CountingClient([str(cluster.where)], per_try_s=30)
     node = await cluster.boot("node-1", client=client)
     await node.store.publish(LUNS, "d" * 64)
     assert len(await (await ask(node)).nodes()) == nodes + 1
@@ -75,17 +75,17 @@ async def quiet(cluster: Cluster, nodes: int) -> tuple[Node, CountingClient]:
 
 
 @pytest.mark.parametrize("nodes", [FEW, MANY])
-def test_a_quiet_round_is_one_small_request_in_a_cluster_of_any_size(etcd_cluster: Cluster, nodes: int) -> None:
+def test_a_quiet_round_is_one_small_request_in_a_cluster_of_any_size(quiet_cluster: Cluster, nodes: int) -> None:
     async def scenario(c: Cluster) -> None:
         node, client = await quiet(c, nodes)
         cost = await costs(client, ask(node))
         assert cost.requests == 1 and cost.bytes < KIB
         assert (await costs(client, node.session.renew())).bytes + cost.bytes < 3 * KIB
 
-    play(etcd_cluster, scenario)
+    play(quiet_cluster, scenario)
 
 
-def test_one_change_costs_what_has_changed(etcd_cluster: Cluster) -> None:
+def test_one_change_costs_what_has_changed(quiet_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         node, client = await quiet(c, MANY)
         other = await c.boot("node-2")
@@ -98,7 +98,7 @@ def test_one_change_costs_what_has_changed(etcd_cluster: Cluster) -> None:
         now = await ask(node)
         assert await now.leases() == () and "node-2" not in {each.holder.node for each in await now.nodes()}
 
-    play(etcd_cluster, scenario)
+    play(quiet_cluster, scenario)
 
 
 def test_a_lease_costs_the_same_in_a_cluster_of_any_size(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
@@ -116,7 +116,7 @@ def test_a_lease_costs_the_same_in_a_cluster_of_any_size(etcd_cluster: Cluster, 
     play(etcd_cluster, scenario)
 
 
-def test_what_has_not_changed_is_not_published_again(etcd_cluster: Cluster) -> None:
+def test_what_has_not_changed_is_not_published_again(quiet_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         one, two = await c.boot("node-1"), await c.boot("node-2")
         await one.store.publish(LUNS, "d")
@@ -126,7 +126,7 @@ def test_what_has_not_changed_is_not_published_again(etcd_cluster: Cluster) -> N
         await one.store.publish(LUNS, "e")
         assert {each.policy_digest for each in await two.store.nodes()} == {"e", ""}
 
-    play(etcd_cluster, scenario)
+    play(quiet_cluster, scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))

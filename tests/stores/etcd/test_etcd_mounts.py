@@ -107,7 +107,7 @@ def test_a_released_node_is_shown_as_older_and_works_on(etcd_cluster: Cluster) -
 
 def test_one_mount_costs_one_small_write_on_a_node_with_many(etcd_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
-        client = CountingClient([str(c.where)])
+        client = CountingClient([str(c.where)], per_try_s=30)
         writes = board(await c.boot("node-1", client=client))
         mounts = many(200)
         await writes.post(mounts)
@@ -119,7 +119,7 @@ def test_one_mount_costs_one_small_write_on_a_node_with_many(etcd_cluster: Clust
     play(etcd_cluster, scenario)
 
 
-def test_the_rounds_of_other_nodes_do_not_read_mounts(etcd_cluster: Cluster) -> None:
+def test_the_rounds_of_other_nodes_do_not_read_mounts(quiet_cluster: Cluster) -> None:
     async def scenario(c: Cluster) -> None:
         node, client = await quiet(c, FEW)
         other = board(await c.boot("node-2"))
@@ -128,7 +128,7 @@ def test_the_rounds_of_other_nodes_do_not_read_mounts(etcd_cluster: Cluster) -> 
         assert (await costs(client, ask(node))).bytes < 4 * KIB
         assert (await costs(client, ask(node))).requests == 1
 
-    play(etcd_cluster, scenario)
+    play(quiet_cluster, scenario)
 
 
 def test_what_a_store_has_lost_is_written_again(etcd_cluster: Cluster) -> None:

@@ -3,26 +3,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-import pytest
 from lab_asking import play
-from lab_cluster import Cluster, EtcdServer, Node, serve
+from lab_cluster import Cluster, EtcdServer, Node
 from released_versions import V0_1, Version, each_version, still
 
 from enforcer.cluster.etcd.api import Etcd, put
 from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.client import EtcdClient
-
-
-@pytest.fixture
-def fresh(tmp_path: Path) -> Iterator[EtcdServer]:
-    """A server of its own, for the revisions of the records are the tokens."""
-    server = serve(tmp_path)
-    yield server
-    server.kill()
 
 
 async def restore(url: str, records: list[dict[str, Any]]) -> None:
@@ -40,11 +29,11 @@ async def restore(url: str, records: list[dict[str, Any]]) -> None:
 
 
 @each_version
-def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, fresh: EtcdServer) -> None:
+def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, own_etcd: EtcdServer) -> None:
     records, before = version.load("stores/etcd.json"), version.answers["records"]["etcd"]
 
     async def scenario(cluster: Cluster) -> None:
-        await restore(fresh.url, records)
+        await restore(own_etcd.url, records)
         node: Node = await cluster.boot("node-4")
         found = await version.program.records(node.store)
         found["nodes"] = [said for said in found["nodes"] if not said.startswith("node-4 ")]
@@ -56,4 +45,4 @@ def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, fre
         taken = await node.must_take("wwn-0x5000c500d")
         assert taken.token > max(record["revision"] for record in records), "a fenced node's lease is taken over"
 
-    play(Cluster("etcd", fresh.url, cluster="c/1"), scenario)
+    play(Cluster("etcd", own_etcd.url, cluster="c/1"), scenario)

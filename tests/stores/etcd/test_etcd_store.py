@@ -220,9 +220,9 @@ def test_an_unreadable_record_in_the_subtree_denies(etcd_cluster: Cluster, etcd:
     play(etcd_cluster, scenario)
 
 
-def test_the_engine_compares_a_whole_subtree_and_an_empty_one_passes(etcd: EtcdServer) -> None:
+def test_the_engine_compares_a_whole_subtree_and_an_empty_one_passes(own_etcd: EtcdServer) -> None:
     async def scenario(c: Cluster) -> None:
-        raw = Etcd(EtcdClient([etcd.url]))
+        raw = Etcd(EtcdClient([own_etcd.url]))
         here = f"/{c.cluster}/"
         first = await raw.write([], [put(f"/elsewhere-{c.cluster}", b"")], budget_s=2)
         empty = await raw.write([if_unwritten_since(here, first.revision)], [put(here + "k", b"")], budget_s=2)
@@ -234,7 +234,7 @@ def test_the_engine_compares_a_whole_subtree_and_an_empty_one_passes(etcd: EtcdS
         assert current.succeeded
         await raw.client.close()
 
-    play(Cluster("etcd", etcd.url), scenario)
+    play(Cluster("etcd", own_etcd.url), scenario)
 
 
 def test_who_had_a_lun_last_is_known_after_it_was_given_back(etcd_cluster: Cluster) -> None:
