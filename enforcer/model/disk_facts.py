@@ -14,7 +14,7 @@ entry                             means
 ``about-former:NAME``             the entry NAME is only there for nodes that may know a disk of this node by it
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
-``about-kept:TOKEN:RESOURCE WHY`` it keeps this lease although it sees no use of it
+``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
 ================================  ====================================================================================
 
 A node with very many LUNs describes only some of them: the records of all nodes must fit into a megabyte, which is the
@@ -31,7 +31,8 @@ MOST_BYTES = 8192  # of descriptions, from one node
 MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
-_KEPT, MOST_KEPT, MOST_WHY = "about-kept:", 20, 200
+_KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
+MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
 
 
@@ -88,7 +89,7 @@ def _one_line(why: str) -> str:
 def read(entries: Collection[str]) -> Published:
     """What a node of any version has published. An entry that cannot be read says nothing."""
     naming, former, disks = 1, set[str](), dict[str, DiskFacts]()
-    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP, _KEPT))}
+    names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP))}
     kept = dict(entry.removeprefix(_KEPT).partition(" ")[::2] for entry in entries if entry.startswith(_KEPT))
     old = frozenset(entry.removeprefix(_OLD_MAP) for entry in entries if entry.startswith(_OLD_MAP))
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
