@@ -22,10 +22,10 @@ from tools.lab.vm import Node, Spawned
 HURT_S = 2.0  # both faults last so long at least
 PERIOD_MS = 300
 RENEW_S = 2.0
+_NEW_DAEMON = ("kill-enforcerd", "stop-enforcerd", POWER_OFF)  # faults after which the node may have another one
 # As under systemd, only after the last thread has ended. If one hangs in a disk, the keeper must start the daemon.
 _RESTART = """
-killed=$(cat /run/enforcer/enforcerd.lock)
-while grep -qs '^State:.[^Z]' /proc/$killed/task/*/status; do sleep 2; done
+while grep -qs '^State:.[^Z]' /proc/{killed}/task/*/status; do sleep 2; done
 pgrep -f '[e]nforcer.daemon.main' || exec /bin/bash /run/start-enforcerd
 """
 
@@ -44,6 +44,8 @@ class Runner:
         self.boots = {node.name: [0.0] for node in san.nodes}  # when each boot began, by the host's clock
         self.rivals = Counter[str]()
         self.waits_s: list[float] = []  # of each check of liveness
+        self.problems: list[str] = []  # after which the run can go on
+        self._daemons = {node: _daemon(node) for node in san.nodes}
         for node in san.nodes:
             ways.bring(node, self._stamp)
 
@@ -68,12 +70,14 @@ class Runner:
             said = self._san.ask(rival, "fence-confirm", node=f"node-{step.node}", boot_id=boot_id, force=True)
             if not said or "error" in said:
                 raise NotLive(f"fence confirm: {said}")
-        self.rivals["refused" if _ended(attempt, f"{rival.name} hangs in {stack}") else "granted"] += 1
-        self._can(rival, _use(stack, rival, 1), str(stack))
+        self._can(rival, _use(stack, rival, 1), str(stack), after=attempt)
         if not node.alive:
             self.boots[node.name].append(time.time())
             self._san.boot(node)
             ways.bring(node, self._stamp)
+        if step.second in _NEW_DAEMON:
+            self._daemons[node] = _daemon(node)
+        self._check_daemons(f"step {step.number}")
 
     def everything_moves(self) -> None:
         """Check that each node can use each volume."""
@@ -82,6 +86,13 @@ class Runner:
                 self._can(node, _use(stack, node, 1), str(stack))
             for spare, _ in self._san.spares.values():
                 self._can(node, f"{STAMP} {Initiator.device(spare)} {node.name} 0 0 1", spare.name)
+        self._check_daemons("the use of all volumes")
+
+    def _check_daemons(self, when: str) -> None:
+        """The keeper replaces a daemon that hangs. That must not be how a LUN became usable."""
+        before, self._daemons = self._daemons, {node: _daemon(node) for node in self._san.nodes}
+        restarted = (node for node in before if before[node] != self._daemons[node])
+        self.problems += [f"enforcerd of {node.name} was restarted during {when}" for node in restarted]
 
     def _begin(self, node: Node, stack: Stack) -> Spawned:
         self._can(node, stack.mount, str(stack))
@@ -89,15 +100,22 @@ class Runner:
         pace.until(30, lambda: "open" in writer.output(), lambda: f"{node.name} does not write: {writer.output()}")
         return writer
 
-    def _can(self, node: Node, command: str, what: str) -> None:
-        """The command must work within one ``ttl``. Time in which the machines had no CPU does not count."""
+    def _can(self, node: Node, command: str, what: str, after: Spawned | None = None) -> None:
+        """The command must work within one ``ttl``. Time in which the machines had no CPU does not count.
+
+        ``after``: the node's attempt from the time of the faults, which must end within the same time.
+        """
         limit, began_s = pace.Limit(self._san.ttl_s), time.monotonic()
+        if after is not None:
+            self.rivals["refused" if _ended(after, f"{node.name} hangs in {what}") else "granted"] += 1
         while not (done := node.run(command, 120)).ok:
             if limit.over():
                 reasons = [r["reason"] for r in self._san.records(node) if r.get("effect") == "refuse"][-1:]
                 raise NotLive(f"{node.name} cannot use {what} within {self._san.ttl_s} s: {done}; {reasons}")
             time.sleep(0.3)
         self.waits_s.append(time.monotonic() - began_s)
+        if limit.over():
+            self.problems.append(f"{node.name} could use {what} only after {self.waits_s[-1]:.0f} s")
 
     @contextlib.contextmanager
     def _second(self, scene: Scene) -> Iterator[None]:
@@ -111,7 +129,7 @@ class Runner:
         inflict(theirs)
         yield
         if name == "kill-enforcerd":
-            scene.node.spawn(_RESTART)
+            scene.node.spawn(_RESTART.format(killed=self._daemons[scene.node]))
             self._san.ready(scene.node)
             time.sleep(HURT_S)
         elif name != POWER_OFF:
@@ -130,6 +148,10 @@ class Runner:
 
     def _has_session(self, node: Node) -> bool:
         return (self._san.ask(node, "status").get("keeper", {}).get("deadline_in_s") or 0) > RENEW_S
+
+
+def _daemon(node: Node) -> int:
+    return int(node.run("cat /run/enforcer/enforcerd.lock", check=True).out)
 
 
 def _write(stack: Stack, node: Node, count: int) -> str:

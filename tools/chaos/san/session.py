@@ -54,7 +54,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> list[
     say(f"{len(runner.waits_s)} checks of liveness, the longest took {max(runner.waits_s, default=0):.1f} s")
     if len(verdict.writes) < len(san.nodes):
         problems.append("a node wrote nothing, so nothing is proven")
-    return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *problems]
+    return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *runner.problems, *problems]
 
 
 def _writes(san: ChaosSan, runner: Runner, mark: int) -> list[Write]:
