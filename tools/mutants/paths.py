@@ -20,6 +20,14 @@ MUTANTS = (
         RESTART,
     ),
     Mutant(
+        "path-for-an-unleased-partition",
+        "A map gets no path while a partition on it is in use without a lease.",
+        "enforcer/workflow/requests/carriers.py",
+        "(mapped, *self._devices.above(mapped.dev))",
+        "(mapped,)",
+        f"{SAN}/test_no_path.py::test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease",
+    ),
+    Mutant(
         "cached-name-trusted",
         "The disk itself says who it is before a new lease.",
         "enforcer/workflow/disks/path_checks.py",

@@ -49,6 +49,17 @@ def test_fence_scsi_unfences_and_fences_on_a_held_lun_without_the_store(san):
     assert refusal(san, two, f"cp /usr/bin/sg_persist /run && /run/sg_persist --in -k {stack.whole}")["holder"]
 
 
+def test_mpathpersist_and_nvme_register_on_what_another_node_holds(san):
+    one, two = san.nodes
+    lun, namespace = (made(san, Layer.BARE, volume) for volume in (san.lun, san.namespace))
+    works(san, one, f"{lun.mount} && {namespace.mount}")
+    san.initiators[two].configure("defaults {\n reservation_key 0x2\n}\n")
+    works(san, two, f"mpathpersist --out --register --param-sark=2 {lun.whole}")
+    assert keys(san, two, lun.whole) == {"0x2"}
+    works(san, two, f"nvme resv-register --nrkey=2 --rrega=0 {namespace.whole}")
+    assert '"rkey":2' in "".join(works(san, two, f"nvme resv-report --eds -o json {namespace.whole}").out.split())
+
+
 def test_the_tools_only_read_a_reservation_of_ours_while_another_boot_could_write(san):
     one, two = san.nodes
     disk, whole = one_plain_disk(san, one), san.initiators[two].device(san.lun)

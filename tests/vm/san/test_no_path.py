@@ -65,6 +65,45 @@ def test_a_restart_keeps_the_lease_of_what_is_mounted_without_a_path(san, layer,
     goes_on_and_moves(san, stack, mark)
 
 
+def test_a_restart_keeps_the_lease_of_a_volume_whose_namespace_is_gone(san):
+    one, two = san.nodes
+    stack = made(san, Layer.VOLUME, san.namespace)
+    works(san, one, stack.mount)
+    san.initiators[one].logout(NVME)
+    before = list(san.leases_on(san.namespace))
+    restart(san, one)
+    time.sleep(ROUNDS_S)
+    assert list(san.leases_on(san.namespace)) == before
+    assert refusal(san, two, stack.mount)["holder"]["node"] == "node-1"
+    works(san, one, stack.umount)
+    moves(san, stack, two)
+
+
+def test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease(san):
+    one, two = san.nodes
+    stack = made(san, Layer.PARTITION, san.lun)
+    mounted_without_paths(san, stack)
+    one.spawn(f"echo stale >>{stack.place}/f && sync")
+    one.link(False)
+
+    def confirmed():
+        said = san.ask(two, "fence-confirm", node="node-1", boot_id=one.boot_id, force=True)
+        return said and "error" not in said
+
+    pace.until(3 * san.ttl_s, confirmed, "the session of node-1 does not end", every_s=2)
+    works(san, two, stack.mount)
+    one.link(True)
+    mark, since = san.array.mark(), san.now_ns(one)
+    san.initiators[one].login(ISCSI, 1)
+
+    def refused():
+        return [r for r in san.new_records(one, since) if (r["kind"], r["effect"]) == ("dm-load", "refuse")]
+
+    pace.until(60, lambda: refused() or san.initiators[one].portals(san.lun), "multipathd loads no table", every_s=1)
+    assert not san.initiators[one].portals(san.lun)
+    assert not san.array.writes(san.lun, one, since=mark)
+
+
 def test_a_daemon_that_cannot_tell_the_lun_keeps_the_lease_and_says_why(san):
     """So it is after an upgrade from a version that did not remember the LUNs of maps."""
     one, two = san.nodes
