@@ -18,12 +18,14 @@ from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.volumes import volume_name
-from enforcer.storage import dmtable, names, parttable, paths, sources
+from enforcer.storage import dmtable, names, parttable, sources
 from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.hardware import LOCAL
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.path_watch import PathWatch
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.newest_first import NewestFirst
 from enforcer.workflow.requests.carriers import Carriers, Carries
 from enforcer.workflow.requests.mount_options import read_options
 from enforcer.workflow.requests.request import GO_ON, Entry, Found, Request
@@ -37,7 +39,6 @@ SUPERBLOCKS = Patience(60.0, at_once=4)
 PATHS = Patience(2.0, at_once=4)
 TABLES = Patience(8.0, at_once=4)  # they name paths, too
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 4.0  # between two looks for a path
 LAST_STAGES_S = 3.0  # of the caller's time is kept for the stages that follow
 
 
@@ -47,6 +48,7 @@ class Resolver:
     def __init__(self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess) -> None:
         self._devices, self._leases, self._tables, self._disks = devices, leases, tables, disks
         self._carriers = Carriers(devices, leases, disks)
+        self._looks, self._paths = NewestFirst(), PathWatch(disks)
 
     async def find(self, request: Request) -> Verdict | None:
         """Write down what the request touches now. A device that cannot be resolved is a problem for the next stage."""
@@ -60,17 +62,16 @@ class Resolver:
 
     async def await_path(self, request: Request) -> Verdict | None:
         """Let a caller wait for a path where its own I/O would wait. No thread waits for it, and nothing is open."""
-        device, pause_s = request.found.device, FIRST_PAUSE_S
+        device = request.found.device
         uses = request.entry.op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC, abi.Op.FILE_OPEN)
         if not uses or device is None or (device.attached_by == LOCAL and not device.below and not device.carrier):
             return GO_ON
-        waited = False
-        while (dead := await asyncio.to_thread(paths.no_path, self._disks, device.dev)) and dead.queues:
-            left_s = (request.deadline_ns - boot_ns()) / 1e9 - LAST_STAGES_S
-            if left_s <= 0:
+        waited = over = False
+        while await asyncio.to_thread(self._paths.queues, device.dev):
+            if over:
                 return GO_ON
-            await asyncio.sleep(min(pause_s, left_s))
-            pause_s, waited = min(2 * pause_s, LONGEST_PAUSE_S), True
+            left_s = (request.deadline_ns - boot_ns()) / 1e9 - LAST_STAGES_S
+            waited, over = True, not await self._paths.wait(device.dev, left_s)
         if waited or request.found.problem:  # the path may have come between the two looks
             request.forget_found()
             await self.find(request)
@@ -85,7 +86,8 @@ class Resolver:
             needs = abi.AskFlag.REQUIRES_DEV in entry.flags
             # otherwise the superblock's own request and the guard stand behind this one
             return replace(found, problem="its block device could not be resolved" if needs else "")
-        (device,) = await self._devices.find([dev])
+        async with self._looks.turn(last=self._paths.queued(dev)):
+            (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem:
             return found
