@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 import time
 from statistics import median
+from typing import NamedTuple
 
 from tools.lab import pace
 from tools.lab.san.cluster import San
@@ -18,8 +19,8 @@ from tools.lab.san.fabric import ISCSI
 from tools.lab.san.stacks import Layer, Stack
 from tools.lab.vm import Node
 
-LUNS, ROUNDS = 100, 15
-SETTLE_S = 30  # the callers have all been heard by then
+LUNS, ROUNDS = 100, 25
+SETTLE_S = 30  # udev, multipathd and the daemon have taken in a change of all LUNs by then
 _CALLERS = """
 import ctypes, sys, threading
 def call(device):
@@ -28,19 +29,32 @@ def call(device):
 for device in sys.argv[1:]:
     threading.Thread(target=call, args=(device,)).start()
 """
+# On an emulated CPU, the programs of these rules take seconds for each LUN.
+_LESS_UDEV = "mkdir -p /run/udev/rules.d; touch /run/udev/rules.d/{55-scsi-sg3_id,60-kpartx}.rules; udevadm control -R"
+_LOCK = "/run/enforcer/enforcerd.lock"  # holds the pid
 _SLOW_CALLERS = """sed -i 's/^deadline = .*/deadline = "30s"/' /run/policy.d/*.toml"""
 
 
-def mount_s(san: San, node: Node, stack: Stack) -> float:
-    """Take the median by the node's own clock. The lease is free before each mount."""
-    took = []
+class Mounts(NamedTuple):
+    took_s: list[float]  # by the node's own clock
+    waiting: list[int]  # callers at the gate after each
+
+
+def mounts_of(san: San, node: Node, stack: Stack) -> Mounts:
+    """Time some mounts. The lease is free before each."""
+    mounts = Mounts([], [])
     for _ in range(ROUNDS):
         timed = f"echo $EPOCHREALTIME && {stack.mount} && echo $EPOCHREALTIME && {stack.umount}"
-        began, ended = map(float, node.run(timed, 300, check=True).out.split())
-        took.append(ended - began)
+        done = node.run(timed, 300)
+        if not done.ok:
+            reasons = [r["reason"] for r in san.records(node) if r.get("target") == stack.place][-1:]
+            sys.exit(f"The healthy LUN cannot be used: {done}; {reasons}")
+        began, ended = map(float, done.out.split())
+        mounts.took_s.append(ended - began)
+        mounts.waiting.append(san.ask(node, "status")["counters"]["waiting"])
         san.wait_unleased(stack.volume)
         time.sleep(1)
-    return median(took)
+    return mounts
 
 
 def _maps(san: San, node: Node, count: int) -> list[str]:
@@ -48,6 +62,7 @@ def _maps(san: San, node: Node, count: int) -> list[str]:
     initiator = san.initiators[node]
     initiator.configure("overrides {\n no_path_retry queue\n}\n")
     initiator.logout(ISCSI, 2, 3)
+    node.run(_LESS_UDEV, check=True)
     volumes = [san.array.create(f"dead{number}", ISCSI, 16) for number in range(count)]
     for number, volume in enumerate(volumes, 1):
         san.array.map(volume, number, portals=(1,))
@@ -58,32 +73,36 @@ def _maps(san: San, node: Node, count: int) -> list[str]:
 
 
 def _paths_left(node: Node) -> int:
-    return node.run("multipathd show paths raw format %t", 120).out.split().count("active")
+    return node.run("multipathd show paths raw format %t", 120, check=True).out.split().count("active")
+
+
+def _row(state: str, mounts: Mounts, usual: Mounts) -> None:
+    took_s, waiting = median(mounts.took_s), f"{min(mounts.waiting)} to {max(mounts.waiting)}"
+    ratio = took_s / median(usual.took_s)
+    print(f"| {state} | {waiting} | {took_s:.2f} s | {max(mounts.took_s):.2f} s | {ratio:.2f} |", flush=True)
 
 
 def main() -> None:
     count = int(sys.argv[1]) if sys.argv[1:] else LUNS
-    with San(say=print) as san:
+    with San(say=print, save=False) as san:
         node, healthy = san.nodes[0], Stack(Layer.BARE, san.namespace)
         healthy.make(san)
-        san.initiators[san.nodes[1]].logout(ISCSI)
+        san.nodes[1].power_off()
         node.run(f"{_SLOW_CALLERS} && {san.cli('policy reload')}", check=True)
-        maps = _maps(san, node, count)
-        usual_s = mount_s(san, node, healthy)
-        print("| the other LUNs | callers at the gate | first mount | ratio |\n|---|---|---|---|", flush=True)
-        print(f"| healthy | 0 | {usual_s:.2f} s | 1 |", flush=True)
-
-        def measure(state: str) -> None:
-            time.sleep(SETTLE_S)
-            waiting, took_s = san.ask(node, "status")["counters"]["waiting"], mount_s(san, node, healthy)
-            print(f"| {state} | {waiting} | {took_s:.2f} s | {took_s / usual_s:.2f} |", flush=True)
-
-        san.array.portal(ISCSI, 1, on=False)
         node.put("/run/callers.py", _CALLERS)
+        maps = _maps(san, node, count)
+        time.sleep(SETTLE_S)
+        daemon, usual = node.get(_LOCK), mounts_of(san, node, healthy)
+        print("| the other LUNs | callers at the gate | median | longest | ratio of the medians |\n" + "|---" * 5 + "|")
+        _row("healthy", usual, usual)
+        san.array.portal(ISCSI, 1, on=False)
         node.spawn(f"exec python3 /run/callers.py {' '.join(maps)}")
-        measure("have just fallen silent")
+        _row("have just fallen silent", mounts_of(san, node, healthy), usual)
         pace.until(600, lambda: not _paths_left(node), "multipathd still has paths", every_s=5)
-        measure("have no path")
+        time.sleep(SETTLE_S)
+        _row("have no path", mounts_of(san, node, healthy), usual)
+        if node.get(_LOCK) != daemon:
+            sys.exit("The keeper has restarted enforcerd, so these figures do not count.")
 
 
 if __name__ == "__main__":
