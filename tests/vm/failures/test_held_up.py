@@ -135,15 +135,19 @@ def refused(story: Story, one: Node, two: Node, cluster: Cluster) -> Iterator[st
 
 
 @pytest.mark.ci
-def test_with_all_of_it_at_once_verdicts_and_a_restart_take_their_usual_time(
-    refused: str, two: Node, cluster: Cluster
-) -> None:
+def test_with_all_of_it_at_once_verdicts_take_their_usual_time(refused: str, two: Node, cluster: Cluster) -> None:
     with going_on(two, ASKS_OTHERS, "answered by number"):
-        verdict, restart = verdict_s(cluster, two, refused), restart_s(cluster, two)
+        verdict = verdict_s(cluster, two, refused)
     with everything(two):
         during = pace.Watch()
         beside = verdict_s(cluster, two, refused)
         assert pace.judged(beside, 3 * verdict + 0.1, during), (beside, verdict)
+
+
+def test_with_all_of_it_at_once_a_restart_takes_its_usual_time(refused: str, two: Node, cluster: Cluster) -> None:
+    with going_on(two, ASKS_OTHERS, "answered by number"):
+        restart = restart_s(cluster, two)
+    with everything(two):
         during = pace.Watch()
         beside = restart_s(cluster, two)
         assert pace.judged(beside, 2 * restart + 5, during), (beside, restart)

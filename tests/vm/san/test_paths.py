@@ -34,6 +34,7 @@ def test_a_lease_is_given_back_although_the_only_path_is_down(san):
     san.wait_unleased(san.lun)
 
 
+@pytest.mark.ci
 def test_a_path_that_is_down_with_dirty_pages_keeps_the_lease_and_everybody_is_told_why(san):
     one, two = san.nodes
     stack, path = made(san, Layer.BARE, san.lun), san.initiators[one].disks(san.lun)[0]
