@@ -129,8 +129,8 @@ def test_we_begin_no_read_without_a_path(san, transport):
     assert "no live path" in " ".join(works(san, one, san.cli(f"who {number}")).out.split())
     assert "no live path" in refusal(san, one, stack.mount)["reason"]
     assert "no path confirms" in refusal(san, one, f"/run/attempt open {stack.whole}")["reason"]
-    files = one.run("ls -l /proc/$(cat /run/enforcer/enforcerd.lock)/fd", check=True).out
-    assert "/dev/dm-" not in files and "/dev/nvme" not in files
+    files = one.run("ls -l /proc/$(cat /run/enforcer/enforcerd.lock)/fd").out  # ls fails if one is closed meanwhile
+    assert "/dev/fuse" in files and "/dev/dm-" not in files and "/dev/nvme" not in files
     if transport == ISCSI:
         works(san, one, f"multipath -f {stack.whole.rpartition('/')[2]}")
 
