@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Lets one piece of work run at a time, so that a burst of callers does not starve the loop with their threads.
 
-The newest goes first. A caller that comes after a hundred others, whose disks have just died, does not wait for them.
+The newest goes first. So a caller does not wait for a hundred earlier ones whose disks have just died.
 """
 
 from __future__ import annotations

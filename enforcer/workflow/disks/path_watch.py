@@ -14,7 +14,7 @@ from enforcer.storage.disk_access import DiskAccess
 
 log = logging.getLogger(__name__)
 PAUSE_S = 0.25  # at least, between two rounds
-RECENT_S = 15.0
+RECENT_S = 15.0  # after an older look, the path may long be back
 REST = 9  # times the CPU time of a round
 
 
@@ -36,8 +36,8 @@ class PathWatch:
         self._queued_s[dev] = time.monotonic()
         return True
 
-    def queued(self, dev: DevNum) -> bool:
-        """Tell whether it was so at the last look, and that look is recent."""
+    def had_no_path(self, dev: DevNum) -> bool:
+        """Tell whether the last look found no path, if that look is recent."""
         return time.monotonic() - self._queued_s.get(dev, -RECENT_S) < RECENT_S
 
     async def wait(self, dev: DevNum, within_s: float) -> bool:

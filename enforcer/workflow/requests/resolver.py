@@ -86,7 +86,7 @@ class Resolver:
             needs = abi.AskFlag.REQUIRES_DEV in entry.flags
             # otherwise the superblock's own request and the guard stand behind this one
             return replace(found, problem="its block device could not be resolved" if needs else "")
-        async with self._looks.turn(last=self._paths.queued(dev)):
+        async with self._looks.turn(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem:

@@ -131,9 +131,9 @@ def test_one_round_looks_at_each_device_once_and_wakes_only_those_whose_path_is_
         assert sum(wait.done() for wait in waits) == 2
         threads, devices = zip(*san.looks[: len(DEVICES)], strict=True)
         assert len(set(threads)) == 1 and sorted(devices) == DEVICES
-        assert set(filter(watch.queued, DEVICES)) == san.dead
+        assert set(filter(watch.had_no_path, DEVICES)) == san.dead
         monkeypatch.setattr(path_watch, "RECENT_S", 0)
-        assert not any(map(watch.queued, DEVICES)), "an old look says nothing"
+        assert not any(map(watch.had_no_path, DEVICES)), "an old look says nothing"
 
     run(scenario())
 
