@@ -17,6 +17,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import stat
 from pathlib import Path
 
 from enforcer.model.files import cached_stat
@@ -63,6 +64,18 @@ def resolve(tid: int, source: bytes, *, proc: Path = Path("/proc"), may_wait: bo
         return number_of(cached_stat(fd))
     except OSError:
         return None
+    finally:
+        os.close(fd)
+
+
+def content(tid: int, source: bytes, most: int, *, proc: Path = Path("/proc")) -> bytes:
+    """The first ``most`` bytes of the regular file that ``source`` names for task ``tid``. Raises OSError."""
+    fd = _open(proc / str(tid), source, True)
+    try:
+        if not stat.S_ISREG(cached_stat(fd).st_mode):
+            raise OSError(errno.EINVAL, "not a regular file", source)
+        with Path(f"/proc/self/fd/{fd}").open("rb") as file:
+            return file.read(most)
     finally:
         os.close(fd)
 

@@ -250,5 +250,13 @@ def test_a_task_that_is_gone_and_our_own_task_are_resolved_without_an_exception(
         assert sources.resolve(os.getpid(), b"/dev/loop0", may_wait=False) == DevNum(7, 0), "just looked up, so cached"
 
 
+def test_only_a_regular_file_of_a_task_is_read(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(b"abc")
+    os.mkfifo(tmp_path / "pipe")
+    assert sources.content(os.getpid(), bytes(tmp_path / "file"), 2) == b"ab"
+    with pytest.raises(OSError, match="not a regular file"):
+        sources.content(os.getpid(), bytes(tmp_path / "pipe"), 2)
+
+
 def test_all_system_paths_are_looked_at() -> None:
     assert set(system.SYSTEM_PATHS) >= {"/", "/usr", "/etc", "/boot", "/var"}
