@@ -69,7 +69,7 @@ class Recorder:
         self.tally.count(verdict)
         entry = audit_record.build(self._origin, intent, verdict)
         told = None
-        if verdict.effect is Effect.REFUSE and began:
+        if verdict.effect is Effect.REFUSE and began and not verdict.told:
             told = self._tell(intent.caller.tid, began, tell.line(Record.of(entry)))
         self.log.submit(entry, extra if isinstance(extra, Pending) else None)
         return told

@@ -95,3 +95,4 @@ class Verdict:
     veto: str = ""  # which kind of mark objects, if Source.VETO; which cluster manager, if Source.VIEW
     judged: Judged | None = field(default=None, compare=False)  # None if the policy was not asked
     commands_only: bool = False  # the open of a reservation tool: no lease, and no use
+    told: bool = False  # its caller has just read the same refusal on its terminal

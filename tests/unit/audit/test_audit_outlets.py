@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 import tty
+from dataclasses import replace
 from datetime import UTC
 from pathlib import Path
 
@@ -150,6 +151,13 @@ def test_terminals_that_hang_keep_a_few_callers_and_then_nobody(
     assert len([told for told in waited_for if told is not None]) == MOST_TELLING
     over.set()
     recorder.close()
+
+
+def test_a_caller_that_has_been_told_is_not_told_again(tmp_path: Path) -> None:
+    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    assert recorder.verdict(intent(1), replace(REFUSED, told=True), 1) is None
+    recorder.close()
+    assert "refuse" in (tmp_path / "log").read_text()
 
 
 def test_the_start_time_is_found_behind_a_name_with_parentheses() -> None:
