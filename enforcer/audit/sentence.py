@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from datetime import datetime, tzinfo
 from typing import Final
 
@@ -11,6 +12,8 @@ from enforcer.audit.view import HolderView, Record, parse_time
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
+from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import is_change
 
 _UTC: Final = re.compile(r"\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z")
 LIMIT: Final = 480  # of the sentence without its event id, so that neither is ever lost to the other
@@ -33,6 +36,8 @@ def sentence(record: Record, zone: tzinfo | None = None) -> str:
     name = for_terminal(record.device_name or "the device", 160)
     if record.effect == Effect.PERMIT:
         return f"{name} {done}"
+    if record.effect == Effect.REFUSE and record.holder and record.device and _is_of_lvm(record.device.resources):
+        return for_terminal(in_zone(record.reason, zone), LIMIT)  # it names the volume, which says more than the disk
     cause = clause(record, zone)
     if record.device_name not in cause:
         cause = f"{name} {cause}" if record.holder else f"{name}: {cause}"
@@ -40,6 +45,10 @@ def sentence(record: Record, zone: tzinfo | None = None) -> str:
     if record.effect == Effect.WOULD_REFUSE:
         ending = f"would not be {done} if its rule were enforced"
     return f"{for_terminal(cause, LIMIT - 80)}; {ending}"
+
+
+def _is_of_lvm(resources: Iterable[str]) -> bool:
+    return any(is_change(ResourceId.parse(each)) for each in resources)
 
 
 def clause(record: Record, zone: tzinfo | None = None) -> str:
