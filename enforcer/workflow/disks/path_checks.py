@@ -19,6 +19,7 @@ from enforcer.lost import lingering
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import CHANGE
 from enforcer.storage import inquiry
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.inquiry import DiskPath
@@ -61,7 +62,7 @@ class PathChecks:
 
     async def against(self, device: Device, within_s: float) -> Denied | None:
         """Say why the device must get no new lease now."""
-        luns = {r.lun for r in device.resources}
+        luns = {r.lun for r in device.resources if r.path[-1:] != (CHANGE,)}  # nothing is written under such a lease
         end_s = time.monotonic() + min(max(within_s, OTHERS_S), FIRST_ANSWER_S)
         if denied := await self._of_killed(luns):
             return denied
