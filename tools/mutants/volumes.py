@@ -6,6 +6,7 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 SIDE, LVM, GUEST = (f"tests/vm/volumes/test_{name}.py" for name in ("side_by_side", "volumes", "migration"))
+COMMANDS = "tests/vm/volumes/test_commands.py"
 
 MUTANTS = (
     Mutant(
@@ -31,6 +32,30 @@ MUTANTS = (
         "return not lease.mode.compatible(claim.mode)",
         'return one.path != ("vg",) and not lease.mode.compatible(claim.mode)',
         f"{LVM}::test_no_change_of_metadata_is_lost[12]",
+    ),
+    Mutant(
+        "volumes-command-trusted",
+        "A command that is not understood takes no volume that another node uses.",
+        "enforcer/storage/lvm/commands.py",
+        "_Targets(everything=True, doubt=",
+        "_Targets(everything=False, doubt=",
+        f"{COMMANDS}::test_no_way_of_choosing_takes_a_volume_in_use",
+    ),
+    Mutant(
+        "volumes-named-too-early",
+        "The names in a command mean what they mean under the lease of the metadata.",
+        "enforcer/workflow/requests/volume_changes.py",
+        "if now.resources == need.resources:",
+        "if now.resources:",
+        f"{COMMANDS}::test_a_name_means_what_it_means_under_the_lease",
+    ),
+    Mutant(
+        "volumes-missing-are-free",
+        "A node that has lost a disk takes no volume on it that another node uses.",
+        "enforcer/workflow/volumes/needs.py",
+        "if any(not part.disks().isdisjoint(missing) for part in parts.values()):",
+        "if not parts:",
+        f"{COMMANDS}::test_a_node_that_has_lost_a_disk_takes_no_volume_on_it[False]",
     ),
     Mutant(
         "volumes-part-keeps-its-map",

@@ -1,26 +1,33 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Which volumes a command line of LVM removes or rebuilds (lvm(8) and the pages of its commands). No I/O.
+"""Which volumes a command line of LVM may remove or rebuild (lvm(8) and the pages of its commands). No I/O.
 
-Volumes that are chosen by tag, by --select or in LVM's shell are not found.
+A line that is not understood whole may do that to all volumes.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 
 from enforcer.storage import names
+from enforcer.storage.lvm import options
 from enforcer.storage.lvm.metadata import Group, Volume
+from enforcer.storage.lvm.options import Line, NotUnderstood
 
 _COMMAND = re.compile(
-    r"lvm|[lp]v(ck|move|resize)|vg(cfgrestore|ck|export|import\w*|merge|split)"
+    r"lvm|lvpoll|[lp]v(ck|move|resize)|vg(cfgrestore|ck|export|import\w*|merge|split)"
     r"|(lv|vg|pv)(change|convert|create|extend|reduce|remove|rename)"
 )
-_NAMING = frozenset({"lvremove", "vgremove", "lvreduce", "lvresize", "lvconvert", "lvcreate", "pvmove", "vgsplit"})
-_OF_ALL = frozenset({"lvremove", "vgremove", "vgmerge"})  # given a group, they mean all of its volumes
-_VOLUME_OPTIONS = ("--thinpool", "--cachepool", "--cachevol", "--poolmetadata", "--vdopool")
-_NO_ARGUMENTS = ("--devices", "--config", "--select", "-S", "--addtag", "--name", "-n")  # what follows is their value
+_NAME = re.compile(r"[\w+.-]+(/[\w+.-]+)?", re.ASCII)
+_BACKGROUND = ("(lvm2)", "(lv")  # become_daemon() of tools/toollib.c writes as much of this over the program as fits
+_VOLUME_OPTIONS = ("thinpool", "cachepool", "cachevol", "poolmetadata", "vdopool")
+_MERGES = frozenset({"merge", "mergemirrors", "mergesnapshot", "mergethin"})
+# They take no sector from a volume. LVM itself does not let pvresize and vgreduce cut into one.
+_HARMLESS = frozenset(
+    {"lvextend", "lvrename", "pvchange", "pvresize", "vgchange", "vgck", "vgcreate", "vgextend", "vgimport"}
+    | {"vgimportdevices", "vgreduce", "vgrename"}
+)
 
 
 def is_command(name: str) -> bool:
@@ -29,10 +36,22 @@ def is_command(name: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
+class _Targets:
+    """What a line says that it removes or rebuilds."""
+
+    names: Sequence[str] = ()  # GROUP/VOLUME, or a word that may be either
+    disks: Sequence[str] = ()  # paths: all volumes on them
+    moving: bool = False  # all volumes that a pvmove is at work on
+    backup: str = ""  # path: all volumes that are different in this file
+    everything: bool = False
+    doubt: str = ""  # the part of the line that is not understood
+
+
+@dataclass(frozen=True, slots=True)
 class Command:
     """One command line."""
 
-    name: str
+    name: str  # "lvm" for its shell, a script, or a command that is not known
     words: Sequence[str]  # after the name
 
     @classmethod
@@ -40,45 +59,131 @@ class Command:
         """``line``: with the program, which may be ``lvm`` itself."""
         name, *words = line or ["lvm"]
         name = name.rpartition("/")[2]
-        if name.startswith("lvm") and words:
+        if name == "dmeventd" or (name in _BACKGROUND and any(words)):
+            # They go on with what is active on this node, and so is leased here.
+            return cls("lvpoll", ["--abort"] if any(word.startswith("--ab") for word in words) else [])
+        if name in ("lvm", "lvm.static") and words:
             name, *words = words
         return cls(name if is_command(name) else "lvm", words)
 
+    def doubt(self) -> str:
+        """The command and the part of its line that is not understood, or ""."""
+        return self._targets().doubt
+
+    def harmless(self) -> bool:
+        """True if it leaves all volumes alone, whatever the group is like."""
+        return self._targets() == _Targets()
+
     def emptied(self) -> list[str]:
         """The paths of the disks from which it takes all volumes."""
-        if self.name not in ("pvmove", "vgsplit") or self._values("-n", "--name"):
-            return []
-        paths = [word for word in self._arguments() if word.startswith("/")]
-        return paths[:1] if self.name == "pvmove" else paths
+        return list(self._targets().disks)
 
-    def volumes(self, group: Group) -> list[Volume]:
-        """The volumes of this group that it names, if it needs them unused on other nodes."""
-        grows = any(size.startswith("+") for size in self._values("-L", "--size", "-l", "--extents"))
-        if self.name not in _NAMING | _OF_ALL or (self.name == "lvresize" and grows):
-            return []
-        named = [_group_and_volume(word) for word in self._arguments()]
-        whole = named[1:] if self.name == "vgmerge" else named
-        if self.name in _OF_ALL and (group.name, "") in whole and not self._values("-S", "--select"):
-            return list(group.volumes.values())
-        short = self._values(*_VOLUME_OPTIONS, *(("-n", "--name") if self.name in ("pvmove", "vgsplit") else ()))
-        named += [_group_and_volume(word) if "/" in word else (group.name, word) for word in short]
-        return [group.volumes[name] for of, name in named if of == group.name and name in group.volumes]
+    def backup(self) -> str:
+        """The path of the file whose metadata it puts in the place of the group's, or ""."""
+        return self._targets().backup
 
-    def _arguments(self) -> Iterator[str]:
-        for before, word in zip(("", *self.words), self.words, strict=False):
-            has_value = before in _NO_ARGUMENTS and not (before == "-n" and self.name in ("lvreduce", "lvresize"))
-            if not word.startswith("-") and not has_value:
-                yield word
+    def volumes(self, group: Group, emptied: Collection[str] = (), backup: Group | None = None) -> list[Volume]:
+        """The volumes of this group that it needs unused on other nodes.
 
-    def _values(self, *options: str) -> list[str]:
-        found = [word for before, word in zip(self.words, self.words[1:], strict=False) if before in options]
-        joined = [f"{option}=" if option.startswith("--") else option for option in options]
-        return found + [word[len(j) :] for word in self.words for j in joined if word.startswith(j) and word != j]
+        ``emptied``: the UUIDs of the disks of :meth:`emptied`. ``backup``: what the file of :meth:`backup` says.
+        """
+        targets, everything = self._targets(), list(group.volumes.values())
+        if targets.backup:
+            return [volume for volume in everything if backup is None or not _same(volume, group, backup)]
+        if targets.everything or (group.name in targets.names and self.name != "lvcreate"):
+            return everything
+        wanted = (name.removeprefix(f"{group.name}/") for name in targets.names)
+        found = [group.volumes[name] for name in wanted if name in group.volumes]
+        if self.name == "vgsplit":  # it takes the disks of the named volume along, with all else that is on them
+            emptied = {*emptied, *(uuid for part in group.tied_to(found) for uuid in part.disks())}
+        found += [volume for volume in everything if not volume.disks().isdisjoint(emptied)] if emptied else []
+        found += [volume for volume in everything if targets.moving and volume.name.startswith("pvmove")]
+        return list({volume.name: volume for volume in found}.values())
+
+    def _targets(self) -> _Targets:
+        try:
+            return _targets(self.name, options.split(self.name, self.words))
+        except NotUnderstood as part:
+            return _Targets(everything=True, doubt=f"{self.name} {part}".strip())
 
 
-def _group_and_volume(word: str) -> tuple[str, str]:
+def _targets(command: str, line: Line) -> _Targets:
+    """Raises NotUnderstood."""
+    given, arguments = line
+    grows = any(given.get(size, "").startswith("+") for size in ("size", "extents"))
+    if command == "vgreduce" and given.keys() >= {"removemissing", "force"}:  # another node may still reach that disk
+        raise NotUnderstood("--removemissing --force")
+    if command in _HARMLESS or (command == "lvresize" and grows):
+        return _Targets()
+    match command:
+        case "lvchange" if options.REBUILDING.isdisjoint(given):
+            return _Targets()
+        case "lvchange" if "select" in given:
+            raise NotUnderstood("--select")
+        case "lvchange" | "lvremove" | "lvpoll":
+            return _Targets(_names(arguments), moving="abort" in given)
+        case "lvconvert" | "lvcreate" | "lvreduce" | "lvresize":
+            return _Targets(_before_disks(command, line))
+        case "vgremove":
+            return _Targets(everything=True)
+    return _of_disks(command, line)
+
+
+def _of_disks(command: str, line: Line) -> _Targets:
+    """The commands that work on disks or whole groups. Raises NotUnderstood."""
+    given, arguments = line
+    match command, list(arguments):
+        case "pvmove", [_, *_] if given.get("name") and "abort" not in given:
+            return _Targets(_names([given["name"]]))
+        case "pvmove", [source, *_] if "abort" not in given:
+            return _Targets(disks=(re.sub(r"(:[\d+-]*)+$", "", source),))  # without its ranges of extents
+        case "pvmove", _:
+            return _Targets(moving=True)
+        case "vgsplit", [_, _] if given.get("name"):
+            return _Targets(_names([given["name"]]))
+        case "vgsplit", [_, _, *disks] if disks and "name" not in given:
+            return _Targets(disks=disks)
+        case "vgimportclone", [_, *_]:
+            return _Targets(disks=arguments)
+        case "vgmerge", [_, source]:
+            return _Targets(_names([source]))
+        case "vgcfgrestore", _ if given.get("file"):
+            return _Targets(backup=given["file"])
+    raise NotUnderstood
+
+
+def _before_disks(command: str, line: Line) -> tuple[str, ...]:
+    """The names in a line whose first argument is a volume or a group, and whose others may be disks."""
+    given, arguments = line
+    count = 1 if _MERGES.isdisjoint(given) else len(arguments)
+    first = _names(arguments[:count])
+    if command == "lvcreate" and "snapshot" not in given and given.get("type") != "snapshot":
+        first = tuple(name for name in first if "/" in name)  # a single word is the group
+    others = (_name(word) for word in arguments[count:] if "/" in _name(word) or "/" not in word)  # not /dev/sda
+    return (*first, *filter(None, others), *_names([given[each] for each in _VOLUME_OPTIONS if given.get(each)]))
+
+
+def _names(words: Sequence[str]) -> tuple[str, ...]:
+    """Raises NotUnderstood for a tag, or any other word that is no name."""
+    for word in words:
+        if not _name(word):
+            raise NotUnderstood(word)
+    return tuple(map(_name, words))
+
+
+def _name(word: str) -> str:
+    """GROUP/VOLUME, or "" if it is no name. A single word is a group, or with LVM_VG_NAME a volume."""
     word = re.sub("/+", "/", word).rstrip("/")
     if word.startswith("/dev/mapper/"):
-        return (names.lvm_names(word.removeprefix("/dev/mapper/")) or ("", ""))[:2]
-    group, _, volume = word.removeprefix("/dev/").partition("/")
-    return group, volume
+        word = word.removeprefix("/dev/mapper/")
+        word = "/".join((names.lvm_names(word) or (word.replace("--", "-"),))[:2])
+    word = word.removeprefix("/dev/")
+    return word if _NAME.fullmatch(word) else ""
+
+
+def _same(volume: Volume, group: Group, backup: Group) -> bool:
+    """True for a plain volume that the backup has on the same sectors. Other kinds have a state on the disks too."""
+    before = backup.by_uuid.get(volume.uuid)
+    if before is None or backup.uuid != group.uuid or before.name in backup.in_snapshots:
+        return False
+    return volume.kind == "striped" and replace(before, name=volume.name) == volume

@@ -8,7 +8,7 @@ lib/format_text/export.c writes. All sizes here are sectors of 512 bytes. UUIDs 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -77,6 +77,20 @@ class Group:
             for name in left.pop().made_of - found.keys():
                 left.append(found.setdefault(name, self.volumes[name]))
         return list(found.values())
+
+    def tied_to(self, volumes: Iterable[Volume]) -> list[Volume]:
+        """These volumes, all that is made of them, and the parts of both. A snapshot is tied to its origin."""
+        users: dict[str, list[Volume]] = {}
+        for volume in self.volumes.values():
+            for name in volume.made_of:
+                users.setdefault(name, []).append(volume)
+        found = {volume.name: volume for volume in volumes}
+        left = list(found)
+        while left:
+            new = {user.name: user for user in users.get(left.pop(), ()) if user.name not in found}
+            found |= new
+            left += new
+        return list({part.name: part for volume in found.values() for part in self.parts(volume)}.values())
 
 
 def parse(text: bytes) -> Group:

@@ -3,31 +3,35 @@
 
 LVM opens the disks for writing before it reads the metadata that it will change (``_vg_read`` in
 lib/metadata/metadata.c of LVM2, since 2.03.06). So one lease in that open keeps the changes of all nodes apart.
+
+Some commands are content if they can write to one disk. So the first open takes all that the command needs.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
-from enforcer.model.intent import Source, Verdict
+from enforcer.model.errors import EnforcerError
+from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import Device, ResourceId
-from enforcer.model.volumes import CHANGE, METADATA, VOLUME, inside, is_change
-from enforcer.storage import guests, names, sources
+from enforcer.model.volumes import METADATA, inside, is_change
+from enforcer.storage import guests
 from enforcer.storage.lvm.commands import Command
-from enforcer.storage.lvm.metadata import BadMetadata
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers, volume_words
 from enforcer.workflow.requests.agreement import SOON_POLL_S, SOON_S, Agreement, soon_ns
+from enforcer.workflow.requests.change_words import Refusals, worded
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_uses import LEAVING_NS
-from enforcer.workflow.volumes.groups import Seen
+from enforcer.workflow.volumes.needs import Need
 from enforcer.workflow.volumes.parts import VolumeParts
+
+_REPAIRS = ("pvck", "vgcfgrestore")  # they must work beside volumes in use when the metadata is gone
 
 
 class VolumeChanges:
@@ -37,6 +41,7 @@ class VolumeChanges:
         self._programs, self._parts, self._agreement = programs, parts, agreement
         self._last: dict[ResourceId, tuple[int, int, int]] = {}  # thread that was permitted, its start, the token
         self._first_seen_ns: dict[str, dict[int, int]] = {}  # by group and token, of the wishes of other nodes
+        self._refusals = Refusals()
 
     async def judge(self, request: Request) -> Verdict | None:
         """Any other open of a disk goes on, and needs the lease of the whole disk."""
@@ -46,41 +51,76 @@ class VolumeChanges:
         if not any(callers.runs(entry.tid, program) for program in self._programs):
             return GO_ON
         if abi.AskFlag.REFUSED_BEFORE in entry.flags and not self._at_work(request, disk):
-            why = "this command was refused before, so what it has read of the group may be out of date"
-            return request.refuse(Source.POLICY, why, "run it again")
-        if abi.AskFlag.EXCLUSIVE in entry.flags:
-            return GO_ON  # a disk joins a group, or leaves LVM
-        try:
-            seen = await self._parts.groups.on([disk.dev])
-        except BadMetadata:
-            seen = Seen((), {disk.dev: "?"})  # LVM may repair it beside volumes in use
-        except OSError as error:
-            return request.refuse(Source.POLICY, f"the label of {disk.name} cannot be read: {error}", "try again")
-        name = seen.states[0].name if seen.states else f"the group on {disk.name}"
-        if not seen.disks[disk.dev] or self._parts.maps.leased_whole(name, (*disk.resources, *disk.former)):
-            return GO_ON
+            return self._refusals.again(request)
         command = Command.of(await asyncio.to_thread(guests.command_line, entry.tgid))
-        named = await asyncio.to_thread(self._named, command, seen, entry.tid)
-        resources = {inside(r, METADATA) for each in self._disks(seen) for r in each.resources} | named.keys()
-        request.found = replace(request.found, device=replace(disk, resources=tuple(sorted(resources)), extents=()))
-        verdict = await self._lease(request, disk, seen.states[0].uuid if seen.states else str(disk.resources[0]))
-        return volume_words.of_change(verdict, name, command.name, named)
+        try:
+            verdict = await self._judge_command(request, disk, command)
+        except OSError as error:
+            verdict = request.refuse(Source.POLICY, f"the label of {disk.name} cannot be read: {error}", "try again")
+        except EnforcerError as error:
+            verdict = request.refuse(Source.STORE, str(error), error.hint)
+        if verdict is not None and verdict.effect is Effect.REFUSE:
+            self._refusals.note(request, verdict)
+        return verdict
 
-    async def _lease(self, request: Request, disk: Device, group: str) -> Verdict:
-        entry, parts = request.entry, self._parts
+    async def _judge_command(self, request: Request, disk: Device, command: Command) -> Verdict | None:
+        """Raises OSError if the disk cannot be read, EnforcerError if the store cannot."""
+        takes_disk = abi.AskFlag.EXCLUSIVE in request.entry.flags  # the disk joins a group, or leaves LVM
+        if takes_disk:
+            command = Command("pvremove" if command.name == "pvremove" else "pvcreate", ())
+        needs = self._parts.needs
+        need = await needs.of(command, disk, request.entry.tid)
+        if not need.labelled or (takes_disk and not need.member):
+            return GO_ON
+        if self._parts.maps.leased_whole(need.group, (*disk.resources, *disk.former)):
+            if need.volumes:
+                _touch(request, disk, await needs.whole_disks(need))
+            return GO_ON
+        if not need.known and not command.harmless() and command.name not in _REPAIRS:
+            return GO_ON  # nobody can tell its volumes, and the lease of the whole disk covers them all
+        verdict = await self._lease(request, disk, command, need)
+        if takes_disk and verdict.effect is Effect.PERMIT:
+            request.found, request.for_process = replace(request.found, device=disk), False
+            return GO_ON
+        return verdict
+
+    async def _lease(self, request: Request, disk: Device, command: Command, need: Need) -> Verdict:
+        """Take the leases. They stay with the process if it is permitted."""
+        entry, parts, permitted = request.entry, self._parts, False
         request.want, request.for_process = Want(counted=1), True
         try:
             if not self._at_work(request, disk):
-                await self._queue(request, group)
-            verdict = await self._agreement.possible(request)
-            verdict = verdict or await self._agreement.reach(request, partial(self._goes_soon, request, group))
+                await self._queue(request, need.key)
+            verdict = await self._settled(request, disk, command, need)
+            permitted = verdict.effect is not Effect.REFUSE
         finally:
             parts.upkeep.start(parts.wishes.end(request.number))
-            parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, entry.tgid))
+            if permitted:
+                parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, entry.tgid))
+            else:
+                parts.leases.permit_over(request.permit_number)
         for resource in request.found.device.resources if verdict.token and request.found.device else ():
             if resource.path[-1] == METADATA and (held := parts.leases.of(resource)):
                 self._last[resource] = entry.tid, entry.start_ns, held.lease.token
         return verdict
+
+    async def _settled(self, request: Request, disk: Device, command: Command, need: Need) -> Verdict:
+        """Ask until the names mean the same after the answer as before it.
+
+        Another node may create, rename or move volumes until the lease of the metadata is here. LVM reads them later.
+        """
+        while True:
+            _touch(request, disk, need.resources)
+            verdict = await self._agreement.possible(request)
+            verdict = verdict or await self._agreement.reach(request, partial(self._goes_soon, request, need.key))
+            if command.harmless() or not (verdict.token or verdict.blocking):
+                return worded(verdict, command, need)
+            now = await self._parts.needs.of(command, disk, request.entry.tid)
+            if need.known and not now.known and command.name not in _REPAIRS:
+                return request.refuse(Source.POLICY, f"{need.group} is gone, or cannot be read any more", "try again")
+            if now.resources == need.resources:
+                return worded(verdict, command, now)
+            need = now
 
     def _at_work(self, request: Request, disk: Device) -> bool:
         """True if this caller was given the lease, and no other node can have had it since."""
@@ -110,22 +150,7 @@ class VolumeChanges:
         await self._queue(request, group)
         return True
 
-    def _disks(self, seen: Seen) -> list[Device]:
-        return [known.device for known in map(self._parts.devices.known.get, seen.disks) if known is not None]
 
-    def _named(self, command: Command, seen: Seen, tid: int) -> dict[ResourceId, str]:
-        """What keeps other nodes from the volumes that the command removes or rebuilds -> the name of the volume."""
-        if not seen.states:
-            return {}
-        group = seen.states[0]
-        paths = (sources.resolve(tid, os.fsencode(path)) for path in command.emptied())
-        emptied = {seen.disks[dev] for dev in paths if dev is not None and dev in seen.disks}
-        disks = {seen.disks[each.dev]: each.resources for each in self._disks(seen)}
-        on_emptied = [volume for volume in group.volumes.values() if volume.disks() & emptied] if emptied else []
-        return {
-            inside(resource, VOLUME + names.sanitise(part.uuid), CHANGE): volume.name
-            for volume in (*on_emptied, *command.volumes(group))
-            for part in group.parts(volume)
-            for uuid in part.disks()
-            for resource in disks.get(uuid, ())
-        }
+def _touch(request: Request, disk: Device, resources: Collection[ResourceId]) -> None:
+    """From now on, the request is for these resources."""
+    request.found = replace(request.found, device=replace(disk, resources=tuple(sorted(resources)), extents=()))

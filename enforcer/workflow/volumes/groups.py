@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 
 from enforcer.model.clock import boot_ns
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm import label, metadata
 from enforcer.storage.lvm.metadata import BadMetadata, Group
@@ -53,6 +53,7 @@ class Groups:
         self._devices, self._disks = devices, disks
         self._last: dict[DevNum, _Disk] = {}
         self._searched: dict[frozenset[str], int] = {}  # UUIDs that were not found -> boot clock
+        self._places: dict[str, set[ResourceId]] = {}  # by UUID, also of disks that are gone
 
     async def on(self, asked: Collection[DevNum]) -> Seen:
         """The group of these disks."""
@@ -87,6 +88,10 @@ class Groups:
     def names(self) -> list[str]:
         """Of all groups that were seen."""
         return sorted({group.name for disk in self._last.values() for group in disk.committed})
+
+    def places(self, uuid: str) -> frozenset[ResourceId]:
+        """Where this daemon has ever seen a physical volume."""
+        return frozenset(self._places.get(uuid, ()))
 
     async def search(self) -> None:
         """Read the label of every disk. One that does not answer is left out."""
@@ -132,6 +137,8 @@ class Groups:
             self._last.pop(dev, None)
             raise TimeoutError(f"{dev} did not answer within {METADATA.within_s:g} s") from None
         self._last[dev] = found
+        if found.uuid and (known := self._devices.known.get(dev)):
+            self._places.setdefault(found.uuid, set()).update(known.device.resources)
         return found
 
     def _read_now(self, dev: DevNum, before: _Disk | None) -> _Disk:

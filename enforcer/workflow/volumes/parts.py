@@ -10,6 +10,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.volumes.groups import Groups
+from enforcer.workflow.volumes.needs import Needs
 from enforcer.workflow.volumes.old_maps import OldMaps
 from enforcer.workflow.volumes.upkeep import Upkeep
 from enforcer.workflow.volumes.wishes import Wishes
@@ -29,3 +30,4 @@ class VolumeParts:
         self.devices, self.leases, self.maps = devices, leases, maps
         self.groups, self.wishes, self.upkeep = Groups(devices, maps.disks), Wishes(client), Upkeep(devices, leases)
         self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
+        self.needs = Needs(client, devices, self.groups)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 
 import pytest
 from hypothesis import given
@@ -13,7 +14,7 @@ from enforcer.model import extents
 from enforcer.model.resource import DevNum
 from enforcer.storage.dmtable import DmTarget
 from enforcer.storage.guests import Process
-from enforcer.storage.lvm import metadata, tables
+from enforcer.storage.lvm import metadata, options, tables
 from enforcer.storage.lvm.commands import Command
 from enforcer.storage.names import LvmUuid
 
@@ -165,25 +166,111 @@ def test_extents_behave_as_sets_of_sectors(one, other):
     assert extents.parse(extents.show(one)) == one
 
 
+ALL = " ".join(GROUP.volumes)
+
+
 @pytest.mark.parametrize(
     ("line", "named"),
     [
         ("/sbin/lvremove -f vg/x other/wide", "x"),
         ("lvm lvremove /dev//vg/x /dev/mapper/vg-wide", "x wide"),
+        ("lvremove -fyAn x", "x"),  # with LVM_VG_NAME
+        ("lvremove --devicesfile '' vg/x --no-udev-sync --config devices{issue_discards=1} vg/wide", "x wide"),
+        ("lvremove vg", ALL),
         ("lvreduce -L 1G -n vg/x", "x"),
         ("lvresize -L-1G vg/x", "x"),
+        ("lvresize -L 16777216b -f vg/x --fs=ignore", "x"),
         ("lvresize --size=+1G vg/x", ""),
+        ("lvresize -fl +100%FREE vg/x", ""),
         ("lvextend -L 1G vg/x", ""),
+        ("lvextend --usepolicies '' vg/pool", ""),  # as /proc shows --use-policies
         ("lvcreate -n x -L 1G vg", ""),
+        ("lvcreate -aly -Wy --yes --size 8k --name n --setautoactivation n --addtag pve-vm-100 vg @fast", ""),
+        ("lvcreate --name n -L 1K --type snapshot --virtualsize 8K other", ""),
         ("lvcreate -V 1G --thinpool pool vg", "pool"),
+        ("lvcreate -ky -K -ay --thin vg/pool -V 8M -n n", "pool"),
+        ("lvcreate -sL1G x", "x"),
+        ("lvcreate --snapshot --thinpool pool vg/x -n n -ky -an", "x pool"),
+        ("lvconvert --type thin-pool --poolmetadata x vg/wide /dev/mapper/vg", "wide x"),
+        ("lvconvert --thinp vg/x", "x"),
+        ("lvconvert --thinpool '' x vg/wide", "x wide"),  # as /proc shows --thin-pool
+        ("lvconvert -s vg/x wide", "x wide"),
+        ("lvconvert --merge vg", ALL),
+        ("lvchange --addtag a @b -S size>1", ""),
+        ("lvchange --setactivationskip p y vg/x", ""),  # as /proc shows --set-activation-skip
+        ("lvchange -pr -ky vg/x", "x"),
         ("pvmove --name=x /dev/sda", "x"),
-        ("lvremove -S name=x vg", ""),
-        ("vgremove vg", " ".join(GROUP.volumes)),
-        ("lvm", ""),
+        ("pvmove --abort -n x /dev/sda", "pvmove0"),
+        ("lvm lvpoll --interval 15 --polloperation pvmove vg/pvmove0 -An", "pvmove0"),
+        ("(lvm2) '' -b /dev/sda", ""),
+        ("(lv pvmove -b --abort", "pvmove0"),
+        ("/usr/sbin/dmeventd -f", ""),
+        ("vgsplit -n wide vg new", "wide x pvmove0 origin cow data"),
+        ("vgmerge vg other", ""),
+        ("vgmerge other vg", ALL),
+        ("vgremove vg", ALL),
+        ("vgreduce --removemissing vg", ""),
+        ("vgchange --addtag pacemaker vg", ""),
+        ("lvm vgchange -aay --autoactivation event vg", ""),
+        ("pvresize -y /dev/sda --setphysicalvolumesize 1024B", ""),
     ],
 )
 def test_a_command_names_what_it_removes_or_rebuilds(line, named):
-    assert [volume.name for volume in Command.of(line.split()).volumes(GROUP)] == named.split()
+    command = Command.of(shlex.split(line))
+    assert not command.doubt() and [volume.name for volume in command.volumes(GROUP)] == named.split()
+
+
+@pytest.mark.parametrize(
+    ("line", "doubt"),
+    [
+        ("lvremove -fS name=x vg/wide", "lvremove -S"),
+        ("vgremove --sel vg_name=vg", "vgremove --sel"),
+        ("lvremove vg/wide @old", "lvremove @old"),
+        ("lvconvert --merge vg/cow @old", "lvconvert @old"),
+        ("lvchange --resync -S name=x", "lvchange --select"),
+        ("lvremove --config 'devices/dir=\"/d\"' vg/wide", "lvremove --config"),
+        ("lvremove /d/vg/x", "lvremove /d/vg/x"),
+        ("lvchange -- vg/x --resync", "lvchange --resync"),
+        ("lvextend --of-tomorrow vg/x", "lvextend --oftomorrow"),
+        ("vgreduce -f --removem vg", "vgreduce --removemissing --force"),
+        ("vgchange -u vg", "vgchange -u"),
+        ("vgchange --systemid me vg", "vgchange --systemid"),
+        ("vgmerge -l a b c", "vgmerge"),
+        ("vgcfgrestore vg", "vgcfgrestore"),
+        ("vgexport vg", "vgexport"),
+        ("pvck --repair -f text /dev/sda", "pvck"),
+        ("lvm ./lvextend", "lvm"),
+        ("lvm", "lvm"),
+        ("(lv", "lvm"),
+        ("", "lvm"),
+    ],
+)
+def test_a_command_that_is_not_understood_whole_needs_all_volumes(line, doubt):
+    command = Command.of(shlex.split(line))
+    assert command.doubt() == doubt and command.volumes(GROUP) == list(GROUP.volumes.values())
+
+
+@pytest.mark.parametrize(("name", "tied"), [("cow", "cow origin snapshot0"), ("data", "data pool thin"), ("x", "x")])
+def test_a_volume_is_tied_to_what_shares_its_parts(name, tied):
+    assert sorted(volume.name for volume in GROUP.tied_to([GROUP.volumes[name]])) == tied.split()
+
+
+def test_a_restore_needs_the_volumes_that_it_changes():
+    command = Command.of(["vgcfgrestore", "-f", "old", "vg"])
+    now = metadata.parse(text(same=linear(0, 1, 0), grown=linear(0, 2, 1), new=linear(0, 1, 5)))
+    old = metadata.parse(text(same=linear(0, 1, 0), grown=linear(0, 1, 1), lost=linear(0, 1, 9)))
+    assert [volume.name for volume in command.volumes(now, backup=old)] == ["grown", "new"]
+    assert len(command.volumes(now)) == 3
+
+
+WORDS = ["vg/x", "vg", "x", "@t", "/dev/sda", "-n", "-L", "+1", "-f", "--", "", "-s", "--abort", "--merge"]
+
+
+@given(st.sampled_from(sorted(options.KNOWN)), st.lists(st.sampled_from(WORDS) | st.text()))
+def test_an_unknown_option_or_a_tag_never_makes_a_command_need_less(name, words):
+    assert set(Command(name, words).volumes(GROUP)) <= set(GROUP.volumes.values())
+    assert len(Command(name, ["--unknown", *words]).volumes(GROUP)) == len(GROUP.volumes)
+    assert len(Command("lvremove", ["@t", *words]).volumes(GROUP)) == len(GROUP.volumes)
 
 
 @given(st.lists(st.text() | st.sampled_from(["lvm", "pvmove", "-n", "vg/x", "-incoming", "-id", "/dev/mapper/"])))

@@ -11,7 +11,7 @@ import pytest
 
 from tools.lab import lvm, pace
 from tools.lab.ends import DAEMON_KILLED, GATE_DOWN
-from tools.lab.volumes import touches
+from tools.lab.volumes import POLICY, touches
 
 MOUNT = "mount /dev/vg/x /run/m && head -c 1M /dev/urandom > /run/m/f && sync && md5sum < /run/m/f"
 READ_ANEW = "echo 3 > /proc/sys/vm/drop_caches; md5sum < /run/m/f"
@@ -46,7 +46,9 @@ def test_activating_takes_and_writes_nothing(vg, cluster):
 def test_no_sector_is_written_by_two_nodes(vg, cluster, one, two):
     vg.make("x")
     written, marks = vg.works(one, MOUNT), vg.marks()
-    vg.works(two, "lvremove -qy --select lv_name=x")
+    vg.load_policy(two, POLICY + 'mode = "audit"')
+    vg.works(two, "lvremove -qy vg/x")
+    vg.load_policy(two, POLICY)
     said = vg.refused(two, "lvcreate -qy -Wy -L 8M -n new vg $A")
     assert "vg/new lies where node-1 uses vg/x, which its group has lost: vgcfgrestore vg, or end that use" in said
     assert not vg.data_writes(two, marks) and names(vg, two) == []

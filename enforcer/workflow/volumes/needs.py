@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The leases that a command of LVM needs, as the group of one disk stands at this moment."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.volumes import CHANGE, METADATA, VOLUME, around, inside
+from enforcer.storage import names, sources
+from enforcer.storage.lvm import metadata
+from enforcer.storage.lvm.commands import Command
+from enforcer.storage.lvm.metadata import BadMetadata, Group, Volume
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.volumes.groups import MOST_BYTES, Groups, Seen
+
+Places = Mapping[str, Collection[ResourceId]]  # by the UUID of a physical volume
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """One look at a command and its group."""
+
+    group: str  # for people
+    key: str  # names the group on all nodes
+    disks: frozenset[ResourceId]  # of the group, as far as this node reaches them
+    labelled: bool = True  # the disk that is opened has a label of LVM
+    known: bool = False  # its group could be read
+    member: bool = False  # that group still counts it as one of its disks
+    volumes: Mapping[ResourceId, str] = field(default_factory=dict)  # what keeps other nodes from each -> its name
+    missing: frozenset[ResourceId] = frozenset()  # where the other disks of the group were seen before
+
+    @property
+    def resources(self) -> frozenset[ResourceId]:
+        """All that the command must hold."""
+        return frozenset({*(inside(disk, METADATA) for disk in self.disks), *self.volumes})
+
+
+class Needs:
+    """Raises OSError if the disk cannot be read, EnforcerError if the store cannot."""
+
+    def __init__(self, client: LeaseClient, devices: Devices, groups: Groups) -> None:
+        self._client, self._devices, self._groups = client, devices, groups
+
+    async def of(self, command: Command, disk: Device, tid: int) -> Need:
+        """For task ``tid``, which runs the command and opens this disk."""
+        paths = command.emptied()
+        named = await asyncio.to_thread(_resolved, tid, paths) if paths else []
+        # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
+        asked = filter(None, named) if command.name == "vgimportclone" else ()
+        try:
+            seen = await self._groups.on(dict.fromkeys((disk.dev, *asked)))
+        except BadMetadata:
+            seen = Seen((), {disk.dev: "?"})
+        here = {uuid: self._resources(dev) for dev, uuid in seen.disks.items() if self._resources(dev)}
+        here[seen.disks[disk.dev]] = disk.resources
+        disks = frozenset(resource for resources in here.values() for resource in resources)
+        if not seen.states:
+            return Need(f"the group on {disk.name}", str(disk.resources[0]), disks, labelled=bool(seen.disks[disk.dev]))
+        group = seen.states[0]
+        backup = await asyncio.to_thread(_backup, tid, command.backup()) if command.backup() else None
+        wanted = command.volumes(group, self._emptied(named, group, here), backup)
+        missing = {uuid: self._groups.places(uuid) for uuid in group.disks - here.keys()}
+        return Need(
+            group.name,
+            group.uuid,
+            disks,
+            known=True,
+            member=seen.disks[disk.dev] in group.disks,
+            volumes=await self._claims(group, wanted, here, missing) if wanted else {},
+            missing=frozenset().union(*missing.values()),
+        )
+
+    async def whole_disks(self, need: Need) -> frozenset[ResourceId]:
+        """For a group that is leased whole: its disks, and of the missing ones those that another node has."""
+        theirs = await self._of_others() if need.missing else []
+        return need.disks | {disk for disk in need.missing if any(map(disk.meets, theirs))}
+
+    async def _claims(self, group: Group, wanted: list[Volume], here: Places, missing: Places) -> dict[ResourceId, str]:
+        """A disk that this node has never seen has a name only in the leases of the nodes that use it."""
+        parts = {VOLUME + names.sanitise(part.uuid): part for part in group.tied_to(wanted)}
+        places = {**missing, **here}
+        found = {(place, key) for key, part in parts.items() for uuid in part.disks() for place in places[uuid]}
+        if any(not part.disks().isdisjoint(missing) for part in parts.values()):
+            found |= {(around(r), r.path[-1]) for r in await self._of_others() if r.path and r.path[-1] in parts}
+        shown = {part.name: whole.name for whole in parts.values() if whole.visible for part in group.parts(whole)}
+        shown |= {part.name: part.name for part in parts.values() if part.visible or part.name not in shown}
+        return {inside(place, key, CHANGE): shown[parts[key].name] for place, key in sorted(found)}
+
+    async def _of_others(self) -> list[ResourceId]:
+        return [held.lease.resource for held in await self._client.store.leases() if not self._client.is_mine(held)]
+
+    def _resources(self, dev: DevNum) -> tuple[ResourceId, ...]:
+        known = self._devices.known.get(dev)
+        return known.device.resources if known is not None else ()
+
+    def _emptied(self, named: list[DevNum | None], group: Group, here: Places) -> set[str]:
+        """The UUIDs that these devices may have. A path that leads nowhere here may mean any disk to LVM."""
+        found = set[str]()
+        for dev in named:
+            resources = self._resources(dev) if dev is not None else ()
+            same = {uuid for uuid, place in here.items() if place == resources}
+            found |= (same or group.disks - here.keys()) if resources else group.disks
+        return found
+
+
+def _resolved(tid: int, paths: list[str]) -> list[DevNum | None]:
+    return [sources.resolve(tid, os.fsencode(path)) for path in paths]
+
+
+def _backup(tid: int, path: str) -> Group | None:
+    try:
+        return metadata.parse(sources.content(tid, os.fsencode(path), MOST_BYTES))
+    except (OSError, BadMetadata):
+        return None

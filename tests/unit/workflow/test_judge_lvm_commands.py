@@ -1,0 +1,170 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Which leases a command of LVM takes when it opens a disk. Its group has x on this disk, and far on another one."""
+
+from __future__ import annotations
+
+import pytest
+from lab_court import entry, refuses
+from lab_node import ME, OTHER, SECOND, B, disk, run
+
+from enforcer.audit import record, tell
+from enforcer.audit.view import Record
+from enforcer.daemon.volumes import Volumes
+from enforcer.kernel.abi import AskFlag
+from enforcer.model.intent import Effect
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.volumes import CHANGE, METADATA, inside
+from enforcer.storage import guests, sources
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.requests import callers, volume_changes
+from enforcer.workflow.volumes import groups
+from enforcer.workflow.volumes.parts import VolumeParts
+
+FAR_DISK, FAR = DevNum(8, 64), ResourceId("wwn-0x5000c5000000fa00")
+X_HERE, FAR_THERE = inside(B, "lv-xid"), inside(FAR, "lv-farid")
+
+
+class Lvm:
+    """``names``: what the metadata calls each volume. ``readable``: the disks that answer."""
+
+    def __init__(self, court, monkeypatch, whole=()):
+        self.court, self.store, self.line = court, court.node.store, ""
+        self.names, self.readable, self.damaged = {"xid": "x", "farid": "far"}, {SECOND: "near"}, False
+        node = court.node
+        node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
+        client = LeaseClient(node.store, ME, lambda: None)
+        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks, whole), lambda *_: None)
+        court.volumes = lambda agreement: Volumes(client, parts).stages(("lvm",), agreement)
+        stages = court.stages()
+        monkeypatch.setattr(court, "stages", lambda: stages)
+        monkeypatch.setattr(callers, "runs", lambda _tid, program: program == "lvm")
+        monkeypatch.setattr(guests, "command_line", lambda _pid: self.line.split())
+        monkeypatch.setattr(
+            sources, "resolve", lambda _tid, path: {b"/dev/sdb": SECOND, b"/dev/sde": FAR_DISK}.get(path)
+        )
+        monkeypatch.setattr(groups.Groups, "_read_now", self._read)
+        monkeypatch.setattr(volume_changes, "LEAVING_NS", 0)
+
+    def plug(self):
+        self.court.node.add(disk(FAR_DISK, "sde", FAR, start=0, size_bytes=1 << 24))
+        self.readable[FAR_DISK] = "away"
+
+    def opens(self, line, flags=0):
+        self.line = line
+        self.intent, verdict = run(self.court.judging(entry(flags=flags)))
+        return verdict
+
+    def _read(self, dev, _before):
+        if dev not in self.readable:
+            raise OSError(5, "gone")
+        if self.damaged:
+            raise BadMetadata("damaged")
+        on = {"xid": "near", "farid": "away"}
+        found = {
+            uuid: Volume(name, uuid, True, "striped", (Segment(0, 8, 0, ((on[uuid], 100),)),), frozenset())
+            for uuid, name in self.names.items()
+        }
+        by_name = {volume.name: volume for volume in found.values()}
+        group = Group("vg", "g", 1, frozenset(on.values()), by_name, found, frozenset())
+        return groups._Disk(self.readable[dev], {}, (group,))
+
+
+@pytest.fixture
+def lvm(court, monkeypatch):
+    return Lvm(court, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("line", "works"),
+    [
+        ("lvcreate -L 1G vg", True),
+        ("lvremove vg/far", True),
+        ("pvmove /dev/sde", True),
+        ("pvmove /dev/sdb:0-7", False),
+        ("pvmove /dev/nowhere", False),
+        ("lvremove vg/x", False),
+        ("lvremove @old", False),
+        ("vgcfgrestore -f /no/such/file vg", False),
+    ],
+)
+def test_a_command_runs_beside_a_use_only_if_it_leaves_that_volume_alone(lvm, line, works):
+    lvm.plug()
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    verdict = lvm.opens(line)
+    assert refuses(verdict) is not works and (inside(B, METADATA) in lvm.store.ours()) is works
+    assert works or verdict.reason.startswith(f"vg/x is in use on {OTHER.node}")
+
+
+def test_a_refusal_names_the_volume_and_the_way_and_is_told_once(lvm):
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    first = lvm.opens("vgremove -S vg_name=vg")
+    line = tell.line(Record.of(record.build(record.Origin(ME.node, ME.boot_id), lvm.intent, first)))
+    assert line.startswith("enforcer: vg/x is in use") and "sdb" not in line
+    assert "because vgremove -S needs all volumes of vg; name the volumes instead, as in lvremove vg/NAME" in line
+    again = lvm.opens("vgremove -S vg_name=vg", AskFlag.REFUSED_BEFORE)
+    assert refuses(again) and (first.told, again.told, again.reason) == (False, True, first.reason)
+
+
+def test_the_volume_of_a_dead_node_is_named_too(lvm):
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    del lvm.store.present[OTHER.node]
+    assert lvm.opens("lvremove vg/x").reason.startswith("vg/x: stranded")
+
+
+@pytest.mark.parametrize(("before", "after"), [("x", "y"), ("y", "x")])
+def test_names_are_resolved_again_after_the_store_has_answered(lvm, before, after):
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    lvm.names["xid"] = before
+
+    async def renamed(_call):
+        lvm.names["xid"] = after
+
+    lvm.store.during = renamed
+    assert refuses(lvm.opens("lvremove vg/y")) is (after == "y")
+
+
+def test_a_volume_on_a_disk_that_was_never_seen_is_found_by_its_lease(lvm):
+    assert lvm.opens("lvremove vg/far").token
+    lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert lvm.opens("vgreduce --removemissing --force vg").reason.startswith("vg/far is in use")
+
+
+def test_a_volume_on_a_lost_disk_is_leased_where_it_was(lvm):
+    lvm.plug()
+    assert lvm.opens("lvcreate vg").token
+    del lvm.readable[FAR_DISK]
+    assert lvm.opens("lvremove vg/far").token and inside(FAR_THERE, CHANGE) in lvm.store.ours()
+
+
+def test_a_silent_store_frees_no_volume_on_a_missing_disk(lvm):
+    lvm.store.out_of_reach = True
+    assert refuses(lvm.opens("lvremove vg/far"))
+
+
+def test_a_disk_leaves_its_group_by_force_only_if_no_volume_is_in_use(lvm):
+    lvm.plug()
+    used = lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert "vgreduce vg DISK" in lvm.opens("pvremove -ff /dev/sdb", AskFlag.EXCLUSIVE).reason
+    del lvm.store.records[used.resource, OTHER.node]
+    verdict = lvm.opens("pvremove -ff /dev/sdb", AskFlag.EXCLUSIVE)
+    assert verdict.token and not verdict.shared and B in lvm.store.ours()
+
+
+@pytest.mark.parametrize(("line", "works"), [("vgcfgrestore vg", True), ("lvremove vg/far", False), ("lvm", False)])
+def test_damaged_metadata_can_only_be_repaired_beside_a_use(lvm, line, works):
+    lvm.damaged = True
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    assert (lvm.opens(line).effect is Effect.PERMIT) is works
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_group_that_is_leased_whole_loses_no_volume_through_its_free_disk(court, monkeypatch, lost):
+    lvm = Lvm(court, monkeypatch, whole=("vg",))
+    lvm.plug()
+    lvm.store.hold(FAR)
+    assert lvm.opens("lvcreate vg").token
+    if lost:
+        del lvm.readable[FAR_DISK]
+    assert refuses(lvm.opens("lvremove vg/far"))
