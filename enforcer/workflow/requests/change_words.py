@@ -8,7 +8,7 @@ from dataclasses import replace
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Source, Verdict
-from enforcer.model.volumes import is_volume
+from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.lvm.commands import Command
 from enforcer.workflow.requests import volume_words
 from enforcer.workflow.requests.request import Request
@@ -37,6 +37,9 @@ def worded(verdict: Verdict, command: Command, need: Need) -> Verdict:
         verdict = volume_words.of_change(verdict, need.group, command.name, need.volumes)
     elif verdict.blocking:
         verdict = replace(verdict, reason=f"{need.group}/{volume}".rstrip("/") + f": {verdict.reason}")
+    whole = [r for held in verdict.blocking if not is_volume(r := held.lease.resource) and not is_change(r)]
+    if whole and not any(r.meets(disk) for r in whole for disk in need.disks | need.missing):
+        verdict = replace(verdict, reason=f"{verdict.reason}; {whole[0]} may be the disk that is missing here")
     if not volume or not command.doubt():
         return verdict
     what = "a shell or script of lvm" if command.name == "lvm" else for_terminal(command.doubt(), 80)

@@ -93,6 +93,17 @@ class Groups:
         """Where this daemon has ever seen a physical volume."""
         return frozenset(self._places.get(uuid, ()))
 
+    async def label_at(self, place: ResourceId) -> str | None:
+        """The UUID that a disk has now, "" if it is no physical volume, None if this node cannot read it."""
+        for dev in self._devices.meeting(place):
+            device = self._devices.known[dev].device
+            if place in (*device.resources, *device.former) and self._may_be_labelled(device):
+                try:
+                    return (await self._read(dev)).uuid
+                except (OSError, BadMetadata):
+                    break
+        return None
+
     async def search(self) -> None:
         """Read the label of every disk. One that does not answer is left out."""
         left = [dev for dev, known in self._devices.known.items() if self._may_be_labelled(known.device)]

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from enforcer.model.lease_names import is_name
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.model.volumes import CHANGE, METADATA, VOLUME, around, inside
+from enforcer.model.volumes import CHANGE, METADATA, VOLUME, WISHES, around, inside, is_change, is_volume
 from enforcer.storage import names, sources
 from enforcer.storage.lvm import metadata
 from enforcer.storage.lvm.commands import Command
@@ -77,8 +78,9 @@ class Needs:
 
     async def whole_disks(self, need: Need) -> frozenset[ResourceId]:
         """For a group that is leased whole: its disks, and of the missing ones those that another node has."""
-        theirs = await self._of_others() if need.missing else []
-        return need.disks | {disk for disk in need.missing if any(map(disk.meets, theirs))}
+        away = {*need.missing, *(around(around(claim)) for claim in need.volumes)} - need.disks
+        theirs = await self._of_others() if away else []
+        return need.disks | {disk for disk in away if any(map(disk.meets, theirs))}
 
     async def _claims(self, group: Group, wanted: list[Volume], here: Places, missing: Places) -> dict[ResourceId, str]:
         """A disk that this node has never seen has a name only in the leases of the nodes that use it."""
@@ -87,9 +89,17 @@ class Needs:
         found = {(place, key) for key, part in parts.items() for uuid in part.disks() for place in places[uuid]}
         if any(not part.disks().isdisjoint(missing) for part in parts.values()):
             found |= {(around(r), r.path[-1]) for r in await self._of_others() if r.path and r.path[-1] in parts}
+        unseen = {uuid: key for key, part in parts.items() for uuid in part.disks() if not places[uuid]}
+        if unseen:  # a lease of a whole disk does not tell its volumes, so each that cannot be read here may be it
+            labels = await self._labels(filter(_is_shared_disk, await self._of_others()))
+            found |= {(disk, min(unseen.values())) for disk, uuid in labels.items() if uuid is None or uuid in unseen}
         shown = {part.name: whole.name for whole in parts.values() if whole.visible for part in group.parts(whole)}
         shown |= {part.name: part.name for part in parts.values() if part.visible or part.name not in shown}
         return {inside(place, key, CHANGE): shown[parts[key].name] for place, key in sorted(found)}
+
+    async def _labels(self, disks: Iterable[ResourceId]) -> dict[ResourceId, str | None]:
+        asked = list(set(disks))
+        return dict(zip(asked, await asyncio.gather(*map(self._groups.label_at, asked)), strict=True))
 
     async def _of_others(self) -> list[ResourceId]:
         return [held.lease.resource for held in await self._client.store.leases() if not self._client.is_mine(held)]
@@ -106,6 +116,11 @@ class Needs:
             same = {uuid for uuid, place in here.items() if place == resources}
             found |= (same or group.disks - here.keys()) if resources else group.disks
         return found
+
+
+def _is_shared_disk(resource: ResourceId) -> bool:
+    no_disk = is_volume(resource) or is_change(resource) or resource.lun == WISHES or is_name(resource.lun)
+    return not no_disk and not names.is_node_only(resource.lun)
 
 
 def _resolved(tid: int, paths: list[str]) -> list[DevNum | None]:

@@ -13,7 +13,7 @@ from enforcer.daemon.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.intent import Effect
 from enforcer.model.resource import DevNum, ResourceId
-from enforcer.model.volumes import CHANGE, METADATA, inside
+from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
 from enforcer.storage import guests, sources
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
@@ -23,6 +23,7 @@ from enforcer.workflow.volumes import groups
 from enforcer.workflow.volumes.parts import VolumeParts
 
 FAR_DISK, FAR = DevNum(8, 64), ResourceId("wwn-0x5000c5000000fa00")
+THIRD_DISK, THIRD = DevNum(8, 80), ResourceId("wwn-0x5000c5000000fb00")
 X_HERE, FAR_THERE = inside(B, "lv-xid"), inside(FAR, "lv-farid")
 
 
@@ -51,6 +52,10 @@ class Lvm:
         self.court.node.add(disk(FAR_DISK, "sde", FAR, start=0, size_bytes=1 << 24))
         self.readable[FAR_DISK] = "away"
 
+    def plug_third(self, uuid):
+        self.court.node.add(disk(THIRD_DISK, "sdf", THIRD, start=0, size_bytes=1 << 24))
+        self.readable[THIRD_DISK] = uuid
+
     def opens(self, line, flags=0):
         self.line = line
         self.intent, verdict = run(self.court.judging(entry(flags=flags)))
@@ -68,7 +73,7 @@ class Lvm:
         }
         by_name = {volume.name: volume for volume in found.values()}
         group = Group("vg", "g", 1, frozenset(on.values()), by_name, found, frozenset())
-        return groups._Disk(self.readable[dev], {}, (group,))
+        return groups._Disk(self.readable[dev], {}, (group,) if self.readable[dev] in group.disks else ())
 
 
 @pytest.fixture
@@ -168,3 +173,32 @@ def test_a_group_that_is_leased_whole_loses_no_volume_through_its_free_disk(cour
     if lost:
         del lvm.readable[FAR_DISK]
     assert refuses(lvm.opens("lvremove vg/far"))
+
+
+@pytest.mark.parametrize("whole", [(), ("vg",)])
+@pytest.mark.parametrize("line", ["lvremove vg/far", "vgreduce --removemissing --force vg"])
+@pytest.mark.parametrize("dead", [False, True])
+def test_a_disk_that_was_never_read_may_be_any_that_another_node_has_whole(court, monkeypatch, whole, line, dead):
+    lvm = Lvm(court, monkeypatch, whole=whole)
+    if dead:
+        lvm.plug()
+        del lvm.readable[FAR_DISK]
+    lvm.store.hold(FAR)
+    verdict = lvm.opens(line)
+    assert refuses(verdict) and (whole or verdict.reason.endswith(f"{FAR} may be the disk that is missing here"))
+    assert lvm.opens("lvremove vg/x").token
+
+
+def test_a_node_that_leases_whole_finds_a_volume_on_a_disk_that_it_never_read(court, monkeypatch):
+    lvm = Lvm(court, monkeypatch, whole=("vg",))
+    lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert refuses(lvm.opens("lvremove vg/far"))
+
+
+def test_what_cannot_be_the_missing_disk_is_in_nobodys_way(lvm):
+    lvm.plug_third("")
+    lvm.store.hold(THIRD)
+    lvm.store.hold(inside(FAR, "lv-otherid"), extents=((200, 8),))
+    for other in (ResourceId(WISHES, ("any",)), ResourceId("name:vip"), ResourceId("node-two-sda")):
+        lvm.store.hold(other)
+    assert lvm.opens("lvremove vg/far").token
