@@ -53,8 +53,8 @@ MUTANTS = (
         "volumes-missing-are-free",
         "A node that has lost a disk takes no volume on it that another node uses.",
         "enforcer/workflow/volumes/needs.py",
-        "if any(not part.disks().isdisjoint(missing) for part in parts.values()):",
-        "if not parts:",
+        "if r.path and r.path[-1] in parts}",
+        "if not parts}",
         f"{COMMANDS}::test_a_node_that_has_lost_a_disk_takes_no_volume_on_it[False]",
     ),
     Mutant(

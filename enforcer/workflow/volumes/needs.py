@@ -52,7 +52,8 @@ class Needs:
         paths = command.emptied()
         named = await asyncio.to_thread(_resolved, tid, paths) if paths else []
         # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
-        asked = filter(None, named) if command.name == "vgimportclone" else ()
+        of_copy = command.name == "vgimportclone"
+        asked = filter(None, named) if of_copy else ()
         try:
             seen = await self._groups.on(dict.fromkeys((disk.dev, *asked)))
         except BadMetadata:
@@ -72,7 +73,7 @@ class Needs:
             disks,
             known=True,
             member=seen.disks[disk.dev] in group.disks,
-            volumes=await self._claims(group, wanted, here, missing) if wanted else {},
+            volumes=await self._claims(group, wanted, {**missing, **here}, of_copy=of_copy) if wanted else {},
             missing=frozenset().union(*missing.values()),
         )
 
@@ -82,16 +83,20 @@ class Needs:
         theirs = await self._of_others() if away else []
         return need.disks | {disk for disk in away if any(map(disk.meets, theirs))}
 
-    async def _claims(self, group: Group, wanted: list[Volume], here: Places, missing: Places) -> dict[ResourceId, str]:
-        """A disk that this node has never seen has a name only in the leases of the nodes that use it."""
+    async def _claims(
+        self, group: Group, wanted: list[Volume], places: Places, *, of_copy: bool
+    ) -> dict[ResourceId, str]:
+        """This node may never have seen a disk, or may take a copy for it. The leases of its users have its name."""
         parts = {VOLUME + names.sanitise(part.uuid): part for part in group.tied_to(wanted)}
-        places = {**missing, **here}
         found = {(place, key) for key, part in parts.items() for uuid in part.disks() for place in places[uuid]}
-        if any(not part.disks().isdisjoint(missing) for part in parts.values()):
-            found |= {(around(r), r.path[-1]) for r in await self._of_others() if r.path and r.path[-1] in parts}
+        theirs = [] if of_copy and all(places.values()) else await self._of_others()
+        elsewhere = {(around(r), r.path[-1]) for r in theirs if r.path and r.path[-1] in parts} - found
+        labels = await self._labels(disk for disk, _ in elsewhere)
+        # vgimportclone gives new UUIDs to the disks of a copy, but not to its volumes.
+        found |= {(disk, key) for disk, key in elsewhere if not labels[disk] or labels[disk] in group.disks}
         unseen = {uuid: key for key, part in parts.items() for uuid in part.disks() if not places[uuid]}
         if unseen:  # a lease of a whole disk does not tell its volumes, so each that cannot be read here may be it
-            labels = await self._labels(filter(_is_shared_disk, await self._of_others()))
+            labels = await self._labels(filter(_is_shared_disk, theirs))
             found |= {(disk, min(unseen.values())) for disk, uuid in labels.items() if uuid is None or uuid in unseen}
         shown = {part.name: whole.name for whole in parts.values() if whole.visible for part in group.parts(whole)}
         shown |= {part.name: part.name for part in parts.values() if part.visible or part.name not in shown}

@@ -42,9 +42,8 @@ class Lvm:
         monkeypatch.setattr(court, "stages", lambda: stages)
         monkeypatch.setattr(callers, "runs", lambda _tid, program: program == "lvm")
         monkeypatch.setattr(guests, "command_line", lambda _pid: self.line.split())
-        monkeypatch.setattr(
-            sources, "resolve", lambda _tid, path: {b"/dev/sdb": SECOND, b"/dev/sde": FAR_DISK}.get(path)
-        )
+        self.paths = {b"/dev/sdb": SECOND, b"/dev/sde": FAR_DISK, b"/dev/sdf": THIRD_DISK}
+        monkeypatch.setattr(sources, "resolve", lambda _tid, path: self.paths.get(path))
         monkeypatch.setattr(groups.Groups, "_read_now", self._read)
         monkeypatch.setattr(volume_changes, "LEAVING_NS", 0)
 
@@ -201,4 +200,22 @@ def test_what_cannot_be_the_missing_disk_is_in_nobodys_way(lvm):
     lvm.store.hold(inside(FAR, "lv-otherid"), extents=((200, 8),))
     for other in (ResourceId(WISHES, ("any",)), ResourceId("name:vip"), ResourceId("node-two-sda")):
         lvm.store.hold(other)
+    assert lvm.opens("lvremove vg/far").token
+
+
+@pytest.mark.parametrize("original_here", [False, True])
+def test_a_copy_of_a_disk_does_not_hide_the_use_of_its_original(lvm, original_here):
+    lvm.plug_third("away")
+    assert lvm.opens("lvcreate vg").token
+    if original_here:
+        lvm.plug()
+    lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert lvm.opens("lvremove vg/far").reason.startswith("vg/far is in use")
+    assert lvm.opens("vgimportclone /dev/sdb /dev/sdf").token
+
+
+def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(lvm):
+    lvm.plug()
+    lvm.plug_third("imported")
+    lvm.store.hold(inside(THIRD, "lv-farid"), extents=((100, 8),))
     assert lvm.opens("lvremove vg/far").token
