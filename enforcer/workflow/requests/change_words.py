@@ -17,7 +17,7 @@ from enforcer.workflow.volumes.needs import Need
 TOLD_AGAIN_NS = 5_000_000_000  # after such a pause, somebody has answered a question or typed a new command
 MOST_CALLERS = 256
 _BY_NAME = "name the volumes instead, as in "
-_LEAVE_FIRST = "take the disk out of its group first: vgreduce {group} DISK"
+_LEAVE_FIRST = "take the disk out of its group first: vgreduce {group} DISK; if it is only a copy: wipefs -a DISK"
 _INSTEAD = {
     "lvm": "run each command by itself, and " + _BY_NAME + "lvremove {group}/NAME",
     "vgremove": _BY_NAME + "lvremove {group}/NAME",

@@ -150,7 +150,8 @@ def test_a_silent_store_frees_no_volume_on_a_missing_disk(lvm):
 def test_a_disk_leaves_its_group_by_force_only_if_no_volume_is_in_use(lvm):
     lvm.plug()
     used = lvm.store.hold(FAR_THERE, extents=((100, 8),))
-    assert "vgreduce vg DISK" in lvm.opens("pvremove -ff /dev/sdb", AskFlag.EXCLUSIVE).reason
+    reason = lvm.opens("pvremove -ff /dev/sdb", AskFlag.EXCLUSIVE).reason
+    assert "vgreduce vg DISK" in reason and "wipefs -a DISK" in reason
     del lvm.store.records[used.resource, OTHER.node]
     verdict = lvm.opens("pvremove -ff /dev/sdb", AskFlag.EXCLUSIVE)
     assert verdict.token and not verdict.shared and B in lvm.store.ours()
