@@ -53,7 +53,8 @@ def _remarks(group: Facts) -> Iterator[str]:
         for heir in filter(None, (text(mapping(lease, "handover"), "node") for lease in used)):
             yield f"{own} is being handed over to {heir}"
         if volume.get("lost") is True and used:
-            yield f"{_node(used[0])} uses {own}, which the group has lost: vgcfgrestore {name}, or end that use"
+            way = f"vgcfgrestore --file FILE {name}, or end that use"
+            yield f"{_node(used[0])} uses {own}, which the group has lost: {way}"
         elif nodes := ", ".join(texts(volume, "old_on")):
             remove = f"dmsetup remove {name.replace('-', '--')}-{own.replace('-', '--')}"
             yield f"on {nodes}: {remove if volume.get('lost') is True else f'lvchange --refresh {name}/{own}'}"

@@ -69,7 +69,7 @@ def _of_volume(request: Request, device: Device, lease: Lease) -> Words | None:
         if "/pvmove" in _name(lease):
             return f"{name} is being moved on {node} (pvmove)", f"when that has ended: lvchange --refresh {name}"
         said = f"{name} lies where {node} uses {_name(lease)}, which its group has lost"
-        return said, f"vgcfgrestore {name.partition('/')[0]}, or end that use"
+        return said, f"vgcfgrestore --file FILE {name.partition('/')[0]}, or end that use"
     if _POOL_PART.search(name):
         pool = _POOL_PART.sub("", name)
         return f"{pool} is active on {node}; a thin pool is for one node at a time", f"on {node}: lvchange -an {pool}"

@@ -104,9 +104,8 @@ class OldMaps:
                 used.update([_name(table)] if self._uses.permitted(dev) else [])
         used &= self.names  # for a moment it is so while LVM changes a volume here
         for name in sorted(used - self._told):
-            said = (
-                f"{name} is in use here, and its group has lost it: vgcfgrestore, or copy its data before the use ends"
-            )
+            way = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"
+            said = f"{name} is in use here, and its group has lost it: {way}"
             log.critical("%s", said)
             self._notice("alarm", said)
         self.names, self._told = frozenset(old), used

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from lab_court import entry, refuses
 from lab_node import ME, OTHER, SECOND, B, disk, run
 
 from enforcer.audit import record, tell
 from enforcer.audit.view import Record
+from enforcer.cli import group_table
 from enforcer.daemon.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.intent import Effect
@@ -18,8 +21,8 @@ from enforcer.storage import guests, sources
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
 from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.requests import callers, volume_changes
-from enforcer.workflow.volumes import groups
+from enforcer.workflow.requests import callers, volume_changes, volume_words
+from enforcer.workflow.volumes import groups, old_maps
 from enforcer.workflow.volumes.parts import VolumeParts
 
 FAR_DISK, FAR = DevNum(8, 64), ResourceId("wwn-0x5000c5000000fa00")
@@ -220,3 +223,8 @@ def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(l
     lvm.plug_third("imported")
     lvm.store.hold(inside(THIRD, "lv-farid"), extents=((100, 8),))
     assert lvm.opens("lvremove vg/far").token
+
+
+def test_no_message_advises_a_restore_without_its_file():
+    code = "".join(Path(each.__file__).read_text() for each in (volume_words, group_table, old_maps))
+    assert code.count("vgcfgrestore") == code.count("vgcfgrestore --file FILE {") == 3
