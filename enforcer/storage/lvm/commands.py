@@ -22,6 +22,8 @@ _COMMAND = re.compile(
 _NAME = re.compile(r"[\w+.-]+(/[\w+.-]+)?", re.ASCII)
 _BACKGROUND = ("(lvm2)", "(lv")  # become_daemon() of tools/toollib.c writes as much of this over the program as fits
 _VOLUME_OPTIONS = ("thinpool", "cachepool", "cachevol", "poolmetadata", "vdopool")
+_ON_VOLUMES = frozenset({"cache", "snapshot", "thin", "vdo", "virtualoriginsize", "virtualsize", *_VOLUME_OPTIONS})
+_ON_DISKS = re.compile(r"linear|striped|mirror|raid\w*")  # with these types, lvcreate builds on no other volume
 _MERGES = frozenset({"merge", "mergemirrors", "mergesnapshot", "mergethin"})
 # They take no sector from a volume. LVM itself does not let pvresize and vgreduce cut into one.
 _HARMLESS = frozenset(
@@ -157,8 +159,8 @@ def _before_disks(command: str, line: Line) -> tuple[str, ...]:
     given, arguments = line
     count = 1 if _MERGES.isdisjoint(given) else len(arguments)
     first = _names(arguments[:count])
-    if command == "lvcreate" and "snapshot" not in given and given.get("type") != "snapshot":
-        first = tuple(name for name in first if "/" in name)  # a single word is the group
+    if command == "lvcreate" and _ON_VOLUMES.isdisjoint(given) and _ON_DISKS.fullmatch(given.get("type", "linear")):
+        first = tuple(name for name in first if "/" in name)  # a single word is the group, also if a volume is so named
     others = (_name(word) for word in arguments[count:] if "/" in _name(word) or "/" not in word)  # not /dev/sda
     return (*first, *filter(None, others), *_names([given[each] for each in _VOLUME_OPTIONS if given.get(each)]))
 

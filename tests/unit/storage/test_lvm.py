@@ -190,6 +190,12 @@ ALL = " ".join(GROUP.volumes)
         ("lvcreate -V 1G --thinpool pool vg", "pool"),
         ("lvcreate -ky -K -ay --thin vg/pool -V 8M -n n", "pool"),
         ("lvcreate -sL1G x", "x"),
+        ("lvcreate --type writecache --cachevol '' x -L8M -n n vg", "x"),  # as /proc shows --cache-vol
+        ("lvcreate --thinpool '' pool -V1G -n t vg", "pool"),
+        ("lvcreate --type thin --thinpool vg/pool -n s x", "x pool"),
+        ("lvcreate -T -n vg/s x", "x"),
+        ("lvcreate -H -L8M -n vg/fast x", "x"),
+        ("lvcreate --type raid1 -L8M x", ""),  # in the group x
         ("lvcreate --snapshot --thinpool pool vg/x -n n -ky -an", "x pool"),
         ("lvconvert --type thin-pool --poolmetadata x vg/wide /dev/mapper/vg", "wide x"),
         ("lvconvert --thinp vg/x", "x"),
