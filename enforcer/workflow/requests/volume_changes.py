@@ -77,7 +77,7 @@ class VolumeChanges:
                 _touch(request, disk, await needs.whole_disks(need))
             return GO_ON
         if not need.known and not command.harmless() and command.name not in _REPAIRS:
-            return GO_ON  # nobody can tell its volumes, and the lease of the whole disk covers them all
+            return GO_ON  # no disk tells its volumes; the lease of the whole disk covers those that lie on this one
         verdict = await self._lease(request, disk, command, need)
         if takes_disk and verdict.effect is Effect.PERMIT:
             request.found, request.for_process = replace(request.found, device=disk), False

@@ -46,6 +46,14 @@ class _Disk:
     committed: tuple[Group, ...] = ()
 
 
+class _BadAreas(BadMetadata):
+    """A disk has a good label, and no good copy of the metadata."""
+
+    def __init__(self, trouble: str, uuid: str) -> None:
+        super().__init__(trouble)
+        self.uuid = uuid
+
+
 class Groups:
     """Reads in threads. A disk that is asked for and cannot be read raises OSError or BadMetadata."""
 
@@ -55,9 +63,16 @@ class Groups:
         self._searched: dict[frozenset[str], int] = {}  # UUIDs that were not found -> boot clock
         self._places: dict[str, set[ResourceId]] = {}  # by UUID, also of disks that are gone
 
-    async def on(self, asked: Collection[DevNum]) -> Seen:
-        """The group of these disks."""
-        read = {dev: await self._read(dev) for dev in asked}
+    async def on(self, asked: Collection[DevNum], *, label_is_enough: bool = False) -> Seen:
+        """The group of these disks. ``label_is_enough``: for one with damaged metadata, the other disks tell it."""
+        read = dict[DevNum, _Disk]()
+        for dev in asked:
+            try:
+                read[dev] = await self._read(dev)
+            except _BadAreas as bad:
+                if not label_is_enough:
+                    raise
+                read[dev] = _Disk(bad.uuid, {})
         own = {disk.uuid for disk in read.values()} - {""}
         for last in (False, True):
             wanted = self._members(own, read.values()) or self._members(own, self._last.values())
@@ -183,7 +198,7 @@ def _disk(read: Read, before: _Disk | None) -> _Disk:
         except (Damaged, BadMetadata) as error:
             trouble = str(error)
     if trouble and not committed:
-        raise BadMetadata(trouble)
+        raise _BadAreas(trouble, uuid)
     return _Disk(uuid, texts, tuple(committed))
 
 

@@ -54,8 +54,8 @@ class Needs:
         # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
         of_copy = command.name == "vgimportclone"
         asked = filter(None, named) if of_copy else ()
-        try:
-            seen = await self._groups.on(dict.fromkeys((disk.dev, *asked)))
+        try:  # pvck repairs one disk, and must do so beside the uses of its group
+            seen = await self._groups.on(dict.fromkeys((disk.dev, *asked)), label_is_enough=command.name != "pvck")
         except BadMetadata:
             seen = Seen((), {disk.dev: "?"})
         here = {uuid: self._resources(dev) for dev, uuid in seen.disks.items() if self._resources(dev)}

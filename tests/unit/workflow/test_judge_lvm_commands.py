@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from lab_court import entry, refuses
@@ -228,3 +229,28 @@ def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(l
 def test_no_message_advises_a_restore_without_its_file():
     code = "".join(Path(each.__file__).read_text() for each in (volume_words, group_table, old_maps))
     assert code.count("vgcfgrestore") == code.count("vgcfgrestore --file FILE {") == 3
+
+
+@pytest.mark.parametrize(
+    ("line", "works"),
+    [
+        ("lvremove vg/far", False),
+        ("vgcfgrestore vg", False),
+        ("lvremove vg/x", True),
+        ("vgck --updatemetadata vg", True),
+        ("pvck --repair -f text /dev/sdb", True),
+    ],
+)
+def test_the_other_disks_tell_the_group_of_a_damaged_one(lvm, monkeypatch, line, works):
+    def slots(*_area):
+        raise BadMetadata("damaged")
+
+    def read(_groups, dev, before):
+        return groups._disk(lambda *_: b"", None) if dev == SECOND else lvm._read(dev, before)
+
+    head = SimpleNamespace(HEAD_BYTES=0, Slot=int, volume_uuid=lambda _: "near", areas=lambda _: [()], slots=slots)
+    monkeypatch.setattr(groups, "label", head)
+    monkeypatch.setattr(groups.Groups, "_read_now", read)
+    lvm.plug()
+    lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert (lvm.opens(line).effect is Effect.PERMIT) is works
