@@ -67,6 +67,7 @@ class Refusals:
         told = at_ns is not None and boot_ns() - at_ns < TOLD_AGAIN_NS
         self.note(request, first if told else None)
         if told and first is not None:
-            return replace(first, told=True, stages_ns={})
+            refusal = request.refuse(first.source, first.reason, first.remedy)  # this disk may have another rule
+            return replace(refusal, blocking=first.blocking, veto=first.veto, told=True)
         why = "this command was refused before, so what it has read of the group may be out of date"
         return replace(request.refuse(Source.POLICY, why, "run it again"), told=told)

@@ -3,12 +3,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from lab_court import entry, refuses
-from lab_node import ME, OTHER, SECOND, B, disk, run
+from lab_node import ME, OTHER, SAN, SECOND, B, disk, run
 
 from enforcer.audit import record, tell
 from enforcer.audit.view import Record
@@ -18,6 +19,7 @@ from enforcer.kernel.abi import AskFlag
 from enforcer.model.intent import Effect
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
+from enforcer.policy.rules import RuleMode
 from enforcer.storage import guests, sources
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
@@ -254,3 +256,11 @@ def test_the_other_disks_tell_the_group_of_a_damaged_one(lvm, monkeypatch, line,
     lvm.plug()
     lvm.store.hold(FAR_THERE, extents=((100, 8),))
     assert (lvm.opens(line).effect is Effect.PERMIT) is works
+
+
+def test_a_repeated_refusal_follows_the_rule_of_its_own_disk(lvm):
+    lvm.store.hold(X_HERE, extents=((100, 8),))
+    first = lvm.opens("lvremove vg/x")
+    lvm.court.rules(replace(SAN, id="watch", mode=RuleMode.AUDIT))
+    again = lvm.opens("lvremove vg/x", AskFlag.REFUSED_BEFORE)
+    assert (again.effect, again.rule, again.blocking) == (Effect.WOULD_REFUSE, "watch", first.blocking)
