@@ -46,6 +46,7 @@ class _Targets:
     moving: bool = False  # all volumes that a pvmove is at work on
     backup: str = ""  # path: all volumes that are different in this file
     everything: bool = False
+    scope: Sequence[str] = ()  # paths: it works only on the groups of these disks
     doubt: str = ""  # the part of the line that is not understood
 
 
@@ -79,6 +80,10 @@ class Command:
     def emptied(self) -> list[str]:
         """The paths of the disks from which it takes all volumes."""
         return list(self._targets().disks)
+
+    def scope(self) -> list[str]:
+        """The paths of disks, if it leaves all groups alone that have none of them."""
+        return list(self._targets().scope)
 
     def backup(self) -> str:
         """The path of the file whose metadata it puts in the place of the group's, or ""."""
@@ -115,6 +120,9 @@ def _targets(command: str, line: Line) -> _Targets:
     grows = any(given.get(size, "").startswith("+") for size in ("size", "extents"))
     if command == "vgreduce" and given.keys() >= {"removemissing", "force"}:  # another node may still reach that disk
         raise NotUnderstood("--removemissing --force")
+    if command == "pvchange" and "uuid" in given:
+        scope = arguments if given.keys().isdisjoint({"all", "select"}) else ()
+        return _Targets(everything=True, scope=scope, doubt="pvchange -u")
     if command in _HARMLESS or (command == "lvresize" and grows):
         return _Targets()
     match command:
@@ -136,9 +144,9 @@ def _of_disks(command: str, line: Line) -> _Targets:
     given, arguments = line
     match command, list(arguments):
         case "pvmove", [_, *_] if given.get("name") and "abort" not in given:
-            return _Targets(_names([given["name"]]))
+            return _Targets(_names([given["name"]]), scope=[_without_extents(word) for word in arguments])
         case "pvmove", [source, *_] if "abort" not in given:
-            return _Targets(disks=(re.sub(r"(:[\d+-]*)+$", "", source),))  # without its ranges of extents
+            return _Targets(disks=(_without_extents(source),))
         case "pvmove", _:
             return _Targets(moving=True)
         case "vgsplit", [_, _] if given.get("name"):
@@ -152,6 +160,10 @@ def _of_disks(command: str, line: Line) -> _Targets:
         case "vgcfgrestore", _ if given.get("file"):
             return _Targets(backup=given["file"])
     raise NotUnderstood
+
+
+def _without_extents(disk: str) -> str:
+    return re.sub(r"(:[\d+-]*)+$", "", disk)
 
 
 def _before_disks(command: str, line: Line) -> tuple[str, ...]:

@@ -46,7 +46,7 @@ _WRITTEN = {
     "lvremove": f"{_CHANGE} f/force nohistory noudevsync",
     "lvrename": f"{_CHANGE} noudevsync",
     "lvresize": _GROW,
-    "pvchange": f"{_CHANGE} addtag= a/all x/allocatable= deltag= f/force metadataignore= S/select=",
+    "pvchange": f"{_CHANGE} addtag= a/all x/allocatable= deltag= f/force metadataignore= S/select= u/uuid",
     "pvmove": f"{_CHANGE} abort alloc= atomic b/background i/interval= n/name= noudevsync",
     "pvresize": f"{_CHANGE} setphysicalvolumesize=",
     "vgcfgrestore": "f/file= force M/metadatatype=",

@@ -49,7 +49,7 @@ class Needs:
 
     async def of(self, command: Command, disk: Device, tid: int) -> Need:
         """For task ``tid``, which runs the command and opens this disk."""
-        paths = command.emptied()
+        paths = command.emptied() or command.scope()
         named = await asyncio.to_thread(_resolved, tid, paths) if paths else []
         # The copy of a group has the UUIDs of its original. Only the command line tells which disks are meant.
         of_copy = command.name == "vgimportclone"
@@ -65,7 +65,8 @@ class Needs:
             return Need(f"the group on {disk.name}", str(disk.resources[0]), disks, labelled=bool(seen.disks[disk.dev]))
         group = seen.states[0]
         backup = await asyncio.to_thread(_backup, tid, command.backup()) if command.backup() else None
-        wanted = command.volumes(group, self._emptied(named, group, here), backup)
+        meant = await self._meant(named, group, here)
+        wanted = command.volumes(group, meant if command.emptied() else (), backup) if meant or not paths else []
         missing = {uuid: self._groups.places(uuid) for uuid in group.disks - here.keys()}
         return Need(
             group.name,
@@ -113,13 +114,18 @@ class Needs:
         known = self._devices.known.get(dev)
         return known.device.resources if known is not None else ()
 
-    def _emptied(self, named: list[DevNum | None], group: Group, here: Places) -> set[str]:
+    async def _meant(self, named: list[DevNum | None], group: Group, here: Places) -> set[str]:
         """The UUIDs that these devices may have. A path that leads nowhere here may mean any disk to LVM."""
         found = set[str]()
         for dev in named:
-            resources = self._resources(dev) if dev is not None else ()
+            known = self._devices.known.get(dev) if dev is not None else None
+            if known is None or known.device.problem:
+                return set(group.disks)
+            resources = known.device.resources
             same = {uuid for uuid, place in here.items() if place == resources}
-            found |= (same or group.disks - here.keys()) if resources else group.disks
+            if resources and not same:  # ``here`` may have a copy in its place
+                same = set(group.disks & {await self._groups.label_at(resources[0])})
+            found |= same or group.disks - here.keys()
         return found
 
 

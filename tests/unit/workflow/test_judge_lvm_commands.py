@@ -17,7 +17,7 @@ from enforcer.cli import group_table
 from enforcer.daemon.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.intent import Effect
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import guests, sources
@@ -264,3 +264,18 @@ def test_a_repeated_refusal_follows_the_rule_of_its_own_disk(lvm):
     lvm.court.rules(replace(SAN, id="watch", mode=RuleMode.AUDIT))
     again = lvm.opens("lvremove vg/x", AskFlag.REFUSED_BEFORE)
     assert (again.effect, again.rule, again.blocking) == (Effect.WOULD_REFUSE, "watch", first.blocking)
+
+
+@pytest.mark.parametrize("line", ["pvmove {}", "pvmove -n far {}:0-7", "pvchange -u {}"])
+def test_a_command_for_a_disk_of_another_group_needs_nothing_of_this_one(lvm, line):
+    loop = lvm.paths[b"/dev/loop3"] = DevNum(7, 3)
+    lvm.court.node.add(Device(loop, "loop3", (), ("loop3",)))
+    lvm.plug()
+    lvm.plug_third("away")
+    lvm.store.hold(FAR_THERE, extents=((100, 8),))
+    assert lvm.opens(line.format("/dev/loop3")).token
+    for path in ("/dev/sde", "/dev/sdf", "/dev/nowhere", "@tag"):
+        assert refuses(lvm.opens(line.format(path))), path
+    assert refuses(lvm.opens("pvchange -u -S pv_size>0 /dev/loop3")) and refuses(lvm.opens("pvchange -ua"))
+    del lvm.readable[FAR_DISK], lvm.readable[THIRD_DISK]
+    assert refuses(lvm.opens(line.format("/dev/loop3")))
