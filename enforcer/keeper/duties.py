@@ -110,7 +110,7 @@ class Keeper:
                             session.facts.ttl_s if session.facts else 0,
                         )
                     else:
-                        await session.renew(budget_s=store.renew_s)
+                        await session.renew(budget_s=max(store.renew_s, ttl_s / 4))  # etcd may be slow
                     told, ours = "", True
                     self._lifeline.until(session.last_pet_ns)
                     await self._until_next(session.deadline_ns, store.renew_s, session)

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 LOGIN_TRY_S = 2.0  # bcrypt on a busy member
+SLOW_S = 8.0  # a write on a slow disk may wait for two commits of the member, with two flushes each
 HOLD_OFF_S = 1.0
 MAX_SECRET = 4096  # bytes; a JWT is some hundreds
 
@@ -58,7 +59,7 @@ class EtcdAccess:
     def __init__(self, store: Store, node: str = "") -> None:
         """``node``: who asks, so that the nodes spread over the members. Raises BadConfiguration."""
         self._store = store
-        self._client = EtcdClient(store.endpoints, tls=_tls(store), node=node)
+        self._client = EtcdClient(store.endpoints, tls=_tls(store), node=node, slow_s=SLOW_S)
         self._token = ""
         self._open = False  # etcd wants no login
         self._logging_in = asyncio.Lock()

@@ -9,9 +9,9 @@ bytes are base64, int64 are strings, fields that are zero or false are left out.
 
 Five rules follow from how etcd fails:
 
-- A hung server keeps its TCP connections open, so each try has its own short time-out (0.7 s) and the next
-  try goes to the next endpoint, all within the budget of the call. A member that was cut off holds a request
-  for 7 s.
+- A hung server keeps its TCP connections open, and a member that was cut off holds a request for 7 s. So the next
+  member is asked after 0.7 s. The first one may only be slow, so its answer counts until the budget of the call is
+  over. A request that is sent only once is waited for while its member runs and keeps its leader.
 - A request whose answer was lost may have been carried out. ``retry=False`` sends at most once, so that a
   caller who writes can look before it writes again.
 - A member may be unable to serve anybody (``etcd/members.py``). The next one is asked at once, and if none is left, the
@@ -36,10 +36,13 @@ import binascii
 import contextlib
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from enforcer.cluster.etcd.http1 import Connection, Endpoint, SpeaksHttp2
 from enforcer.cluster.etcd.members import ONLY_GRPC, Unable, unable
+from enforcer.cluster.etcd.tries import Tries
 from enforcer.model.errors import BadConfiguration, EnforcerError, StoreUnavailable
 
 if TYPE_CHECKING:
@@ -52,6 +55,7 @@ HOME_S = 60.0  # after which the first member is tried again, by a request that 
 LOOK_S = 1.0  # at most, at the end of a budget, to find out why there was no answer
 SPARE_S = 1.0  # at most, of a budget, left to the caller: its own time-out must not come before our reason
 
+STATUS, VERSION = "/v3/maintenance/status", "/version"
 HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
 # HTTP statuses that no repetition cures, unless the member speaks of itself.
@@ -97,6 +101,20 @@ class _NoAnswer(Exception):
         return self
 
 
+@dataclass(slots=True)
+class _Call:
+    """One request and its tries. ``end``: on the loop's clock. ``term``: raft's, as known before the request."""
+
+    request: tuple[str, bytes, Mapping[str, str]]
+    retry: bool
+    per_try_s: float
+    end: float
+    term: int
+    tries: Tries[Json] = field(default_factory=Tries)
+    sent: bool = False  # by the latest try
+    last: _NoAnswer | None = None
+
+
 class EtcdCaller(Protocol):
     """Whatever calls etcd: the client below, or one that logs in first (``etcd/access.py``)."""
 
@@ -124,9 +142,15 @@ class EtcdClient:
         per_try_s: float = PER_TRY_S,
         tls: Tls | None = None,
         node: str = "",
+        slow_s: float = 0.0,
     ) -> None:
-        """``node``: whose order of the members it is; "" for the given one. Raises BadConfiguration."""
-        self._per_try_s, self._node = per_try_s, node
+        """``node``: whose order of the members it is; "" for the given one. Raises BadConfiguration.
+
+        ``slow_s``: by so much a call may overrun its budget while a member that runs and knows a leader has the
+        request. So a short budget finds a dead store soon, and still gets the answer of a slow one.
+        """
+        self._per_try_s, self._node, self._slow_s = per_try_s, node, slow_s
+        self._term = 0
         self._at, self._left_s = 0, 0.0  # index of the member in use; when the one before it was left
         self._idle: dict[Endpoint, list[Connection]] = {}
         self._epoch = 0
@@ -172,59 +196,88 @@ class EtcdClient:
         or gets through a TLS handshake it says so at once.
         """
         payload = json.dumps(body, separators=(",", ":")).encode("ascii")
-        clock = asyncio.get_running_loop().time
-        end = clock() + budget_s
         look_s, spare_s = min(LOOK_S, budget_s / 8), min(SPARE_S, budget_s / 8)
-        last: _NoAnswer | None = None
-        useless: set[Endpoint] = set()
-        per_try_s = per_try_s or self._per_try_s
+        end = asyncio.get_running_loop().time() + budget_s - look_s - spare_s
         request = "/v3" + path, payload, {**HEADERS, **(headers or {})}
-        goes_home = retry and self._at % len(self.endpoints) > 0 and clock() >= self._left_s + HOME_S
+        call = _Call(request, retry, per_try_s or self._per_try_s, end, self._term)
+        with contextlib.closing(call.tries):
+            answer = await self._in_turn(call)
+            if answer is not None:
+                return answer
+            asking = asyncio.ensure_future(self._why(str(call.last or "no time was left"), look_s))
+            try:
+                if self._slow_s and (late := await call.tries.outlast(partial(self._watch, call, look_s), self._slow_s)):
+                    return self._answered(*late)
+                why = await asking
+            finally:
+                asking.cancel()
+        hint = call.last.remedy if call.last is not None and call.last.remedy else "enforcer doctor"
+        raise StoreUnavailable(f"the lease store did not answer: {why}", hint=hint)
+
+    async def _in_turn(self, call: _Call) -> Json | None:
+        """Ask one member after the other, until the call's time is over. Raises EtcdRefused, StoreUnavailable."""
+        clock = asyncio.get_running_loop().time
+        useless: set[Endpoint] = set()
+        goes_home = call.retry and self._at % len(self.endpoints) > 0 and clock() >= self._left_s + HOME_S
         if goes_home:
             self._left_s = clock()  # nobody else tries it meanwhile: it may still hang
-        while (left := end - look_s - spare_s - clock()) > 0:
+        while (left := call.end - clock()) > 0:
             endpoint = self.endpoints[0 if goes_home else self._at % len(self.endpoints)]
             try:
-                answer = await self._ask(endpoint, request, min(per_try_s, left))
-                if goes_home:
-                    self._at = 0
-                return answer
+                member, answer = await self._try(endpoint, call)
+                return self._answered(member, answer) if goes_home or member is not endpoint else answer
             except _NoAnswer as error:
                 missing, goes_home = error, False
-            if last is None or not missing.late or left >= per_try_s:  # what is left at the end is too short to tell
-                last = missing
+            if call.last is None or not missing.late or left >= call.per_try_s:  # the last moment is too short to tell
+                call.last = missing
             if missing.lasts:
                 useless.add(endpoint)
             if useless.issuperset(self.endpoints):
                 raise EtcdUnusable(f"the lease store cannot be used: {missing}", hint=missing.remedy)
             if self.endpoints[self._at % len(self.endpoints)] is endpoint:
                 self._at, self._left_s = self._at + 1, clock()
-            if missing.perhaps_done and not retry:
+            if missing.perhaps_done and not call.retry:
                 break
+            if not call.retry:
+                call.tries.close()  # it has not sent its request, and must not send it later
             await asyncio.sleep(min(PAUSE_S, max(0.0, left)))
-        why = await self._why(str(last or "no time was left"), look_s)
-        hint = last.remedy if last is not None and last.remedy else "enforcer doctor"
-        raise StoreUnavailable(f"the lease store did not answer: {why}", hint=hint)
+        return None
 
-    async def _ask(self, endpoint: Endpoint, request: tuple[str, bytes, Mapping[str, str]], within_s: float) -> Json:
+    def _answered(self, member: Endpoint, answer: Json) -> Json:
+        """Stay with the member that has answered."""
+        if member in self.endpoints:
+            self._at = self.endpoints.index(member)
+        return answer
+
+    async def _try(self, endpoint: Endpoint, call: _Call) -> tuple[Endpoint, Json]:
+        """Give one member its time. A member that was asked before may answer meanwhile. Raises as ``_ask`` does."""
+        clock = asyncio.get_running_loop().time
+        began, call.sent = clock(), False
+        answer = await call.tries.next(endpoint, self._ask(endpoint, call), min(call.per_try_s, call.end - began))
+        if answer is None and call.sent and not call.retry:  # no other member can have this request
+            answer = await call.tries.outlast(partial(self._watch, call, call.per_try_s), call.end - clock())
+        if answer is None:
+            late = f"no answer within {clock() - began:.1f} s"
+            raise _NoAnswer(late, perhaps_done=call.sent, late=True).of(endpoint)
+        return answer
+
+    async def _ask(self, endpoint: Endpoint, call: _Call) -> Json:
         """Ask one member once. Raises EtcdRefused, _NoAnswer; StoreUnavailable if our own certificates are unfit."""
         connection: Connection | None = None
         understood = False
         try:
-            async with asyncio.timeout(within_s):
-                connection = await self._connect(endpoint)
-                status, raw = await connection.post(*request)
+            connection = await self._connect(endpoint)
+            call.sent = True
+            status, raw = await connection.post(*call.request)
             answer = _parse(raw, status)
             understood = True
+            self._term = _number(answer.get("header"), "raft_term") or self._term
             return answer
         except EtcdRefused:
             understood = True
             raise
         except _NoAnswer as error:
             raise error.of(endpoint) from None
-        except TimeoutError:
-            late = f"no answer within {within_s:.1f} s"
-            raise _NoAnswer(late, perhaps_done=connection is not None, late=True).of(endpoint) from None
         except SpeaksHttp2:
             raise _NoAnswer.by(ONLY_GRPC).of(endpoint) from None
         except (OSError, EOFError, ValueError, RecursionError) as error:
@@ -240,10 +293,23 @@ class EtcdClient:
             elif connection is not None:
                 connection.abort()
 
+    async def _watch(self, call: _Call, within_s: float, endpoint: Endpoint) -> None:
+        """Return when a member is dead or has lost its leader. A request that it passed to that leader is lost.
+
+        Its status waits while it commits to a slow disk (batchTxBuffered.commit, mvcc/backend). ``/version`` does not.
+        """
+        while True:
+            status, runs = await asyncio.gather(*(self._probe(endpoint, path, within_s) for path in (STATUS, VERSION)))
+            if status is None and runs is None:
+                return
+            if status and (not _knows_leader(status) or 0 < call.term < _number(status, "raftTerm")):
+                return
+            await asyncio.sleep(call.per_try_s / 2)
+
     async def _why(self, trouble: str, within_s: float) -> str:
         """The reason for a silence, from what each member says of itself; ``trouble`` is that of the last try."""
-        known = await asyncio.gather(*(self._knows_leader(endpoint, within_s) for endpoint in self.endpoints))
-        answering = [knows for knows in known if knows is not None]
+        known = await asyncio.gather(*(self._probe(endpoint, STATUS, within_s) for endpoint in self.endpoints))
+        answering = [_knows_leader(status) for status in known if status is not None]
         if not answering:
             return f"it is out of reach ({len(known)} tried, the last one: {trouble})"
         if any(answering):
@@ -251,20 +317,16 @@ class EtcdClient:
         verb = "answers and knows" if len(answering) == 1 else "answer and know"
         return f"it has no quorum now ({len(answering)} of {len(known)} members {verb} no leader)"
 
-    async def _knows_leader(self, endpoint: Endpoint, within_s: float) -> bool | None:
-        """Whether a member knows a leader; True as well if it will not say, None if it does not answer.
-
-        ``leader`` is left out of the answer if it is zero, raft's word for none (StatusResponse, rpc.proto). The
-        member answers for itself, so this takes a millisecond even without a quorum.
-        """
+    async def _probe(self, endpoint: Endpoint, path: str, within_s: float) -> Json | None:
+        """Ask a member about itself, which needs no quorum. Empty if it will not say, None if it does not answer."""
         connection: Connection | None = None
         try:
             async with asyncio.timeout(within_s):
                 connection = await self._connect(endpoint)
-                status, raw = await connection.post("/v3/maintenance/status", b"{}", HEADERS)
-            return _parse(raw, status).get("leader", "0") not in ("0", 0)
+                status, raw = await connection.post(path, b"{}", HEADERS)
+            return {"leader": "0", **_parse(raw, status)}  # raft's word for none is left out of the answer
         except (EtcdRefused, _NoAnswer):
-            return True
+            return {}
         except (TimeoutError, OSError, EOFError, ValueError, RecursionError, StoreUnavailable):
             return None
         finally:
@@ -303,6 +365,16 @@ def in_order_of(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
         number, at = divmod(number, len(left))
         order.append(left.pop(at))
     return (*order, *left)
+
+
+def _knows_leader(status: Json) -> bool:
+    """Read a member's status (StatusResponse, rpc.proto). True as well if it will not say."""
+    return status.get("leader") not in ("0", 0)
+
+
+def _number(container: object, name: str) -> int:
+    text = container.get(name) if isinstance(container, dict) else None
+    return int(text) if isinstance(text, str) and text.isdecimal() and len(text) <= 20 else 0
 
 
 def _parse(raw: bytes, status: int) -> Json:

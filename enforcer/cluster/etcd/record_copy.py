@@ -22,7 +22,7 @@ No answer is too large, however many nodes there are: all is read in pages.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from enforcer.cluster.etcd.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, Page, count, get_as_of, get_written
 from enforcer.cluster.etcd.client import EtcdRefused
@@ -81,7 +81,7 @@ class RecordCopy:
     async def _brought_up_to_date(self, known: Records, budget_s: float) -> Records:
         if known.newest is not None:
             look = await self._etcd.read([get_as_of(known.newest.key, known.revision)], budget_s=budget_s)
-            if look.ranges[0] != (replace(known.newest, value=b""),):
+            if [*map(_version, look.ranges[0])] != [_version(known.newest)]:
                 known = Records()  # this etcd has another past
             elif look.revision == known.revision:
                 return known
@@ -156,6 +156,11 @@ class _Change:
 def _parts(run: Sequence[str]) -> list[Sequence[str]]:
     size = -(-len(run) // PARTS)
     return [run[at : at + size] for at in range(0, len(run), size)]
+
+
+def _version(pair: KeyValue) -> tuple[int, int]:
+    """The part of a pair that every etcd tells in answers to ``keys_only``: 3.7 leaves ``lease`` out."""
+    return pair.create_revision, pair.mod_revision
 
 
 def _written(pair: KeyValue) -> int:

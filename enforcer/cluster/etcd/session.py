@@ -35,6 +35,7 @@ from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
 
 CALL_S = 3.0  # budget of one call that no caller limits
+OPEN_S = 10.0  # of a write that opens a session: nobody waits for it, and the disk of etcd may be slow
 POLL_S = 0.2  # while an old session runs out
 
 
@@ -159,7 +160,7 @@ class EtcdSession:
     async def _create(self) -> bool:
         node, boot_id = self.holder.node, self.holder.boot_id
         t0 = boot_ns()
-        lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=CALL_S)
+        lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
         try:
             answer = await self._etcd.write(
                 [
@@ -167,7 +168,7 @@ class EtcdSession:
                     if_created_at(self._layout.fence(node, boot_id), 0),
                 ],
                 [put(self._layout.node(node), write_node(self.holder), lease=lease)],
-                budget_s=CALL_S,
+                budget_s=max(CALL_S, OPEN_S),
             )
         except StoreUnavailable:
             return False  # perhaps it was written: the next look tells
