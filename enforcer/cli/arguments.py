@@ -193,6 +193,15 @@ def _lease(parser: Parser) -> None:
         verb.add_argument("--json", action="store_true", help="one object")
 
 
+def _node(parser: Parser) -> None:
+    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    listing = verbs.add_parser("list", help="show every node that the lease store knows")
+    retire = verbs.add_parser("retire", help="make the lease store forget a node that is gone for good")
+    retire.add_argument("name", metavar="NAME", help="a node without a session, whose leases are gone or fenced")
+    for verb in (listing, retire):
+        verb.add_argument("--json", action="store_true", help="one object")
+
+
 def _sanlock(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     init = verbs.add_parser("init", help=_SANLOCK, description=f"{_SANLOCK}. Once, on one node; sanlock must run.")
@@ -323,6 +332,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         "enforcer lease run --wait 60 nightly-backup -- /usr/local/bin/backup --all",
         _lease,
     ),
+    "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "write, check, try out, show or reload the policy files",

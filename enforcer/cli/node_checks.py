@@ -13,6 +13,7 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.audit.loose import mapping, text
 from enforcer.cli.client import Client
+from enforcer.cluster.machine import hardware_identity
 from enforcer.install import layout
 from enforcer.install.node import on_own_filesystem
 from enforcer.model.errors import EnforcerError, NotRunning
@@ -43,7 +44,24 @@ def check(config: Path | None, client: Client) -> list[Check]:
     if chosen.store.ca:
         found.append(_tried("certificates", lambda: _certificates(chosen.store), "enforcer config check"))
     found.append(_tried("lease store", lambda: _store(chosen, client), "see [store] in enforcer.toml(5)"))
+    if chosen.store.kind is not StoreKind.SQLITE:
+        found.append(machine_identity())
     return [*found, *_start_order(chosen)]
+
+
+def machine_identity(root: Path = Path("/")) -> Check:
+    """A machine without an identity works, so the check passes. Its remedy makes it a warning."""
+    try:
+        if identity := hardware_identity(root):
+            return Check("machine identity", True, f"{identity}: a new boot frees the leases of the one before")
+    except PermissionError:
+        return Check("machine identity", True, "only root can read it")
+    return Check(
+        "machine identity",
+        True,
+        "missing or a placeholder: after a crash, a reboot does not free this node's leases",
+        "give the machine a UUID of its own in the firmware or the hypervisor, or set up fencing",
+    )
 
 
 def _start_order(chosen: Settings) -> list[Check]:

@@ -8,7 +8,7 @@ property of theirs can be tested by generating histories.
 Two holders exclude each other if they are different boots of nodes (a session more or less on the same boot
 is the same kernel), their resources meet, and their modes are not compatible. Only a holder that is *proven
 silent* can be taken over: a fencing fact about its very boot id, the same machine back under another boot
-id, or a session that has been gone for long enough while the lease bears a self-fencing guarantee. The first
+id with proof of that, or a session that has been gone for long enough while the lease bears a self-fencing guarantee. The first
 two can never become untrue again, so it does no harm that they were read a moment before the write. The third
 can: the node may come back and prolong its deadline while its table still says live. So the write that takes
 over by time must compare that the session is still gone, and it leaves a fencing fact behind
@@ -69,12 +69,20 @@ class Witness:
             return Liveness.FENCED
         if (holder.node, holder.boot_id) in self.silenced and guarantee in SELF_FENCING:
             return Liveness.FENCED
-        if present is None and (holder.node, holder.boot_id) in self.gone:
+        if present is not None and present.follows(holder.boot_id):
+            return Liveness.REBOOTED
+        if (holder.node, holder.boot_id) in self.gone:
             if guarantee in SELF_FENCING:
                 return Liveness.SILENT
-            if guarantee is Guarantee.RESERVATION:
+            # A clone may have the holder's initiator name too, and then the storage cannot tell the two apart.
+            if guarantee is Guarantee.RESERVATION and present is None:
                 return Liveness.PREEMPTIBLE
-        return Liveness.STRANDED if present is None else Liveness.REBOOTED
+        return Liveness.STRANDED
+
+    def held(self, lease: Lease) -> HeldLease:
+        """The lease with all that is known of its holder."""
+        liveness, present = self.liveness(lease.holder, lease.guarantee), self.present.get(lease.holder.node)
+        return HeldLease(lease, liveness, present.boot_id if present and liveness is Liveness.STRANDED else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,9 +104,10 @@ class Absences:
 
         Who was not looked for as long as a session lasts may have been back.
         """
-        since = {who: ns for who, ns in self.since_ns.items() if who[0] not in present}
+        live = {(name, holder.boot_id) for name, holder in present.items()}
+        since = {who: ns for who, ns in self.since_ns.items() if who not in live}
         asked = {who: ns for who, ns in self.asked_ns.items() if who in since}
-        for who in {(h.node, h.boot_id) for h in holders if h.node not in present}:
+        for who in {(h.node, h.boot_id) for h in holders} - live:
             if self.lasts_ns is not None and now_ns - asked.get(who, now_ns) >= self.lasts_ns:
                 since[who] = now_ns
             since.setdefault(who, now_ns)
@@ -166,7 +175,7 @@ class Ruling:
 
     @property
     def absent(self) -> frozenset[str]:
-        """Nodes of which the write must compare that they have no session: who is taken over because it has none."""
+        """Nodes of which the write must compare that they got no session: who is taken over because it has none."""
         why = (Liveness.SILENT, Liveness.PREEMPTIBLE)
         return frozenset(h.lease.holder.node for h in self.taken_over if h.liveness in why)
 
@@ -249,8 +258,19 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
         return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking)
     first = blocking[0].lease
     reason = f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but not proven silent"
+    reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
     return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking, "; ".join(commands))
+
+
+def why_unproven(held: HeldLease) -> str:
+    """Say what is unusual about a stranded lease; "" if its node is simply gone."""
+    if held.namesake:
+        return (
+            f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
+            "machine: two machines may have one name"
+        )
+    return ""
 
 
 def fence_command(holder: Holder) -> str:

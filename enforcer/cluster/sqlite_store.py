@@ -22,11 +22,13 @@ import sqlite3
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
 
 from enforcer.cluster import terms
 from enforcer.cluster.claims import Witness, check_fence, judge, refusal
+from enforcer.cluster.retiring import check_retire
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
     Claim,
@@ -104,7 +106,8 @@ class SqliteStore:
     ) -> None:
         self.ttl_s: float | None = None
         self.gone_after_s = 0.0  # nobody renews here
-        self.holder = holder
+        # Another machine never writes to this file, so every earlier boot in it is over here.
+        self.holder = replace(holder, after=None)
         self.path = path
         self._multi_attached = multi_attached
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
@@ -191,14 +194,14 @@ class SqliteStore:
         return await self._read(work)
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        def work(db: sqlite3.Connection) -> tuple[NodeRecord, ...]:
-            rows = db.execute("select node, boot_id, session, policy, luns from node order by node").fetchall()
-            return tuple(
-                NodeRecord(Holder(node, boot, session), policy, tuple(json.loads(luns)), boot == self.holder.boot_id)
-                for node, boot, session, policy, luns in rows
-            )
+        return await self._read(self._nodes)
 
-        return await self._read(work)
+    def _nodes(self, db: sqlite3.Connection) -> tuple[NodeRecord, ...]:
+        rows = db.execute("select node, boot_id, session, policy, luns from node order by node").fetchall()
+        return tuple(
+            NodeRecord(Holder(node, boot, session), policy, tuple(json.loads(luns)), boot == self.holder.boot_id)
+            for node, boot, session, policy, luns in rows
+        )
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         values = (policy_digest, json.dumps(sorted(luns)), self.holder.node)
@@ -210,6 +213,16 @@ class SqliteStore:
             check_fence(self._witness(db), holders, self.holder, node, boot_id, force=force)
             db.execute("insert or ignore into fenced values (?, ?, ?, datetime())", (node, boot_id, by))
             db.execute("delete from node where node = ? and boot_id = ?", (node, boot_id))
+
+        await self._write(work)
+
+    async def retire(self, node: str) -> None:
+        """See Retires."""
+
+        def work(db: sqlite3.Connection) -> None:
+            for lease in check_retire(node, self.holder, self._nodes(db), self._held(db)):
+                _delete(db, lease)
+            db.execute("delete from node where node = ?", (node,))
 
         await self._write(work)
 

@@ -93,7 +93,7 @@ class LeaseStore(Protocol):
         """
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
-        """Remove and return this node's leases of earlier boots: that kernel is gone, it writes no more.
+        """Remove and return this node's leases of the boots that it follows (``Holder.after``): that kernel is gone.
 
         Raises StoreUnavailable, LeaseLost.
         """

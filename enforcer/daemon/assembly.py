@@ -25,6 +25,7 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.cluster.identity import holder, node_name
+from enforcer.cluster.machine import Machine
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon import lock, status
@@ -33,6 +34,7 @@ from enforcer.daemon.cluster_mounts import ClusterMounts
 from enforcer.daemon.control import Control, Verb, group_id
 from enforcer.daemon.covered_uses import CoveredUses
 from enforcer.daemon.disk_naming import DiskNaming
+from enforcer.daemon.former_names import FormerNames
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.hotplug import Hotplug
 from enforcer.daemon.layers_verb import LayersVerb
@@ -45,6 +47,7 @@ from enforcer.daemon.multipathd import Multipathd
 from enforcer.daemon.neighbours import Neighbours, recall
 from enforcer.daemon.news import News, to_all
 from enforcer.daemon.node_news import NodeNews
+from enforcer.daemon.node_verbs import NodeVerbs
 from enforcer.daemon.own_devices import OwnDevices
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.policies import tell_fstypes
@@ -60,7 +63,6 @@ from enforcer.daemon.verbs import FenceVerbs, Status, Who
 from enforcer.daemon.volumes import Volumes
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
-from enforcer.model.lease import Holder
 from enforcer.settings import Paths, Settings, StoreKind
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.given_names import find_names
@@ -133,13 +135,16 @@ class _Base:
     def __init__(
         self,
         settings: Settings,
-        me: Holder,
+        machine: Machine,
         policy: CurrentPolicy,
         store: LeaseStore,
         recorder: Recorder,
         disks: DiskAccess,
     ) -> None:
+        me = machine.holder
         self.settings, self.me, self.policy = settings, me, policy
+        self.former = FormerNames(machine.former_names, me, store, recorder.notice)
+        self.nodes = NodeVerbs(me, store, recorder.notice)
         self.store, self.recorder, self.disks = store, recorder, disks
         self.store_state, self.news = StoreState(), News(me.node)
         self.lease_news = LeaseNews(self.news)
@@ -251,13 +256,15 @@ def _make_fences(base: _Base, view: ClusterView, stack: AsyncExitStack) -> Fence
 
 def _make_base(start: Start, configuration: Configuration, guarantees: Guarantees, stack: AsyncExitStack) -> _Base:
     settings = start.settings
-    me = holder(node_name(settings.node.name), Path(settings.paths.run_dir))
-    policy = CurrentPolicy(configuration.first_policy)
+    named = holder(node_name(settings.node.name), Path(settings.paths.run_dir))
+    machine = Machine(named, Path(settings.paths.state_dir), start.root)
+    me, policy = machine.holder, CurrentPolicy(configuration.first_policy)
     store = make_store(settings, me, configuration.access, guarantees)
     _make_directories(settings.paths)
+    machine.remember()  # before this boot has any lease
     recorder = stack.enter_context(recording(settings, me, pinned=start.pinned))
     disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
-    return _Base(settings, me, policy, store, recorder, disks)
+    return _Base(settings, machine, policy, store, recorder, disks)
 
 
 def _make_names(base: _Base, leasing: _Leasing, in_the_way: InTheWay, guarantees: Guarantees) -> NamedLeases:
@@ -273,8 +280,8 @@ def _make_names(base: _Base, leasing: _Leasing, in_the_way: InTheWay, guarantees
 def _make_control(base: _Base, reading: Mapping[str, Verb], acting: Mapping[str, Verb], lease: LeaseVerbs) -> Control:
     control = Control(
         Path(base.settings.paths.run_dir) / "control.sock",
-        reading={**reading, "lease-list": lease.list},
-        acting={**acting, "lease-release": lease.release},
+        reading={**reading, "lease-list": lease.list, "node-list": base.nodes.list},
+        acting={**acting, "lease-release": lease.release, "node-retire": base.nodes.retire},
         audit=base.recorder.log,
         group=group_id(base.settings.daemon.group),
         news=base.news,
@@ -415,6 +422,6 @@ def _make_reconciler(
     )
     reconciler = Reconciler(devices, leasing.leases, neighbours, leasing.uncounted, covered, base.store_state)
     neighbours.old_maps = lambda: leasing.volumes.old_maps.names
-    neighbours.kept = leasing.leases.kept
-    reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear]
+    neighbours.kept, neighbours.former = leasing.leases.kept, base.former
+    reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear, base.nodes.hear]
     return reconciler

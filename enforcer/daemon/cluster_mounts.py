@@ -102,7 +102,7 @@ class ClusterMounts:
 
 
 def _by_leases(holder: Holder, leases: Sequence[HeldLease]) -> tuple[GuardedMount, ...]:
-    ours = (held.lease for held in leases if held.lease.holder.node == holder.node)
+    ours = (held.lease for held in leases if held.lease.holder.node == holder.node and not held.namesake)
     return tuple(_by_lease(lease) for lease in ours if lease.facts.get("kind") == UseKind.MOUNT)
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look
+from enforcer.daemon.former_names import FormerNames
 from enforcer.model.disk_facts import Published, read
 from enforcer.model.lease import HeldLease, Liveness, NodeRecord
 from enforcer.model.resource import ResourceId
@@ -51,6 +52,7 @@ class Neighbours:
         self._to_remember = False
         self.old_maps: Callable[[], frozenset[str]] = frozenset  # of logical volumes, for people on other nodes
         self.kept: KeptLeases | None = None  # the same
+        self.former: FormerNames | None = None
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -74,13 +76,15 @@ class Neighbours:
     async def learn(self, now: Telling) -> bool:
         """What the others see. True if that has changed. Raises StoreUnavailable."""
         mine, nodes = await asyncio.to_thread(self._devices.published), await now.nodes()
-        records = [each for each in nodes if each.holder.node != self._here]
+        records: Sequence[NodeRecord] = [each for each in nodes if each.holder.node != self._here]
+        if self.former is not None:
+            records = await self.former.others(records, now)
         leases: tuple[HeldLease, ...] = ()
         older = any(not lun.startswith(VIRTIO) for lun in mine.former)
         if older or not all(record.live for record in records):
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
             leases = await now.leases()
-        heard = (mine, nodes, leases)
+        heard = (mine, records, leases)
         if heard == self._heard:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from enforcer.cluster import terms
 from enforcer.cluster.board import DoubleUse
+from enforcer.cluster.claims import why_unproven
 from enforcer.cluster.identity import read_tiers
 from enforcer.kernel.abi import GuardState
 from enforcer.kernel.tables import Tables
@@ -40,6 +41,7 @@ def lease(held: HeldLease) -> dict[str, object]:
         "facts": {for_terminal(k): for_terminal(v) for k, v in own.facts.items()},
         "holder": {"node": own.holder.node, "boot_id": own.holder.boot_id, "session": own.holder.session},
         **terms.written(own),
+        **({"doubt": doubt} if (doubt := why_unproven(held)) else {}),
     }
 
 
@@ -115,10 +117,11 @@ def disagreements(
     nodes: Iterable[NodeRecord],
     held: Iterable[tuple[Lease, Hold]],
     me: str,
+    boot_id: str = "",
 ) -> list[str]:
     """Where store, daemon and nodes tell different stories; ``layers.compare`` knows about each device."""
     said: list[str] = []
-    mine_stored = (h.lease for h in stored if h.lease.holder.node == me)
+    mine_stored = (h.lease for h in stored if h.lease.holder.node == me and boot_id in ("", h.lease.holder.boot_id))
     tokens = {lease.resource: lease.token for lease in mine_stored if not is_name(lease.resource.lun)}
     mine = {kept.resource: kept.token for kept, _ in held}
     for resource, token in tokens.items():

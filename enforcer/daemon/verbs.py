@@ -51,7 +51,7 @@ class Who:
         try:
             stored, nodes = await self._store.leases(), await self._store.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
-            said = report.disagreements(stored, nodes, own.leases.held(), self._me.node)
+            said = report.disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)
             said += report.conflicts(self._conflicts.known)
             said += own.devices.others.disagreements
             said += [*report.kept(stored, own.leases.kept), *own.leases.paths.warnings()]

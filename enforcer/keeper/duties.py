@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from enforcer import settings
 from enforcer.cluster.identity import holder, node_name, promise_nothing, write_session
+from enforcer.cluster.machine import Machine
 from enforcer.keeper.progress import Progress
 from enforcer.keeper.revoker import end_if_hung
 from enforcer.keeper.watchdog_hold import Lifeline
@@ -20,7 +21,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
 from enforcer.lost.files import write_deadline
 from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.settings import Settings, StoreKind
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ class Keeper:
     def __init__(self, chosen: Settings) -> None:
         self._settings = chosen
         self._run_dir, self._pins = Path(chosen.paths.run_dir), Path(chosen.paths.bpffs)
-        self._holder = holder(node_name(chosen.node.name), self._run_dir)
+        self._holder = Machine(holder(node_name(chosen.node.name), self._run_dir), Path(chosen.paths.state_dir)).holder
         self._progress = Progress(self._run_dir, chosen.keeper.restart, chosen.keeper.progress_timeout_s)
         self._tables: Tables | None = None
         self._pinned_as = 0
@@ -117,6 +118,10 @@ class Keeper:
                     continue
                 except LeaseLost as lost:
                     told, ours = self._tell(told, f"the session is lost: {lost}"), True
+                except BadConfiguration as namesake:
+                    if not ours:
+                        raise
+                    told = self._tell(told, f"the session is lost: {namesake}")  # it returns when the other one stops
                 except (StoreUnavailable, EtcdRefused) as error:
                     told = self._tell(told, f"not renewed: {error}")
                 # the last deadline stays: it passes by itself, and until then what is live may go on

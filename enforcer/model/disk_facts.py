@@ -15,6 +15,7 @@ entry                             means
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
 ``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
+``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
 ================================  ====================================================================================
 
 A node with very many LUNs describes only some of them: the records of all nodes must fit into a megabyte, which is the
@@ -25,6 +26,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+
+from enforcer.model.lease import Holder
 
 NAMING = 2  # goes up whenever a disk may get another name than before
 MOST_BYTES = 8192  # of descriptions, from one node
@@ -80,6 +83,11 @@ class Published:
             if left < 0:
                 return
             yield entry
+
+
+def retired_entry(holder: Holder) -> str:
+    """The entry that calls a node retired."""
+    return f"{_DISK}retired:{holder.session}:{holder.boot_id}:{holder.node}"
 
 
 def _one_line(why: str) -> str:

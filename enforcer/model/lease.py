@@ -40,6 +40,12 @@ class Holder:
     node: str
     boot_id: str
     session: str
+    # The earlier boots that it proves to be over (``cluster/machine.py``). None: its program vouches for all of them.
+    after: tuple[str, ...] | None = field(default=None, compare=False, repr=False)
+
+    def follows(self, boot_id: str) -> bool:
+        """True if that boot ran on the same machine before this one."""
+        return boot_id != self.boot_id and (self.after is None or boot_id in self.after)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +94,7 @@ class Liveness(StrEnum):
     SILENT = "silent"  # liveness gone for longer than the self-fencing guarantee of this lease takes
     PREEMPTIBLE = "preemptible"  # liveness gone, and the storage can be told to take no more writes of it
     FENCED = "fenced"  # a fencing fact about this very boot id exists
-    REBOOTED = "rebooted"  # the same machine is back under another boot id
+    REBOOTED = "rebooted"  # the same machine is back under another boot id, and has proven that
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +103,7 @@ class HeldLease:
 
     lease: Lease
     liveness: Liveness
+    namesake: str = ""  # of a stranded lease: the boot id under which a machine has the holder's name now
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ file system; nothing is installed in them.
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import json
 import os
@@ -25,11 +26,12 @@ from tools.lab.images import CHECKOUT as CHECKOUT
 from tools.lab.images import digest
 from tools.lab.lab import Lab
 from tools.lab.saved import WHOLE, SavedState, StateError, alone
-from tools.lab.vm import CommandFailed, LostVM, Node, Spawned
+from tools.lab.vm import CommandFailed, GuestError, LostVM, Node, Spawned
 
 WWN = 0x5000C50015EA71AC
 NAME = f"wwn-0x{WWN:016x}"
 HOSTILE_SERIAL = "OWN\x1b[2J\n\"',\u202e"  # what a disk may say of itself; a serial has at most 36 bytes in QEMU
+BOOTS = "/var/lib/enforcer/boots.json"
 EXPORT = "export"  # mount tag of a directory of the host that every node can mount: 9p, a source without a device
 
 PATIENCE = 'wait    = "12s"\n'  # of the rule that lets callers wait for the xfs LUN
@@ -128,6 +130,7 @@ class Cluster:
         self.store, self.policy, self.ttl_s = store, policy, ttl_s
         self._save = save
         self._state: SavedState | None = None
+        self._boots: dict[str, bytes] = {}  # by node: a guest's files end with its boot, but these must not
         everything = [*self._disks(), *disks]
         self.lab = Lab(
             kernel, nodes, everything, workdir, etcd=members if store == "etcd" else 0, peer_network=nodes > 1, say=say
@@ -242,6 +245,7 @@ class Cluster:
         """
         self.switch_off()
         self.lab.clear()
+        self._boots.clear()
         if self._state is not None:
             self._go_on(self._state)
         else:
@@ -260,6 +264,8 @@ class Cluster:
         settings = SETTINGS.format(name=name, kind=self.store, endpoints=endpoints, ttl_s=self.ttl_s)
         node.put("/etc/enforcer/enforcer.toml", settings + (self.lost if self.store == "etcd" else ""), 0o644)
         node.put("/run/policy.d/10-san.toml", self.policy, 0o644)
+        if node.name in self._boots:
+            node.put(BOOTS, self._boots[node.name], 0o600)
         for program, part, nice in (("enforcerd", "daemon", 0), ("keeper", "keeper", -10), ("revoker", "revoker", -15)):
             node.put(  # nice as in their units
                 f"/run/start-{program}",
@@ -293,6 +299,8 @@ class Cluster:
         while not limit.over():
             status = self.ask(node, "status")
             if status and status.get("enforcing") and status["store"]["reachable"]:
+                with contextlib.suppress(GuestError):  # an older version writes none
+                    self._boots[node.name] = node.get(BOOTS)
                 return time.monotonic() - began
             if not status and daemon is not None and not daemon.runs_after(0):
                 break

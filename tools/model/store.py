@@ -43,7 +43,8 @@ def told(message: Message) -> str:
 def noted(node: Node, world: World, n: int) -> Node:
     """Every read tells who has no session."""
     other, record = 1 - n, world.store.records[1 - n]
-    present = {NAMES[other]: holder(other, 0)} if world.store.sessions[other] is not None else {}
+    session = world.store.sessions[other]
+    present = {NAMES[other]: Holder(NAMES[other], str(session.boot), "")} if session is not None else {}
     known = Absences({(NAMES[other], str(boot)): -age for boot, age in node.absent})
     holders = [Holder(NAMES[other], str(record.boot), "")] if record is not None else []
     after = known.noted(present, holders, 0).since_ns

@@ -30,15 +30,19 @@ def run(options: Namespace, output: Output) -> int:
         from enforcer.cli import render
 
         rows = [("ok" if item.ok else "MISSING", item.name, item.sentence) for item in found]
-        rows += [("ok" if each.ok else "WRONG", each.name, each.sentence) for each in checks]
-        styles = {"ok": "green", "WRONG": "bold red", "MISSING": "bold red"}
+        rows += [(_verdict(each), each.name, each.sentence) for each in checks]
+        styles = {"ok": "green", "WARNING": "yellow", "WRONG": "bold red", "MISSING": "bold red"}
         output.draw(render.plain_table(("", "prerequisite", "what was found"), rows, styles))
         for item in found:
             if not item.ok and item.remedy:
                 output.draw(render.cell(f"! {item.name}: {item.remedy}", "bold yellow"))
-        output.draw(*(render.cell(f"! {each.name}: {each.remedy}", "bold yellow") for each in wrong))
+        output.draw(*(render.cell(f"! {each.name}: {each.remedy}", "bold yellow") for each in checks if each.remedy))
         but = f", once you have mended the {' and the '.join(each.name for each in wrong)}" if wrong else ""
         output.line(f"this machine can enforce{but}" if ok else "this machine cannot enforce")
     if not ok:
         return Exit.NOT_INSTALLED
     return Exit.NOT_CONFIGURED if wrong and options.strict else Exit.OK
+
+
+def _verdict(check: node_checks.Check) -> str:
+    return "WRONG" if not check.ok else "WARNING" if check.remedy else "ok"

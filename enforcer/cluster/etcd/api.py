@@ -101,6 +101,10 @@ def delete(key: str) -> Json:
     return {"request_delete_range": {"key": _b64(key)}}
 
 
+def delete_prefix(prefix: str) -> Json:
+    return {"request_delete_range": {"key": _b64(prefix), "range_end": _b64(_prefix_end(prefix))}}
+
+
 def if_created_at(key: str, revision: int) -> Json:
     """The key is still the one that was created at this revision; 0 means that there is none."""
     return {"key": _b64(key), "target": "CREATE", "result": "EQUAL", "create_revision": str(revision)}

@@ -2,7 +2,7 @@
 """``conflict/NODE`` in etcd: what a node uses although it is leased to another one.
 
 The record has no TTL. A node that falls silent may go on writing, and then it is the more dangerous; its record counts
-until the node itself takes it back, or its boot is proven over: a fencing fact, or the same node under another boot id.
+until the node itself takes it back, or its boot is proven over: a fencing fact, or the same machine in a later boot.
 It needs no session either, because it can only make things stricter. A write that arrives late is put right by the next
 round of its writer, which holds the record against what it has to say.
 """
@@ -48,13 +48,13 @@ def uses(layout: Layout, now: Records) -> tuple[DoubleUse, ...]:
     if not found:
         return ()
     nodes = (read_holder(layout, layout.nodes, kv) for kv in now.below[layout.nodes])
-    present = {holder.node: holder.boot_id for holder in nodes}
+    present = {holder.node: holder for holder in nodes}
     fences = (read_fence(layout, kv) for kv in now.below[layout.fences])
     over = {fence.boot for fence in fences if not fence.promised}
     return tuple(
         use
         for use in found
-        if (use.node, use.boot_id) not in over and present.get(use.node, use.boot_id) == use.boot_id
+        if (use.node, use.boot_id) not in over and not (use.node in present and present[use.node].follows(use.boot_id))
     )
 
 

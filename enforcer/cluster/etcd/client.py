@@ -206,7 +206,8 @@ class EtcdClient:
                 return answer
             asking = asyncio.ensure_future(self._why(str(call.last or "no time was left"), look_s))
             try:
-                if self._slow_s and (late := await call.tries.outlast(partial(self._watch, call, look_s), self._slow_s)):
+                watch = partial(self._watch, call, look_s)
+                if self._slow_s and (late := await call.tries.outlast(watch, self._slow_s)):
                     return self._answered(*late)
                 why = await asking
             finally:

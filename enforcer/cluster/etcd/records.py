@@ -4,7 +4,7 @@
 ========================================  =======  ==========================================================
 key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ========================================  =======  ==========================================================
-``node/NODE``                             session  boot_id, session, started: this node is live
+``node/NODE``                             session  boot_id, session, started, after?: this node is live
 ``seen/NODE``                             session  boot_id, session, luns, policy: what it sees
 ``res/LUN/PATH/NODE``                     none     boot_id, session, mode, since, guarantee, facts, token?,
                                                    extents?, handover? (cluster/terms.py)
@@ -42,6 +42,7 @@ from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
 
 VERSION = 1
+MOST_AFTER = 8  # earlier boots in a node's record; its daemon removes the leases of all that it proves
 MAX_FACTS = 16
 MAX_FACT = 256  # characters
 
@@ -77,6 +78,10 @@ class Layout:
 
     def conflict(self, name: str) -> str:
         return self.conflicts + _quote(name)
+
+    def about(self, name: str) -> list[str]:
+        """The keys that go when a node is retired, beside those of its leases and mounts."""
+        return [self.seen(name), self.conflict(name)]
 
     def mounts_of(self, name: str) -> str:
         return f"{self.mounts}{_quote(name)}/"
@@ -150,7 +155,8 @@ def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
 
 def write_node(holder: Holder) -> bytes:
     """The value of a ``node/`` record."""
-    return _dump({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now()})
+    after = "*" if holder.after is None else holder.after[:MOST_AFTER]
+    return _dump({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now(), "after": after})
 
 
 @lru_cache(maxsize=16)  # each grant reads this node's own record
@@ -158,7 +164,9 @@ def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
     """Whose ``node/``, ``seen/`` or ``conflict/`` record it is. Raises StoreUnavailable."""
     (node,) = layout.parts(kv.key, below, 1)
     value = _load(kv)
-    return Holder(node, _text(kv, value, "boot_id"), _text(kv, value, "session"))
+    after = value.get("after")  # an older version proves nothing
+    proven = None if after == "*" else tuple(map(str, after)) if isinstance(after, list) else ()
+    return Holder(node, _text(kv, value, "boot_id"), _text(kv, value, "session"), proven)
 
 
 def write_seen(holder: Holder, luns: frozenset[str], policy: str) -> bytes:

@@ -54,7 +54,7 @@ class Snapshot:
 
     @cached_property
     def held(self) -> tuple[HeldLease, ...]:
-        found = (HeldLease(s.lease, self.witness.liveness(s.lease.holder, s.lease.guarantee)) for s in self.stored)
+        found = (self.witness.held(stored.lease) for stored in self.stored)
         return tuple(sorted(found, key=lambda h: (h.lease.resource, h.lease.holder.node)))
 
 

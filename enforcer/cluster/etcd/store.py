@@ -46,6 +46,7 @@ from enforcer.cluster.claims import (
     Ruling,
     check_fence,
     exclusive_only,
+    fence_command,
     judge,
     refusal,
     under_token,
@@ -54,6 +55,7 @@ from enforcer.cluster.etcd.api import (
     GRPC_NOT_FOUND,
     Etcd,
     delete,
+    delete_prefix,
     get,
     if_created_at,
     if_modified_at,
@@ -75,6 +77,7 @@ from enforcer.cluster.etcd.records import (
     write_seen,
 )
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
+from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
@@ -171,7 +174,7 @@ class EtcdStore:
                 self._sure.pop(resource, None)
             try:
                 answer = await self._etcd.write(
-                    [*unchanged, *me, *self._still_gone(ruling)],
+                    [*unchanged, *me, *self._still_gone(ruling, now)],
                     grant_ops(self._layout, ruling, promised, facts, since),
                     budget_s=end - clock(),
                 )
@@ -185,8 +188,10 @@ class EtcdStore:
             await asyncio.sleep(random.uniform(0, min(0.004 * (attempt + 1), 0.05)))
         raise AssertionError("count() does not end")
 
-    def _still_gone(self, ruling: Ruling) -> list[Json]:
-        return [if_created_at(self._layout.node(node), 0) for node in sorted(ruling.absent)]
+    def _still_gone(self, ruling: Ruling, now: Snapshot) -> list[Json]:
+        """Compares that hold while their names have no session, or still that of another boot."""
+        created = {node: now.sessions[node].create_revision for node in ruling.absent if node in now.sessions}
+        return [if_created_at(self._layout.node(node), created.get(node, 0)) for node in sorted(ruling.absent)]
 
     def _granted(self, ruling: Ruling, token: int, leases: tuple[Lease, ...]) -> Granted:
         fresh = ruling.fresh(self._told)
@@ -304,6 +309,22 @@ class EtcdStore:
                     await self._etcd.lease_revoke(record.lease, budget_s=CALL_S)
                 return
 
+    async def retire(self, node: str) -> None:
+        """See Retires. Its fencing facts stay, because they bar a boot that comes back."""
+        layout = self._layout
+        while True:
+            seen = await self.look()
+            check_retire(node, self.holder, await seen.nodes(), seen.now.held)
+            if use := next((use for use in seen.uses() if use.node == node), None):
+                hint = fence_command(Holder(node, use.boot_id, ""))
+                raise EnforcerError(f"{node} said that {use.says} there, and is not proven silent", hint=hint)
+            held = [s for s in seen.now.stored if s.lease.holder.node == node]
+            gone = [if_created_at(layout.node(node), 0), *(if_modified_at(s.key, s.mod_revision) for s in held[:BATCH])]
+            ops, last = [delete(s.key) for s in held[:BATCH]], len(held) <= BATCH
+            ops += [*map(delete, layout.about(node)), delete_prefix(layout.mounts_of(node))] if last else []
+            if await self._write_again(gone, ops) and last:
+                return
+
     async def adopt(self) -> tuple[Lease, ...]:
         done: set[str] = set()
         while True:
@@ -324,8 +345,9 @@ class EtcdStore:
             now = (await self.look()).now
             me = self._require_session(now)
             node = self.holder.node
-            old = [s for s in now.stored if s.lease.holder.node == node and not self._same_boot(s.lease.holder)]
-            facts = [b for n, b in now.witness.barred if n == node and b != self.holder.boot_id]
+            follows = self.holder.follows
+            old = [s for s in now.stored if s.lease.holder.node == node and follows(s.lease.holder.boot_id)]
+            facts = [b for n, b in now.witness.barred if n == node and follows(b)]
             if not old and not facts:
                 return tuple(sorted(forgotten.values(), key=lambda lease: lease.resource))
             forgotten.update((s.key, s.lease) for s in old[:BATCH])

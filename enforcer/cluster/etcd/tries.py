@@ -43,9 +43,7 @@ class Tries(Generic[T]):
             if self._late.get(member) is not new:
                 _end([new])
 
-    async def outlast(
-        self, watch: Callable[[Endpoint], Awaitable[None]], within_s: float
-    ) -> tuple[Endpoint, T] | None:
+    async def outlast(self, watch: Callable[[Endpoint], Awaitable[None]], within_s: float) -> tuple[Endpoint, T] | None:
         """Wait on for the late tries. ``watch(member)`` returns when that member is not worth waiting for."""
         watches = {member: asyncio.ensure_future(watch(member)) for member in self._late}
         end = asyncio.get_running_loop().time() + within_s

@@ -251,7 +251,8 @@ def _holder(value: object) -> Holder:
     if not isinstance(value, dict):
         raise Nonsense('"holder" is no object')
     _only(value, "node", "boot_id", "session")
-    return Holder(*(_text(value, key, NAME_CHARS) for key in ("node", "boot_id", "session")))
+    node, boot_id, session = (_text(value, key, NAME_CHARS) for key in ("node", "boot_id", "session"))
+    return Holder(node, boot_id, session)
 
 
 def _node(body: Json) -> NodeRecord:

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,9 @@ from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, re
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
 from enforcer.cluster.external.protocol import Grant, Nonsense, StoreState
+from enforcer.cluster.external.retired import RetiredNodes, without_retired
 from enforcer.cluster.highest_tokens import HighestTokens
+from enforcer.cluster.retiring import check_retire
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
 from enforcer.model.resource import Mode, ResourceId
@@ -70,10 +73,14 @@ class ExternalStore:
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late request of ours can touch
         self._mounted: dict[ResourceId, int] = {}  # what the peer was told to be in use
         self._tasks: set[asyncio.Task[None]] = set()
+        self._retired = RetiredNodes(state_dir / "external-retired.json")
+        self._published: tuple[frozenset[str], str] | None = None
+        self._namesakes = holder.after is not None  # the peer may have leases of this name that are not proven ours
 
     async def open(self) -> None:
         """Raises StoreUnavailable for a damaged file of tokens. A peer that is not there yet does not matter."""
         self._tokens.load()
+        self._retired.load()
         try:
             await self._peer.wants("prepare", budget_s=GREET_S)
         except StoreUnavailable as error:
@@ -103,6 +110,10 @@ class ExternalStore:
         by_name_only = self._peer.schema < protocol.WITH_TERMS
         wanted = by_resource(Claim(claim.resource, claim.mode) if by_name_only else claim for claim in claims)
         end = asyncio.get_running_loop().time() + budget_s
+        if self._namesakes:  # the peer goes by the name, and would take them over
+            unproven = (held for held in (await self._who()).leases if held.namesake)
+            if blocking := judge(wanted.values(), self.holder, unproven).blocking:
+                return refusal(blocking)
         if await self._peer.wants("prepare", budget_s=budget_s):
             body = {"resources": protocol.names(wanted), "facts": dict(facts)}
             self._read(await self._call("prepare", body, end), done=protocol.read_done)
@@ -245,7 +256,10 @@ class ExternalStore:
         return {boot: since for boot, since in state.fenced.items() if boot not in live}
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        return tuple(sorted((await self._who()).nodes, key=lambda node: (node.holder.node, node.holder.boot_id)))
+        nodes = (await self._who()).nodes
+        if self._retired.drop_living(nodes) and self._published is not None:
+            await self.publish(*self._published)
+        return tuple(sorted(without_retired(nodes), key=lambda node: (node.holder.node, node.holder.boot_id)))
 
     async def _who(self) -> StoreState:
         self._believe()
@@ -259,13 +273,32 @@ class ExternalStore:
             if held.lease.token > seen.get(held.lease.resource.lun, 0):
                 raise self._nonsense(f"a lease on {held.lease.resource} under a token that was never granted")
         await self._tokens.raise_to(seen)
-        return state
+        leases = tuple(map(self._doubted, state.leases))
+        self._namesakes = any(held.namesake for held in leases)
+        return replace(state, leases=leases)
+
+    def _doubted(self, held: HeldLease) -> HeldLease:
+        """Call a lease of this node's name stranded, unless it is proven to be of this machine."""
+        holder = held.lease.holder
+        by_name = held.liveness is Liveness.REBOOTED and holder.node == self.holder.node
+        if by_name and not self.holder.follows(holder.boot_id):
+            return HeldLease(held.lease, Liveness.STRANDED, self.holder.boot_id)
+        return held
 
     # -- what befalls nodes --------------------------------------------------------------------------------------
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
-        answer = await self._call("publish", {"luns": sorted(luns), "policy": policy_digest})
+        answer = await self._call("publish", {"luns": sorted(luns | self._retired.entries), "policy": policy_digest})
         self._read(answer, done=protocol.read_done)
+        self._published = luns, policy_digest
+
+    async def retire(self, node: str) -> None:
+        """See Retires. Leases of a node that was fenced stay with the peer until somebody takes them over."""
+        state = await self._who()
+        check_retire(node, self.holder, without_retired(state.nodes), state.leases)
+        self._retired.add(record for record in state.nodes if record.holder.node == node)
+        if self._published is not None:
+            await self.publish(*self._published)
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         state = await self._who()
@@ -283,6 +316,10 @@ class ExternalStore:
         return tuple(held.lease for held in found)
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
+        if self.holder.after is not None:
+            named = (h.lease.holder for h in (await self._who()).leases if h.lease.holder.node == self.holder.node)
+            if any(old.boot_id != self.holder.boot_id and not self.holder.follows(old.boot_id) for old in named):
+                return ()  # the peer forgets all or none; whoever wants a proven one takes it over
         _, found = self._read(await self._call("forget", {}), leases=protocol.read_leases)
         if any(held.lease.holder.node != self.holder.node or self._ours(held) for held in found):
             raise self._nonsense("it forgets what is no earlier boot of this node")

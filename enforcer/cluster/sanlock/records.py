@@ -93,7 +93,7 @@ def _holder(holder: Holder) -> list[str]:
 
 def _read_holder(raw: Any) -> Holder:
     node, boot_id, session = raw
-    return Holder(str(node), str(boot_id), str(session))
+    return Holder(str(node), str(boot_id), str(session), after=())  # a node removes the leases that it has proof for
 
 
 def _lease(raw: Any) -> Lease:

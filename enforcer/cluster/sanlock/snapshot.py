@@ -27,7 +27,7 @@ class Moment:
 
     def held(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         found = (lease for lease in self.records.leases if lun is None or lease.resource.lun == lun)
-        told = (HeldLease(lease, self.witness.liveness(lease.holder, lease.guarantee)) for lease in found)
+        told = map(self.witness.held, found)
         return tuple(sorted(told, key=lambda h: (h.lease.resource, h.lease.holder.node)))
 
 

@@ -15,7 +15,7 @@ disk as well: an area that was set back, by a snapshot of the LUN, is not believ
 
 **Liveness** is sanlock's. A node is gone if its host id has left the lock space, or was not renewed until its watchdog
 must have fired (DEAD). Whether it did, nobody here can know, so no lease bears a guarantee: gone is stranded, and a
-takeover needs a fencing fact or the same node in another boot. We never leave the lock space: what was mounted stays
+takeover needs a fencing fact or the same machine in a later boot. We never leave the lock space: what was mounted stays
 mounted when enforcerd ends.
 """
 
@@ -34,6 +34,7 @@ from typing import Any, TypeVar
 from enforcer.cluster.claims import Witness, check_fence, judge, refusal, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
+from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
 from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image
 from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
@@ -172,7 +173,9 @@ class SanlockStore:
         return {boot: at for boot, (_, at) in now.records.fenced.items() if boot not in renewing}
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        now = await self._look(CALL_S)
+        return self._nodes(await self._look(CALL_S))
+
+    def _nodes(self, now: Moment) -> tuple[NodeRecord, ...]:
         told = {entry.holder: entry for entry in now.records.nodes.values()}
         live = frozenset(now.witness.present.values())
         known = told.keys() | {x.holder for x in now.records.leases if x.holder.node not in now.records.nodes}
@@ -207,6 +210,16 @@ class SanlockStore:
 
         await self._change(work, CALL_S)
 
+    async def retire(self, node: str) -> None:
+        """See Retires."""
+
+        def work(now: Moment) -> tuple[None, Records]:
+            over = check_retire(node, self.holder, self._nodes(now), now.held())
+            nodes = {name: entry for name, entry in now.records.nodes.items() if name != node}
+            return None, replace(now.records, nodes=nodes, leases=tuple(x for x in now.records.leases if x not in over))
+
+        await self._change(work, CALL_S)
+
     async def adopt(self) -> tuple[Lease, ...]:
         def work(now: Moment) -> tuple[tuple[Lease, ...], Records]:
             after = tuple(
@@ -221,10 +234,10 @@ class SanlockStore:
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
         def work(now: Moment) -> tuple[tuple[Lease, ...], Records]:
-            node, boot = self.holder.node, self.holder.boot_id
-            old = tuple(x for x in now.records.leases if x.holder.node == node and x.holder.boot_id != boot)
+            node, follows = self.holder.node, self.holder.follows
+            old = tuple(x for x in now.records.leases if x.holder.node == node and follows(x.holder.boot_id))
             kept = tuple(x for x in now.records.leases if x not in old)
-            fenced = {who: fact for who, fact in now.records.fenced.items() if who[0] != node or who[1] == boot}
+            fenced = {who: fact for who, fact in now.records.fenced.items() if who[0] != node or not follows(who[1])}
             return old, replace(now.records, leases=kept, fenced=fenced)
 
         return await self._change(work, CALL_S)

@@ -161,11 +161,13 @@ class Reservations:
             if used or any(r.lun == lun for r in held) or not self._luns.named(lun) or not self._luns.due(lun):
                 return
             try:
+                if any(h.lease.holder.node == self._me.node for h in await self._store.leases(lun)):
+                    return  # not proven over: a machine with this name, and perhaps this initiator name, may use it
                 for disk in self._disks_of(lun):
                     async with asyncio.timeout(MOVE_S):
                         await self._leave(lun, disk.dev, key_of_node(self._me.node))
                 self._luns.over(lun)
-            except OSError as error:
+            except (OSError, EnforcerError) as error:
                 log.warning("%s: what an earlier boot has reserved is not known: %s", lun, str(error) or "no answer")
                 self._luns.later(lun)
 

@@ -64,10 +64,10 @@ class Layers:
     own_names: frozenset[str] = field(default_factory=frozenset)  # of this node, in the words of marks
 
     def ours(self) -> tuple[Lease, ...]:
-        return tuple(h.lease for h in self.stored or () if h.lease.holder.node == self.node)
+        return tuple(h.lease for h in self.stored or () if h.lease.holder.node == self.node and not h.namesake)
 
     def others(self) -> tuple[HeldLease, ...]:
-        return tuple(h for h in self.stored or () if h.lease.holder.node != self.node)
+        return tuple(h for h in self.stored or () if h.lease.holder.node != self.node or h.namesake)
 
     def holders(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(h.lease.holder.node for h in self.stored or ()))

@@ -29,6 +29,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
+from enforcer.cluster.claims import fence_command, why_unproven
 from enforcer.cluster.fence_agent import WasOff
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, Quorum
@@ -162,6 +163,8 @@ class Fences:
         wanted = [h for h in held if h.liveness in GONE or h.liveness is Liveness.LIVE]
         if not wanted:
             raise EnforcerError(f"{node} holds no lease that waits for its fencing", hint="enforcer who")
+        if doubted := next((h for h in wanted if h.namesake), None):  # nobody knows which machine its agent reaches
+            raise EnforcerError(why_unproven(doubted), hint=fence_command(doubted.lease.holder))
         if live and not alive:
             raise EnforcerError(
                 f"{node} is live: it renews its session",
@@ -191,7 +194,7 @@ class Fences:
         node, guarantee = held.lease.holder.node, held.lease.guarantee
         soon = guarantee is Guarantee.RESERVATION and held.liveness is Liveness.STRANDED
         by_time = soon or (guarantee in SELF_FENCING and self._store.ttl_s is not None)
-        return held.liveness in GONE and not by_time and self._agents.can_fence(node)
+        return held.liveness in GONE and not by_time and not held.namesake and self._agents.can_fence(node)
 
     async def _fence(
         self,

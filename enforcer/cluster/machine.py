@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Proof that an earlier boot ran on this very machine, and so is over.
+
+A name proves nothing, because a clone or a replacement has the same. The state directory alone proves nothing either,
+because a clone carries a copy of it. So each boot is written down with the identity of its hardware.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+from enforcer.model.lease import Holder
+
+log = logging.getLogger(__name__)
+FILE = "boots.json"  # in state_dir
+MOST_BOOTS = 100
+
+# Xen's PV guests, POWER's partitions and many ARM boards have no DMI table.
+_SOURCES = (
+    "sys/class/dmi/id/product_uuid",
+    "sys/hypervisor/uuid",
+    "sys/firmware/devicetree/base/ibm,partition-uuid",
+    "sys/firmware/devicetree/base/vm,uuid",
+    "sys/firmware/devicetree/base/serial-number",
+)
+# Boards leave the factory with these. The first two are one value in both byte orders of SMBIOS.
+_PLACEHOLDERS = (
+    "03000200040005000006000700080009",
+    "00020003000400050006000700080009",
+    "1234567812345678",
+    "0123456789abcdef",
+    "000102030405060708090a0b0c0d0e0f",
+    "03020100050407060809",
+    "00112233445566778899",
+    "33221100554477668899",
+    "4c4c4544000010208020",  # Dell, without a service tag
+    "4c4c4544000020108020",
+    "44454c4c000010208020",
+)
+_FEWEST_DIGITS = 4  # different ones; 0000..., ffff... and 0000...0001 have fewer
+
+
+@dataclass(frozen=True, slots=True)
+class Boot:
+    """One boot under one name. ``hardware``: the identity of its machine, "" if that has none."""
+
+    boot_id: str
+    node: str
+    hardware: str
+
+
+def hardware_identity(root: Path = Path("/")) -> str:
+    """The firmware's name for this machine; "" if it is missing or a placeholder. Raises PermissionError."""
+    for source in _SOURCES:
+        try:
+            text = (root / source).read_bytes().decode("ascii", "replace").strip("\0 \n").lower()
+        except PermissionError:
+            raise
+        except OSError:
+            continue
+        digits = text.replace("-", "")
+        if digits.isalnum() and len(set(digits)) >= _FEWEST_DIGITS and not digits.startswith(_PLACEHOLDERS):
+            return text
+    return ""
+
+
+def on_this_machine(known: Iterable[Boot], now: Boot) -> list[Boot]:
+    """Select the boots that are proven to have run where ``now`` runs."""
+    return [boot for boot in known if boot.boot_id == now.boot_id or (now.hardware and boot.hardware == now.hardware)]
+
+
+class Machine:
+    """This machine, and the boots that its state directory knows."""
+
+    def __init__(self, me: Holder, state_dir: Path, root: Path = Path("/")) -> None:
+        """Raises nothing: a file that cannot be read proves nothing."""
+        hardware = ""
+        with contextlib.suppress(PermissionError):
+            hardware = hardware_identity(root)
+        self._path, self._now = state_dir / FILE, Boot(me.boot_id, me.node, hardware)
+        self._known = self._read()
+        ours = on_this_machine(self._known, self._now)
+        #: This node, with the earlier boots that it proves to be over.
+        self.holder = replace(me, after=tuple(dict.fromkeys(b.boot_id for b in ours if b.boot_id != me.boot_id)))
+        #: (name, boot id) of each boot of this machine under another name.
+        self.former_names = frozenset((boot.node, boot.boot_id) for boot in ours if boot.node != me.node)
+
+    def remember(self) -> None:
+        """Write this boot down, so that a power cut does not lose it. A failure is logged."""
+        if self._known[:1] == [self._now]:
+            return
+        boots = list(dict.fromkeys([self._now, *self._known]))[:MOST_BOOTS]
+        try:
+            _write_durably(self._path, json.dumps({"version": 1, "boots": [*map(asdict, boots)]}) + "\n")
+        except OSError as error:
+            log.error("%s cannot be written (%s): after a crash, this boot's leases stay stranded", self._path, error)
+
+    def _read(self) -> list[Boot]:
+        """The newest first."""
+        try:
+            boots = json.loads(self._path.read_bytes())["boots"]
+            return [Boot(str(each["boot_id"]), str(each["node"]), str(each["hardware"])) for each in boots]
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
+            log.error("%s cannot be read (%s): leases of earlier boots stay stranded", self._path, error)
+            return []
+
+
+def _write_durably(path: Path, text: str) -> None:
+    draft = path.with_suffix(".new")
+    with draft.open("w") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+    draft.rename(path)
+    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The rule for when a store may forget a node, which all stores share."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Protocol, runtime_checkable
+
+from enforcer.cluster.claims import fence_command, may_take_over
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
+
+
+@runtime_checkable
+class Retires(Protocol):
+    """A store that can forget a node."""
+
+    async def retire(self, node: str) -> None:
+        """Forget which LUNs the node saw. Raises as :func:`check_retire` does, and StoreUnavailable."""
+
+
+def check_retire(node: str, me: Holder, nodes: Collection[NodeRecord], leases: Collection[HeldLease]) -> list[Lease]:
+    """Return the node's leases, which go with it. Raises EnforcerError unless it is gone and proven silent."""
+    held = [each for each in leases if each.lease.holder.node == node]
+    records = [each for each in nodes if each.holder.node == node]
+    if node == me.node:
+        raise EnforcerError("a node cannot retire itself", hint="stop its daemons, and run this on another node")
+    if not held and not records:
+        raise EnforcerError(f"the lease store knows no node {node}", hint="enforcer node list")
+    if any(record.live for record in records):
+        raise EnforcerError(
+            f"{node} is live: it has a session",
+            hint="run enforcer drain there, switch it off or stop its daemons, and wait until its session has ended",
+        )
+    if kept := [each.lease for each in held if not may_take_over(each)]:
+        commands = "; ".join(dict.fromkeys(fence_command(lease.holder) for lease in kept))
+        raise EnforcerError(f"{node} still holds {kept[0].resource}, and is not proven silent", hint=commands)
+    return [each.lease for each in held]
