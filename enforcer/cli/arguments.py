@@ -21,6 +21,7 @@ _SETTINGS = "/etc/enforcer/enforcer.toml"
 _CONFIRM = "confirm that a node was fenced, so that its leases may be taken over"
 _FENCE = "switch a node off by its fence agent, so that its leases may be taken over"
 _LEASE_RUN = "run a command on one node of the cluster at a time"
+_REBUILD = "rebuild a restored etcd from what the nodes really use"
 _SANLOCK = "make a shared disk into the lease store of a cluster"
 _DIRS = "in place of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be given again"
 _FILES = f"another log than {AUDIT_LOG}; may be given again"
@@ -169,6 +170,7 @@ def _fence(parser: Parser) -> None:
     confirm.add_argument("node", metavar="NODE")
     confirm.add_argument("--boot-id", metavar="ID", help="of the boot that ended")
     confirm.add_argument("--force", action="store_true", help="even if the node still looks alive")
+    confirm.add_argument("-y", "--yes", action="store_true", help="do not ask, even on a terminal")
     confirm.add_argument("--json", action="store_true", help="one object")
     switch = verbs.add_parser("run", help=_FENCE, description=f"{_FENCE}. It is left off.")
     switch.add_argument("node", metavar="NODE")
@@ -200,6 +202,13 @@ def _node(parser: Parser) -> None:
     retire.add_argument("name", metavar="NAME", help="a node without a session, whose leases are gone or fenced")
     for verb in (listing, retire):
         verb.add_argument("--json", action="store_true", help="one object")
+
+
+def _store(parser: Parser) -> None:
+    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    rebuild = verbs.add_parser("rebuild", help=_REBUILD, description=f"{_REBUILD}. Once, on any node.")
+    rebuild.add_argument("--force", action="store_true", help="even if no node has noticed a restore")
+    rebuild.add_argument("--json", action="store_true", help="one object")
 
 
 def _sanlock(parser: Parser) -> None:
@@ -333,6 +342,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         _lease,
     ),
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
+    "store": (_REBUILD, "enforcer store rebuild", _store),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "write, check, try out, show or reload the policy files",

@@ -50,15 +50,11 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     grid.add_row("enforcing", cell(state, "green" if enforcing else "bold red"))
     policy = f"generation {number(data, 'generation')}, digest {text(data, 'policy_digest')[:16]}"
     grid.add_row("policy", cell(policy))
-    reachable = store.get("reachable") is True
-    reach = "reachable" if reachable else "NOT REACHABLE: guarded devices are refused"
-    detail = f", {text(store, 'detail')}" if text(store, "detail") else ""
-    ttl = f", time to live {_plain(store.get('ttl_s'))} s" if store.get("ttl_s") else ""
-    said = f"{text(store, 'kind')}: {reach}{ttl}{detail}"
-    grid.add_row("store", cell(said, "green" if reachable else "bold red"))
+    _add_store(grid, store)
     _add_cluster(grid, mapping(data, "cluster"))
     alive = keeper.get("alive") is True
     beat = f"alive, next deadline in {_plain(keeper.get('deadline_in_s'))} s" if alive else "NOT ALIVE"
+    beat += f": {text(keeper, 'detail')}" if not alive and text(keeper, "detail") else ""
     grid.add_row("keeper", cell(beat, "green" if alive else "bold red"))
     lost = mapping(data, "lost")
     if lost.get("worst_takeover_s"):
@@ -86,6 +82,22 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
     warnings = (*texts(data, "warnings"), *texts(data, "wrong_paths"), *kept_leases)
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
+
+
+def _add_store(grid: Table, store: Mapping[str, object]) -> None:
+    """Whether the store answers, and why it grants nothing."""
+    reachable = store.get("reachable") is True and store.get("no_session") is not True
+    reach = "reachable" if reachable else "NOT REACHABLE: guarded devices are refused"
+    if store.get("no_session") is True:
+        reach = "reachable, but guarded devices are refused"
+    if store.get("stopped") is True:
+        reach = "STOPPED: guarded devices are refused until enforcer store rebuild"
+    detail = f", {text(store, 'detail')}" if text(store, "detail") else ""
+    ttl = f", time to live {_plain(store.get('ttl_s'))} s" if store.get("ttl_s") else ""
+    said = f"{text(store, 'kind')}: {reach}{ttl}{detail}"
+    grid.add_row("store", cell(said, "green" if reachable else "bold red"))
+    if text(store, "joining"):
+        grid.add_row("", cell(text(store, "joining"), "yellow"))
 
 
 def _add_versions(grid: Table, data: Mapping[str, object]) -> None:

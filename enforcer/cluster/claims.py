@@ -7,8 +7,8 @@ property of theirs can be tested by generating histories.
 
 Two holders exclude each other if they are different boots of nodes (a session more or less on the same boot
 is the same kernel), their resources meet, and their modes are not compatible. Only a holder that is *proven
-silent* can be taken over: a fencing fact about its very boot id, the same machine back under another boot
-id with proof of that, or a session that has been gone for long enough while the lease bears a self-fencing guarantee. The first
+silent* can be taken over: a fencing fact about its very boot id, proof that the same machine is back under another
+boot id, or a session that has been gone for long enough while the lease bears a self-fencing guarantee. The first
 two can never become untrue again, so it does no harm that they were read a moment before the write. The third
 can: the node may come back and prolong its deadline while its table still says live. So the write that takes
 over by time must compare that the session is still gone, and it leaves a fencing fact behind
@@ -41,6 +41,8 @@ from enforcer.model.lease import (
 )
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_volume
+
+UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (``rebuilding.py``)
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,6 +267,8 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
 
 def why_unproven(held: HeldLease) -> str:
     """Say what is unusual about a stranded lease; "" if its node is simply gone."""
+    if held.lease.holder.boot_id.startswith(UNHEARD):
+        return f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
     if held.namesake:
         return (
             f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
@@ -293,7 +297,7 @@ def check_fence(witness: Witness, known: Iterable[Holder], me: Holder, node: str
         raise EnforcerError(f"{node} has no lease and no session of boot id {boot_id}; {told}", hint="enforcer who")
     if (node, boot_id) == (me.node, me.boot_id):
         raise EnforcerError("a running node cannot be confirmed fenced from itself", hint="run this on another node")
-    if present is not None and present.boot_id == boot_id and not force:
+    if present is not None and (present.boot_id == boot_id or boot_id.startswith(UNHEARD)) and not force:
         raise EnforcerError(
             f"{node} is live: it renews its session, so it is not fenced",
             hint="cut it off first; if its path to the storage alone is cut, repeat with --force",

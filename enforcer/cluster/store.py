@@ -126,6 +126,15 @@ async def look(store: LeaseStore) -> Telling:
 
 
 @runtime_checkable
+class Joins(Protocol):
+    """A store in which a node that was away waits for the others before its first grant."""
+
+    @property
+    def joining(self) -> str:
+        """The reason why grants wait; "" if they do not."""
+
+
+@runtime_checkable
 class HearsOfUses(Protocol):
     """A store that wants to hear, beside all that, when a lease is put to use."""
 

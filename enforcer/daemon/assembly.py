@@ -58,6 +58,7 @@ from enforcer.daemon.recorder import Recorder, recording
 from enforcer.daemon.reload import Configuration, Reload
 from enforcer.daemon.rule_commands import RuleCommands
 from enforcer.daemon.selftest_verb import SelftestVerb
+from enforcer.daemon.store_rebuild import StoreRebuild
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
 from enforcer.daemon.volumes import Volumes
@@ -205,8 +206,7 @@ async def put_together(
     await kernel.serve(requests, selftest.hear, lost=tasks.fail)
     await kernel.enforce(policy.now)  # before anything is waited for that others could hold up
     conflicts = Conflicts(make_board(store), devices, me, recorder.notice)
-    reconciler = _make_reconciler(base, devices, leasing, consent, conflicts)
-    reconciler.also(names.refresh)
+    reconciler, rebuild = _make_reconciler(base, devices, leasing, consent, conflicts, names)
     await reconciler.once()
     await mounts.own.begin()  # whoever subscribes is told of all of them
 
@@ -217,7 +217,7 @@ async def put_together(
         view,
         partial(status.of_daemon, me, policy, devices, audit_only=start.audit_only),
         naming.status,
-        partial(status.of_store, store, base.store_state, conflicts),
+        partial(status.of_store, store, base.store_state, conflicts, session.keeper_runs),
         partial(status.of_leases, leases),
         partial(status.of_counters, requests, reactions, recorder.log, kernel.tables),
         recorder.tally.status,
@@ -235,6 +235,7 @@ async def put_together(
         **FenceVerbs(me.node, store, fences, recorder.notice).verbs,
         **PrepareVerbs(judge.preparation).verbs(),
         "policy-reload": reload.answer,
+        "store-rebuild": rebuild.rebuild,
         "selftest": selftest.answer,
         "handover": leasing.volumes.verbs.handover,
     }
@@ -409,8 +410,8 @@ def _seen(base: _Base) -> Path:
 
 
 def _make_reconciler(
-    base: _Base, devices: Devices, leasing: _Leasing, consent: Consent, conflicts: Conflicts
-) -> Reconciler:
+    base: _Base, devices: Devices, leasing: _Leasing, consent: Consent, conflicts: Conflicts, names: NamedLeases
+) -> tuple[Reconciler, StoreRebuild]:
     covered = CoveredUses(devices, leasing.leases, consent, conflicts, base.recorder.notice)
     neighbours = Neighbours(
         base.store,
@@ -424,4 +425,7 @@ def _make_reconciler(
     neighbours.old_maps = lambda: leasing.volumes.old_maps.names
     neighbours.kept, neighbours.former = leasing.leases.kept, base.former
     reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear, base.nodes.hear]
-    return reconciler
+    reconciler.also(names.refresh)
+    rebuild = StoreRebuild(leasing.client, devices, leasing.leases, names, base.recorder.notice)
+    reconciler.report = rebuild.report
+    return reconciler, rebuild

@@ -71,7 +71,7 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guaran
         from enforcer.cluster.etcd.store import EtcdStore
 
         return EtcdStore(
-            SameCluster(access, state_dir, store.cluster),
+            SameCluster(access, state_dir, store.cluster, me.node, grants=True),
             store.cluster,
             me,
             session=lambda: read_session(Path(settings.paths.run_dir))[0],

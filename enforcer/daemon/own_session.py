@@ -11,6 +11,7 @@ from enforcer.daemon import report
 from enforcer.daemon.reconcile import EVERY_S
 from enforcer.kernel.tables import Tables
 from enforcer.lost.files import read_deadline
+from enforcer.lost.single_instance import is_locked
 from enforcer.model.clock import boot_ns
 from enforcer.settings import Settings, StoreKind
 
@@ -44,15 +45,22 @@ class OwnSession:
             return None
         return self._settings.deadlines().worst_takeover_s(SLACK_S, EVERY_S)
 
+    def keeper_runs(self) -> bool:
+        """True while its process is there. Its files and the kernel's deadline outlive it."""
+        return is_locked(self._run_dir / "keeper.lock")
+
     def status(self) -> dict[str, object]:
         """For the verb ``status``."""
         deadline = self.deadline_ns()
         told = read_deadline(self._run_dir)  # the keeper writes it when the deadline moves
         by_disk = self._settings.store.kind is StoreKind.SANLOCK  # which renews by itself: the keeper only watches
         session, trouble = read_session(self._run_dir) if deadline is not None and not by_disk else (None, "")
+        runs = self.keeper_runs()
+        if deadline is not None and not runs:
+            trouble = "enforcer-keeper is not running"
         return {
             "keeper": {
-                "alive": session is not None or (by_disk and boot_ns() < (deadline or 0)),
+                "alive": runs and (session is not None or (by_disk and boot_ns() < (deadline or 0))),
                 "deadline_in_s": round((deadline - boot_ns()) / 1e9, 1) if deadline else None,
                 "renewed_s_ago": round((boot_ns() - told.renewed_ns) / 1e9, 1) if told and deadline else None,
                 "detail": trouble,

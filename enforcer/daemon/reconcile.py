@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from enforcer.cluster.store import Telling
 from enforcer.daemon.covered_uses import CoveredUses
 from enforcer.daemon.neighbours import Neighbours
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped, StoreUnavailable
 from enforcer.model.lease import HeldLease
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -43,6 +43,7 @@ class Reconciler:
         self._devices, self._leases, self._neighbours = devices, leases, neighbours
         self._uncounted, self._covered, self._state = uncounted, covered, state
         self.told: list[Callable[[tuple[HeldLease, ...]], Awaitable[None]]] = []  # hear of all leases of the store
+        self.report: Callable[[], Awaitable[bool]] | None = None  # tells a stopped store what this node uses
         self._others: list[Callable[[Telling], Awaitable[None]]] = []
 
     def also(self, compare: Callable[[Telling], Awaitable[None]]) -> None:
@@ -64,14 +65,19 @@ class Reconciler:
             await self._leases.partitions.learn()
             if self._devices.seen_unknown():
                 await self._neighbours.recall()
-            await self._meet_the_store()
+            try:
+                await self._meet_the_store()
+            except StoreStopped:
+                if self.report is None or not await self.report():
+                    raise
+                await self._meet_the_store()
             if self._state.trouble:
                 log.info("the lease store answers again")
-            self._state.trouble = ""
+            self._state.trouble, self._state.stopped = "", False
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
                 log.warning("the lease store: %s; guarded devices are denied meanwhile", error)
-            self._state.trouble = str(error)
+            self._state.trouble, self._state.stopped = str(error), isinstance(error, StoreStopped)
             self._neighbours.publish_again()
         except EnforcerError as error:
             log.error("reconciling: %s", error)

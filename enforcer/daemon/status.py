@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
-from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.session import NO_SESSION
+from enforcer.cluster.store import Joins, LeaseStore
 from enforcer.daemon.reactions import Reactions
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
@@ -48,14 +51,20 @@ def _other_versions(devices: Devices) -> list[Section]:
     return [{"version": version, "nodes": names} for version, names in sorted(nodes.items())]
 
 
-def of_store(store: LeaseStore, state: StoreState, conflicts: Conflicts) -> Section:
+def of_store(
+    store: LeaseStore, state: StoreState, conflicts: Conflicts, keeper_runs: Callable[[], bool] = lambda: True
+) -> Section:
     """Whether it answers, and what is wrong with the leases."""
+    sessionless, joining = state.trouble == NO_SESSION, store.joining if isinstance(store, Joins) else ""
+    unusual = {"stopped": state.stopped, "no_session": sessionless, "joining": not state.trouble and joining}
     return {
         "store": {
             "kind": store.name,
-            "reachable": not state.trouble and state.adopted,
+            # programs wait for it at a start, so it stays false while a keeper is about to open the session
+            "reachable": (not state.trouble and state.adopted) or (sessionless and not keeper_runs()),
             "detail": state.trouble,
             "ttl_s": store.ttl_s,
+            **{key: said for key, said in unusual.items() if said},
         },
         "warnings": [*conflicts.warnings, *([f"store: {state.trouble}"] if state.trouble else [])],
     }

@@ -93,7 +93,7 @@ class Keeper:
         store = self._settings.store
         access = self._access = EtcdAccess(store, self._holder.node)
         ttl_s, tiers = int(store.deadlines().ttl_s), self._tiers
-        same = SameCluster(access, Path(self._settings.paths.state_dir), store.cluster)
+        same = SameCluster(access, Path(self._settings.paths.state_dir), store.cluster, self._holder.node)
         session = EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=tiers)
         told = ""
         ours = False  # until the first answer the kernel's deadline is that of the keeper before us, and stays

@@ -6,6 +6,7 @@ from __future__ import annotations
 import fcntl
 import os
 import sys
+import time
 
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused
 from enforcer.model.interrupt import INTERRUPTED, quiet_interrupt
@@ -41,8 +42,21 @@ def run(program: str, serve: Callable[[], None]) -> int:
 def lock(program: str, path: Path) -> None:
     """Hold the lock until this process ends (flock(2)). Raises EnforcerError if another one does; OSError."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    for pause_s in (0.0, 0.02, 0.2):  # ``is_locked`` has it for a moment
+        time.sleep(pause_s)
+        try:
+            return fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            continue
+    os.close(descriptor)
+    raise EnforcerError(f"another {program} is running", hint=f"systemctl status {program}")
+
+
+def is_locked(path: Path) -> bool:
+    """True while a process holds that lock."""
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(descriptor)
-        raise EnforcerError(f"another {program} is running", hint=f"systemctl status {program}") from None
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False

@@ -62,5 +62,9 @@ class StoreUnavailable(EnforcerError):
     """The lease store gave no linearizable answer in time. Whoever catches this must deny."""
 
 
+class StoreStopped(StoreUnavailable):
+    """The lease store went back in time. It grants nothing before it is rebuilt and this node has reported to it."""
+
+
 class LeaseLost(EnforcerError):
     """The store says that what we held, or the session it hangs on, is no longer ours."""

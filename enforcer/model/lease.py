@@ -69,6 +69,7 @@ class Claim:
     mode: Mode = Mode.EX
     extents: Extents = ()
     handover: Handover | None = None
+    in_use: bool = field(default=False, compare=False, repr=False)  # already: to delay its lease protects nobody
 
 
 @dataclass(frozen=True, slots=True)

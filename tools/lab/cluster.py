@@ -93,6 +93,11 @@ def _device_in(who: Mapping[str, Any], device: str) -> dict[str, Any]:
     return next((dict(found) for found in who.get("devices", []) if found["name"] == name), {})
 
 
+def grants(status: Mapping[str, Any]) -> bool:
+    """Whether a node's status says that it can get a lease now."""
+    return bool(status["store"]["reachable"]) and not status["store"].keys() & {"no_session", "joining"}
+
+
 def given_back(who: Mapping[str, Any], device: str, states: Sequence[str]) -> bool:
     """Whether a node's answer to ``who`` shows the device in one of the states, and no lease of the node for it.
 
@@ -298,7 +303,7 @@ class Cluster:
         began, limit, status = time.monotonic(), pace.Limit(timeout_s), dict[str, Any]()
         while not limit.over():
             status = self.ask(node, "status")
-            if status and status.get("enforcing") and status["store"]["reachable"]:
+            if status and status.get("enforcing") and grants(status):
                 with contextlib.suppress(GuestError):  # an older version writes none
                     self._boots[node.name] = node.get(BOOTS)
                 return time.monotonic() - began

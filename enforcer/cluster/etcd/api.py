@@ -17,6 +17,7 @@ import base64
 import binascii
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Protocol, runtime_checkable
 
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, Json
 from enforcer.model.errors import LeaseLost, StoreUnavailable
@@ -115,6 +116,11 @@ def if_modified_at(key: str, revision: int) -> Json:
     return {"key": _b64(key), "target": "MOD", "result": "EQUAL", "mod_revision": str(revision)}
 
 
+def if_written_since(key: str, revision: int) -> Json:
+    """The key was last written at this revision or later."""
+    return {"key": _b64(key), "target": "MOD", "result": "GREATER", "mod_revision": str(revision - 1)}
+
+
 def if_unwritten_since(prefix: str, revision: int) -> Json:
     """Nothing was put below ``prefix`` after ``revision``. True of an empty range; deletions go unnoticed."""
     return {
@@ -126,6 +132,27 @@ def if_unwritten_since(prefix: str, revision: int) -> Json:
     }
 
 
+def take_last_pages(answer: Json, ops: Sequence[Json]) -> list[Page]:
+    """Take the answers to the last reads of a transaction out of its answer. Raises StoreUnavailable."""
+    responses = answer.get("responses")
+    if not isinstance(responses, list) or len(responses) < len(ops):
+        raise _nonsense("txn.responses")
+    answer["responses"] = responses[: -len(ops)]
+    return [_page(response, op) for response, op in zip(responses[-len(ops) :], ops, strict=True)]
+
+
+@runtime_checkable
+class KnowsThePast(Protocol):
+    """A client that checks by itself that the store has not gone back in time (``same_cluster.py``)."""
+
+    @property
+    def base(self) -> int:
+        """The base of the store's epoch."""
+
+    def saw_grant(self, key: str, revision: int) -> None:
+        """Note a ``turn/`` record that the store must never lose."""
+
+
 class Etcd:
     """Typed calls. All raise StoreUnavailable for a missing or malformed answer, EtcdRefused."""
 
@@ -133,6 +160,12 @@ class Etcd:
         self.client = client
         self._highest = 0
         self._cluster_id: object = None
+        self.past = client if isinstance(client, KnowsThePast) else None
+
+    @property
+    def base(self) -> int:
+        """The number that is added to a revision to make a token. It changes when the store is rebuilt."""
+        return self.past.base if self.past is not None else 0
 
     async def read(self, ops: Sequence[Json], *, budget_s: float) -> TxnAnswer:
         """All ranges at one revision: a transaction that only reads is one linearizable snapshot.
@@ -191,8 +224,9 @@ class Etcd:
                 f"the lease store went back in time (revision {revision} after {floor})",
                 hint="a restored backup; restart enforcerd once settled",
             )
-        self._cluster_id = header.get("cluster_id")
-        self._highest = max(self._highest, revision)
+        if self.past is None:
+            self._cluster_id = header.get("cluster_id")
+            self._highest = max(self._highest, revision)
         return revision
 
     def _check_cluster(self, header: Mapping[str, object]) -> None:

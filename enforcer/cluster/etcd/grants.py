@@ -10,18 +10,23 @@ from enforcer.cluster.etcd.api import delete, put
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.records import Layout, write_fence, write_lease, write_turn
 from enforcer.model.lease import Guarantee
-from enforcer.model.lease_names import is_name
+from enforcer.model.lease_names import PREFIX, is_name
 
 
-def grant_ops(layout: Layout, ruling: Ruling, promised: Guarantee, facts: Mapping[str, str], since: str) -> list[Json]:
-    """The operations for what ``ruling`` lets its claimant have; ``since``: RFC 3339, UTC."""
+def turn_key(layout: Layout, lun: str) -> str:
+    """The ``turn/`` record that a grant on this LUN writes. Every job may have a new name, so all names share one."""
+    return layout.turn(PREFIX if is_name(lun) else lun)
+
+
+def grant_ops(
+    layout: Layout, ruling: Ruling, promised: Guarantee, facts: Mapping[str, str], since: str, base: int = 0
+) -> list[Json]:
+    """The operations for what ``ruling`` lets its claimant have; ``since``: RFC 3339, UTC; ``base``: of the epoch."""
     me = ruling.me
     ours = {layout.resource(lease.resource, me.node): lease for lease in ruling.leases(0, since, promised, facts)}
     gone = [layout.resource(h.lease.resource, h.lease.holder.node) for h in ruling.taken_over]
-    puts = [put(key, write_lease(lease)) for key, lease in ours.items()]
-    # a name has no blocks that could be out of date, and every job may have a new one: no trace of it is kept
-    luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}
-    turns = [put(layout.turn(lun), write_turn(me.node)) for lun in luns]
+    puts = [put(key, write_lease(lease, base)) for key, lease in ours.items()]
+    turns = [put(key, write_turn(me.node, base)) for key in {turn_key(layout, r.lun) for r in ruling.wanted}]
     facts_of_silence = [
         put(layout.fence(node, boot_id), write_fence(f"taken over by {me.node}", promised=True))
         for node, boot_id in sorted(ruling.silenced)

@@ -59,11 +59,14 @@ class RecordCopy:
             layout.turns,
             layout.seens,
             layout.conflicts,
+            layout.joins,
         )
-        self._known = Records()
+        self._known, self._base = Records(), 0
 
     async def read(self, *, budget_s: float) -> Records:
         """As it is now. Raises StoreUnavailable, EtcdRefused. ``budget_s`` is for each request."""
+        if self._base != self._etcd.base:  # a rebuilt store has other revisions
+            self._known, self._base = Records(), self._etcd.base
         known = self._known
         for _ in range(TRIES):
             try:

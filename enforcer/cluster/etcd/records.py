@@ -12,6 +12,10 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``fenced/NODE/BOOT_ID``                   none     by, at, promised: proven silent
 ``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
 ``mount/NODE/ID``                         none     a guarded mount of it, for people (etcd/mount_board.py)
+``clean/LUN/PATH``                        none     the state of its filesystem at its last release (etcd/cleans.py)
+``join/NODE``                             none     boot_id, joined, asked?: question and answer (etcd/joining.py)
+``epoch``                                 none     base, id, stopped, clusters: after a restore (etcd/epochs.py)
+``report/NODE``                           none     stop, boot_id, cluster, highest: it has reported (etcd/rebuild.py)
 ========================================  =======  ==========================================================
 
 Names are percent-quoted, so a slash in a key is always a separator; PATH is one quoted component, empty for
@@ -21,7 +25,8 @@ to take a resource from a holder that we do not understand.
 
 **The token is the revision that wrote the record**, so the key's ``mod_revision`` tells it and no value has
 to. Only a record that was taken over from an earlier session of the same boot was rewritten without a new
-grant: it names in ``token`` the lower revision whose grant it carries on.
+grant: it names in ``token`` the lower revision whose grant it carries on. After a rebuild, a record names the
+``base`` that is added to its revision, or in ``carried`` its whole token. Older versions take the plain revision.
 """
 
 from __future__ import annotations
@@ -60,6 +65,10 @@ class Layout:
         self.turns = self.root + "turn/"
         self.conflicts = self.root + "conflict/"
         self.mounts = self.root + "mount/"
+        self.cleans = self.root + "clean/"
+        self.joins = self.root + "join/"
+        self.reports = self.root + "report/"
+        self.epoch = self.root + "epoch"
 
     def node(self, name: str) -> str:
         return self.nodes + _quote(name)
@@ -79,9 +88,15 @@ class Layout:
     def conflict(self, name: str) -> str:
         return self.conflicts + _quote(name)
 
+    def join(self, name: str) -> str:
+        return self.joins + _quote(name)
+
+    def report(self, name: str) -> str:
+        return self.reports + _quote(name)
+
     def about(self, name: str) -> list[str]:
         """The keys that go when a node is retired, beside those of its leases and mounts."""
-        return [self.seen(name), self.conflict(name)]
+        return [self.seen(name), self.conflict(name), self.join(name), self.report(name)]
 
     def mounts_of(self, name: str) -> str:
         return f"{self.mounts}{_quote(name)}/"
@@ -99,7 +114,7 @@ class Layout:
         """The ``count`` unquoted components of ``key`` below a prefix. Raises StoreUnavailable."""
         parts = key.removeprefix(below).split("/")
         if not key.startswith(below) or len(parts) != count:
-            raise _unreadable(key)
+            raise unreadable(key)
         return [unquote(part, errors="surrogateescape") for part in parts]
 
 
@@ -112,8 +127,11 @@ class StoredLease:
     mod_revision: int
 
 
-def write_lease(lease: Lease) -> bytes:
-    """The value of a ``res/`` record. The lease has a token only if it carries on an earlier grant, else 0."""
+def write_lease(lease: Lease, base: int = 0, *, carried: bool = False) -> bytes:
+    """The value of a ``res/`` record. The lease has a token only if it carries on an earlier grant, else 0.
+
+    ``base``: of the epoch. ``carried``: the token may be higher than the store's revision.
+    """
     value: dict[str, object] = {
         "boot_id": lease.holder.boot_id,
         "session": lease.holder.session,
@@ -123,26 +141,31 @@ def write_lease(lease: Lease) -> bytes:
         "facts": trim_facts(lease.facts),
         **terms.written(lease),
     }
-    return _dump({**value, "token": lease.token} if lease.token else value)
+    if lease.token:
+        return write_value({**value, "carried" if base or carried else "token": lease.token})
+    return write_value({**value, "base": base} if base else value)
 
 
 def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
     """Raises StoreUnavailable for a record that cannot be read."""
     lun, path, node = layout.parts(kv.key, layout.resources, 3)
-    value = _load(kv)
+    value = read_value(kv)
     token = value.get("token", kv.mod_revision)
     facts = value.get("facts", {})
     try:
         mode, guarantee = Mode(_text(kv, value, "mode")), Guarantee(_text(kv, value, "guarantee"))
     except ValueError:
-        raise _unreadable(kv.key) from None
+        raise unreadable(kv.key) from None
     if not isinstance(token, int) or not 0 < token <= kv.mod_revision or not isinstance(facts, dict):
-        raise _unreadable(kv.key)
+        raise unreadable(kv.key)
+    base, carried = value.get("base", 0), value.get("carried", 0)
+    if not isinstance(base, int) or not isinstance(carried, int) or min(base, carried) < 0:
+        raise unreadable(kv.key)
     lease = Lease(
         resource=ResourceId(lun, tuple(path.split("/")) if path else ()),
         mode=mode,
         holder=Holder(node, _text(kv, value, "boot_id"), _text(kv, value, "session")),
-        token=token,
+        token=carried or base + token,
         since=_text(kv, value, "since"),
         guarantee=guarantee,
         facts={str(name): str(fact) for name, fact in facts.items()},
@@ -150,20 +173,20 @@ def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
     try:
         return StoredLease(terms.read(lease, value), kv.key, kv.mod_revision)
     except ValueError:
-        raise _unreadable(kv.key) from None
+        raise unreadable(kv.key) from None
 
 
 def write_node(holder: Holder) -> bytes:
     """The value of a ``node/`` record."""
     after = "*" if holder.after is None else holder.after[:MOST_AFTER]
-    return _dump({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now(), "after": after})
+    return write_value({"boot_id": holder.boot_id, "session": holder.session, "started": utc_now(), "after": after})
 
 
 @lru_cache(maxsize=16)  # each grant reads this node's own record
 def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
     """Whose ``node/``, ``seen/`` or ``conflict/`` record it is. Raises StoreUnavailable."""
     (node,) = layout.parts(kv.key, below, 1)
-    value = _load(kv)
+    value = read_value(kv)
     after = value.get("after")  # an older version proves nothing
     proven = None if after == "*" else tuple(map(str, after)) if isinstance(after, list) else ()
     return Holder(node, _text(kv, value, "boot_id"), _text(kv, value, "session"), proven)
@@ -171,27 +194,29 @@ def read_holder(layout: Layout, below: str, kv: KeyValue) -> Holder:
 
 def write_seen(holder: Holder, luns: frozenset[str], policy: str) -> bytes:
     """The value of a ``seen/`` record."""
-    return _dump({"boot_id": holder.boot_id, "session": holder.session, "luns": sorted(luns), "policy": policy})
+    return write_value({"boot_id": holder.boot_id, "session": holder.session, "luns": sorted(luns), "policy": policy})
 
 
 def read_seen(kv: KeyValue) -> tuple[tuple[str, ...], str]:
     """LUNs and policy digest of a ``seen/`` record. Raises StoreUnavailable."""
-    value = _load(kv)
+    value = read_value(kv)
     luns = value.get("luns")
     if not isinstance(luns, list) or not all(isinstance(lun, str) for lun in luns):
-        raise _unreadable(kv.key)
+        raise unreadable(kv.key)
     return tuple(map(intern, luns)), _text(kv, value, "policy")  # a thousand nodes may see the same LUNs
 
 
-def write_turn(node: str) -> bytes:
-    """The value of a ``turn/`` record; its revision is the token of the grant."""
-    return _dump({"node": node})
+def write_turn(node: str, base: int = 0) -> bytes:
+    """The value of a ``turn/`` record; its revision above ``base`` is the token of the grant."""
+    return write_value({"node": node, "base": base})
 
 
 def read_turn(layout: Layout, kv: KeyValue) -> tuple[str, str, int]:
     """(LUN, node, token) of a ``turn/`` record. Raises StoreUnavailable."""
     (lun,) = layout.parts(kv.key, layout.turns, 1)
-    return lun, _text(kv, _load(kv), "node"), kv.mod_revision
+    value = read_value(kv)
+    base = value.get("base")
+    return lun, _text(kv, value, "node"), kv.mod_revision + (base if isinstance(base, int) else 0)
 
 
 class Fence(NamedTuple):
@@ -204,13 +229,13 @@ class Fence(NamedTuple):
 
 def write_fence(by: str, *, promised: bool = False) -> bytes:
     """The value of a fencing fact: who vouches, and since when."""
-    return _dump({"by": by[:MAX_FACT], "at": utc_now(), "promised": promised})
+    return write_value({"by": by[:MAX_FACT], "at": utc_now(), "promised": promised})
 
 
 def read_fence(layout: Layout, kv: KeyValue) -> Fence:
     """A ``fenced/`` record. Raises StoreUnavailable."""
     node, boot_id = layout.parts(kv.key, layout.fences, 2)
-    value = _load(kv)
+    value = read_value(kv)
     return Fence((node, boot_id), _text(kv, value, "at"), value.get("promised") is True)
 
 
@@ -229,28 +254,31 @@ def _quote(text: str) -> str:
     return quote(text, safe="", errors="surrogateescape")
 
 
-def _dump(value: Mapping[str, object]) -> bytes:
+def write_value(value: Mapping[str, object]) -> bytes:
+    """The value of any record."""
     return json.dumps({"v": VERSION, **value}, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
-def _load(kv: KeyValue) -> dict[str, object]:
+def read_value(kv: KeyValue) -> dict[str, object]:
+    """Undo :func:`write_value`. Raises StoreUnavailable."""
     try:
         value = json.loads(kv.value)
     except (ValueError, RecursionError):
         value = None
     if not isinstance(value, dict) or value.get("v") != VERSION:
-        raise _unreadable(kv.key)
+        raise unreadable(kv.key)
     return value
 
 
 def _text(kv: KeyValue, value: Mapping[str, object], name: str) -> str:
     text = value.get(name)
     if not isinstance(text, str):
-        raise _unreadable(kv.key)
+        raise unreadable(kv.key)
     return text
 
 
-def _unreadable(key: str) -> StoreUnavailable:
+def unreadable(key: str) -> StoreUnavailable:
+    """The error for a record that is not understood."""
     return StoreUnavailable(
         f"the record {key} in the lease store cannot be read",
         hint=f"written by another version? etcdctl get {key}",

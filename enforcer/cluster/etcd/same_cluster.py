@@ -7,9 +7,12 @@ that etcd gives its cluster (``cluster_id`` of ResponseHeader, rpc.proto) is wri
 whatever comes from another one is no answer.
 
 An etcd that was restored from a snapshot, or made anew, has the same id if its members have the same addresses and its
-token is the same (computeMemberID() and genID() hash nothing else). But its revision is lower than what was seen of it,
-and what it knows of leases is old. So the highest revision is written down too; once a lower one was heard, nothing is
-believed any more, for it grows again. Only a restore that jumps ahead (``etcdutl --bump-revision``) cannot be told.
+token is the same (computeMemberID() and genID() hash nothing else). But it has lost something that was seen of it:
+its revision is lower, or it lacks the newest grant. The grant also shows a restore that jumps ahead (``etcdutl
+--bump-revision``). So every read asks for that grant and for the epoch too, and ``epochs.py`` judges the answer.
+
+Whoever finds that stops the store for everybody, and believes nothing of it until it is rebuilt. The keeper of such a
+node renews no session, because the real store may live on elsewhere. Other keepers go on: a stop cuts nobody off.
 """
 
 from __future__ import annotations
@@ -22,82 +25,157 @@ import os
 import threading
 import time
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from pathlib import Path
+from typing import Any
 
+from enforcer.cluster.etcd.api import Etcd, get, if_modified_at, if_written_since, put, take_last_pages
 from enforcer.cluster.etcd.client import EtcdCaller, Json
-from enforcer.model.errors import StoreUnavailable
+from enforcer.cluster.etcd.epochs import Epoch, Past, Sighting, compare, learnt, read_epoch
+from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
+from enforcer.cluster.etcd.records import Layout
+from enforcer.model.errors import EnforcerError, StoreStopped, StoreUnavailable
 
 FILE = "etcd-cluster.json"  # in state_dir: name of our cluster -> its Known
 SAVE_S = 5.0
+STOP_S = 3.0  # for the write that stops the store
 LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind
+TXN = "/kv/txn"
+REBUILD = "enforcer store rebuild"
 
 log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class KnownCluster:
-    """What was seen of one etcd cluster."""
-
-    id: str = ""
-    revision: int = 0
-    set_back: int = 0  # the lower revision that was heard after that one
 
 
 class SameCluster:
     """A Caller that lets no answer of another etcd cluster through. Daemon and keeper each have one, and one file."""
 
-    def __init__(self, inner: EtcdCaller, state_dir: Path, cluster: str) -> None:
-        """``cluster``: our name for it in the settings; another name is another cluster, with an id of its own."""
-        self._inner, self._path, self._cluster = inner, state_dir / FILE, cluster
+    def __init__(
+        self, inner: EtcdCaller, state_dir: Path, cluster: str, node: str = "", *, grants: bool = False
+    ) -> None:
+        """``cluster``: our name for it in the settings; another name is another cluster, with an id of its own.
+
+        ``grants``: for a caller that takes leases. It gets nothing from a store that anybody has stopped, and nothing
+        from a rebuilt one before :meth:`resume`.
+        """
+        self.inner, self._path, self._cluster = inner, state_dir / FILE, cluster
+        self.grants, self._node, self._key = grants, node, Layout(cluster).epoch
+        self.seen = Epoch()  # as last read
+        self._resumed = Epoch()
         self._known: KnownCluster | None = None
         self._saved, self._saved_s = KnownCluster(), -SAVE_S  # what stands in the file
         self._saving: asyncio.Task[None] | None = None
 
+    @property
+    def known(self) -> KnownCluster:
+        """The store's past, as this node knows it. Raises StoreUnavailable if the file cannot be read."""
+        if self._known is None:
+            self._known = self._saved = self._read().get(self._cluster, KnownCluster())
+        return self._known
+
+    @property
+    def base(self) -> int:
+        """See KnowsThePast."""
+        return self._known.epoch if self._known is not None else 0
+
+    def saw_grant(self, key: str, revision: int) -> None:
+        """See KnowsThePast."""
+        if revision > self.known.grant_revision:
+            self._known = replace(self.known, grant_key=key, grant_revision=revision)
+
+    def resume(self, epoch: Epoch) -> bool:
+        """Note that this node has reported for an epoch. False while that is stopped."""
+        self._resumed = self._resumed if epoch.stopped else epoch
+        return not epoch.stopped
+
     async def call(self, path: str, body: Mapping[str, object], *, budget_s: float, retry: bool = True) -> Json:
         """As EtcdClient.call. Raises StoreUnavailable too if another cluster answers, or one that was set back, or the
         file cannot be read."""
-        if self._known is None:
-            self._known = self._saved = self._read().get(self._cluster, KnownCluster())
-        known = self._known  # before it is sent: answers overtake each other
-        answer = await self._inner.call(path, body, budget_s=budget_s, retry=retry)
+        if self.known.set_back:
+            await self._look(self._doubt(Past.SET_BACK, self.known.id), budget_s)
+        known = self.known  # before it is sent: answers overtake each other
+        ops, compares = body.get("success"), body.get("compare")
+        if path == TXN and retry and isinstance(ops, list):
+            return await self._checked_read(ops, budget_s)
+        if path == TXN and self.grants and isinstance(compares, list):
+            same = [if_written_since(known.grant_key, known.grant_revision)] if known.grant_key else []
+            body = {**body, "compare": [*compares, if_modified_at(self._key, self._resumed.revision), *same]}
+        answer = await self.inner.call(path, body, budget_s=budget_s, retry=retry)
         found, revision = _header(answer)
-        if found and known.id and found != known.id:
-            raise StoreUnavailable(
-                f"this is another etcd cluster ({found}) than the one that holds this node's leases ({known.id})",
-                hint=f"put right the endpoints in enforcer.toml; if etcd was made anew or restored, {self._remedy}",
-            )
-        if not path.startswith(LINEARIZABLE):
-            revision = known.revision
-        now = self._known
-        set_back = now.set_back or (revision if revision < known.revision else 0)
-        await self._remember(replace(now, id=found or now.id, revision=max(now.revision, revision), set_back=set_back))
-        if set_back:
-            raise StoreUnavailable(
-                f"the lease store went back in time (revision {set_back} after {now.revision})",
-                hint=f"etcd was restored from a copy, or made anew: {self._remedy}",
-            )
+        revision = revision if path.startswith(LINEARIZABLE) else known.revision
+        past = await self._learn(known, Sighting(found or known.id, revision, Epoch(known.epoch), known.grant_revision))
+        if past in (Past.SET_BACK, Past.FOREIGN):
+            await self._look(self._doubt(past, found), budget_s)
+            raise StoreUnavailable("the lease store has just been rebuilt", hint="try again")
         return answer
 
-    @property
-    def _remedy(self) -> str:
-        return (
-            f"and nothing guarded is in use on any node: rm {self._path}, then restart enforcer-keeper and enforcerd, "
-            "on every node"
+    async def _look(self, doubt: StoreStopped, budget_s: float) -> None:
+        """Read the epoch of a store that is not believed. Raises ``doubt``, or the like, unless it was rebuilt."""
+        try:
+            await self._checked_read([], budget_s)
+        except StoreStopped:
+            raise
+        except EnforcerError:
+            raise doubt from None
+
+    async def _checked_read(self, ops: list[Json], budget_s: float) -> Json:
+        known = self.known
+        checks = [get(self._key), *([get(known.grant_key)] if known.grant_key else [])]
+        answer = await self.inner.call(TXN, {"compare": [], "success": [*ops, *checks]}, budget_s=budget_s)
+        record, *grant = take_last_pages(answer, checks)
+        epoch, (found, revision) = read_epoch(record.pairs), _header(answer)
+        granted_at = max((pair.mod_revision for page in grant for pair in page.pairs), default=0)
+        past = await self._learn(known, Sighting(found or known.id, revision, epoch, granted_at))
+        self.seen = epoch
+        if past in (Past.SET_BACK, Past.FOREIGN):
+            doubt = self._doubt(past, found)
+            await self._stop(epoch, str(doubt))
+            raise doubt
+        if self.grants and epoch.stopped:
+            raise StoreStopped(f"the lease store is stopped: {epoch.stopped}", hint=REBUILD)
+        if self.grants and epoch != self._resumed and epoch.revision:
+            raise StoreStopped("the lease store was rebuilt, and this node has not reported yet", hint="try again")
+        return answer
+
+    async def _learn(self, known: KnownCluster, seen: Sighting) -> Past:
+        """Judge an answer by ``known``, and remember the outcome. Raises StoreUnavailable."""
+        now = self.known
+        if now.epoch != known.epoch and now.epoch != seen.epoch.base:
+            raise StoreUnavailable("the lease store has just been rebuilt", hint="try again")
+        past = compare(replace(known, set_back=now.set_back), seen)
+        await self._remember(learnt(now, seen, past))
+        return past
+
+    async def _stop(self, epoch: Epoch, why: str) -> None:
+        """Stop all grants in the store itself. If the write fails, the next call tries again."""
+        if not epoch.stopped:
+            with contextlib.suppress(EnforcerError):
+                stop = put(self._key, epoch.stop(self._node, why).value())
+                await Etcd(self.inner).write([if_modified_at(self._key, epoch.revision)], [stop], budget_s=STOP_S)
+                log.critical("%s: all grants are stopped until somebody types %s", why, REBUILD)
+
+    def _doubt(self, past: Past, found: str) -> StoreStopped:
+        known = self.known
+        remedy = f"{REBUILD}; on nodes of an older version also rm {self._path} and restart keeper and daemon"
+        if past is Past.FOREIGN:
+            return StoreStopped(
+                f"this is another etcd cluster ({found}) than the one that holds this node's leases ({known.id})",
+                hint=f"put right the endpoints in enforcer.toml; if etcd was made anew or restored: {remedy}",
+            )
+        fell = known.set_back < known.revision
+        how = f"revision {known.set_back} after {known.revision}" if fell else "it has lost a grant"
+        return StoreStopped(
+            f"the lease store went back in time ({how})", hint=f"etcd was restored from a copy, or made anew: {remedy}"
         )
 
     async def close(self) -> None:
         if self._saving is not None:
             await asyncio.wait({self._saving}, timeout=1.0)
-        await self._inner.close()
+        await self.inner.close()
 
     def _read(self) -> dict[str, KnownCluster]:
         try:
             body = json.loads(self._path.read_text())
-            return {
-                str(name): KnownCluster(str(each["id"]), int(each["revision"]), int(each["set_back"]))
-                for name, each in body.items()
-            }
+            return {str(name): _known(each) for name, each in body.items()}
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -111,7 +189,7 @@ class SameCluster:
         before, self._known = self._known, now
         if not now.id or now == self._saved:
             return
-        if (now.id, now.set_back) != (self._saved.id, self._saved.set_back):
+        if (now.id, now.set_back, now.epoch) != (self._saved.id, self._saved.set_back, self._saved.epoch):
             try:
                 await asyncio.to_thread(self._save, now)
             except OSError as error:
@@ -132,8 +210,12 @@ class SameCluster:
     def _save(self, now: KnownCluster) -> None:
         known = self._read()
         before = known.get(self._cluster, KnownCluster())  # daemon and keeper write it both
-        if before.id == now.id:
-            now = replace(now, revision=max(now.revision, before.revision), set_back=now.set_back or before.set_back)
+        if before.epoch > now.epoch:
+            self._saved, self._saved_s = now, time.monotonic()
+            return
+        if (before.id, before.epoch) == (now.id, now.epoch):
+            newest = max(now, before, key=lambda each: each.grant_revision)
+            now = replace(newest, revision=max(now.revision, before.revision), set_back=now.set_back or before.set_back)
         draft = self._path.with_suffix(f".{os.getpid()}-{threading.get_ident():x}")
         try:
             self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
@@ -152,6 +234,12 @@ class SameCluster:
             f"which etcd cluster holds this node's leases is not known: {self._path}: {why}",
             hint=f"if the endpoints are right: rm {self._path}, then restart enforcer-keeper and enforcerd",
         )
+
+
+def _known(told: Mapping[str, Any]) -> KnownCluster:
+    """One entry of the file. Older versions wrote only the first three keys."""
+    later = int(told.get("epoch", 0)), str(told.get("grant_key", "")), int(told.get("grant_revision", 0))
+    return KnownCluster(str(told["id"]), int(told["revision"]), int(told["set_back"]), *later)
 
 
 def _header(answer: Json) -> tuple[str, int]:

@@ -34,6 +34,7 @@ from enforcer.cluster.etcd.records import (
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
 from enforcer.model.lease import HeldLease, Holder, NodeRecord
+from enforcer.model.lease_names import is_name
 
 T = TypeVar("T")
 
@@ -68,12 +69,13 @@ class Overview:
     seen: Callable[[], tuple[NodeRecord, ...]]  # what each node has published; whether it lives is not known here
     turns: Callable[[], tuple[tuple[str, str, int], ...]]  # LUN, node, token of the last grant
     uses: Callable[[], tuple[DoubleUse, ...]]  # what stands on the board
+    records: Records | None = None
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         return self.now.held if lun is None else tuple(h for h in self.now.held if h.lease.resource.lun == lun)
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
-        return {lun: (node, token) for lun, node, token in self.turns()}
+        return {lun: (node, token) for lun, node, token in self.turns() if not is_name(lun)}
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return self._nodes
@@ -143,7 +145,11 @@ class Snapshots:
             partial(self._seen.read, records.below[layout.seens]),
             partial(self._turns.read, records.below[layout.turns]),
             partial(uses, layout, records),
+            records,
         )
+        newest = max(records.below[layout.turns], key=lambda pair: pair.mod_revision, default=None)
+        if newest is not None and self._etcd.past is not None:
+            self._etcd.past.saw_grant(newest.key, newest.mod_revision)
         self._last = records, overview
         return overview
 

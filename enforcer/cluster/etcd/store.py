@@ -37,6 +37,7 @@ proven silent.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import random
 from collections.abc import Callable, Mapping, Sequence
@@ -64,8 +65,10 @@ from enforcer.cluster.etcd.api import (
 )
 from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, EtcdUnusable, Json
-from enforcer.cluster.etcd.grants import grant_ops
+from enforcer.cluster.etcd.grants import grant_ops, turn_key
+from enforcer.cluster.etcd.joining import Joining
 from enforcer.cluster.etcd.mount_board import EtcdMountBoard
+from enforcer.cluster.etcd.rebuild import EtcdRebuild
 from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import (
     Layout,
@@ -76,8 +79,10 @@ from enforcer.cluster.etcd.records import (
     write_lease,
     write_seen,
 )
+from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.retiring import check_retire
+from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
@@ -95,7 +100,6 @@ from enforcer.model.resource import ResourceId
 
 BATCH = 50  # records per transaction; etcd's default limit is 128 operations and 128 compares
 CALL_S = 3.0  # budget of calls that bring none of their own
-NO_SESSION = "this node has no live session in the lease store"
 
 
 class EtcdStore:
@@ -124,6 +128,17 @@ class EtcdStore:
         self._session, self._guarantee = session, guarantee
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
+        self._same = client if isinstance(client, SameCluster) and client.grants else None
+        self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
+
+    @property
+    def joining(self) -> str:
+        """See Joins."""
+        return self._joining.why if self._joining is not None and not self._joining.joined else ""
+
+    def rebuilder(self) -> EtcdRebuild | None:
+        """See HasRebuilder."""
+        return self._same and EtcdRebuild(self._same, self._layout, self.holder, self.gone_after_s)
 
     async def open(self) -> None:
         """Nothing to prepare: a store that cannot be reached yet must not keep the daemon from starting."""
@@ -144,6 +159,8 @@ class EtcdStore:
             async with asyncio.timeout(budget_s):
                 return await self._acquire(claims, facts, budget_s)
         except TimeoutError:
+            if self._joining is not None and self._joining.waits:
+                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again")
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")
         except EnforcerError as error:
@@ -158,6 +175,7 @@ class EtcdStore:
         end = clock() + budget_s
         for attempt in itertools.count():
             now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()))
+            self._reached()
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
             ruling = judge(claims, self.holder, now.held, preempts=promised is Guarantee.RESERVATION)
@@ -168,14 +186,17 @@ class EtcdStore:
                 return refusal(ruling.blocking)
             if token := ruling.permit(self._sure):
                 return self._granted(ruling, token, tuple(ruling.mine[r] for r in ruling.wanted))
+            if self._joining is not None and not self._joining.joined and not all(claim.in_use for claim in claims):
+                await self._joining.wait(self._look_and_speak)
+                continue
             unchanged = [if_unwritten_since(subtree, now.revision) for subtree in subtrees]
-            since, answer = utc_now(), None
+            since, answer, base = utc_now(), None, self._etcd.base
             for resource in ruling.mine:  # carried out late, this write could take sectors out of a lease
                 self._sure.pop(resource, None)
             try:
                 answer = await self._etcd.write(
                     [*unchanged, *me, *self._still_gone(ruling, now)],
-                    grant_ops(self._layout, ruling, promised, facts, since),
+                    grant_ops(self._layout, ruling, promised, facts, since, base),
                     budget_s=end - clock(),
                 )
             except EtcdUnusable:
@@ -183,8 +204,10 @@ class EtcdStore:
             except StoreUnavailable:
                 pass  # perhaps it was written: the next snapshot tells
             if answer is not None and answer.succeeded:
-                leases = ruling.leases(answer.revision, since, promised, trim_facts(facts))
-                return self._granted(ruling, answer.revision, leases)
+                if self._etcd.past is not None:
+                    self._etcd.past.saw_grant(turn_key(self._layout, luns[0]), answer.revision)
+                leases = ruling.leases(base + answer.revision, since, promised, trim_facts(facts))
+                return self._granted(ruling, base + answer.revision, leases)
             await asyncio.sleep(random.uniform(0, min(0.004 * (attempt + 1), 0.05)))
         raise AssertionError("count() does not end")
 
@@ -208,12 +231,11 @@ class EtcdStore:
                 del self._told[resource]
             self._sure.pop(resource, None)
         asked: set[str] = set()  # keys whose deletion was sent: if they are gone now, that was us
-        if (
-            granted_here and 0 < len(resources) <= BATCH
-        ):  # their records bear the token as their revision: no need to look
+        revision = token - self._etcd.base
+        if granted_here and revision > 0 and 0 < len(resources) <= BATCH:  # that of their records: no need to look
             keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
             try:
-                if await self._delete(dict.fromkeys(keys, token), end):
+                if await self._delete(dict.fromkeys(keys, revision), end):
                     return
             except StoreUnavailable:
                 asked.update(keys)
@@ -247,7 +269,23 @@ class EtcdStore:
 
     async def look(self) -> Overview:
         """See TellsAtOnce. One small request, as long as nothing changes."""
-        return await self._snapshots.overview(budget_s=CALL_S)
+        seen = await self._snapshots.overview(budget_s=CALL_S)
+        with contextlib.suppress(EnforcerError):  # a store that takes no writes can still be read
+            await self._speak(seen)
+        return seen
+
+    async def _look_and_speak(self) -> None:
+        await self._speak(await self._snapshots.overview(budget_s=CALL_S))
+
+    async def _speak(self, seen: Overview) -> None:
+        self._reached()
+        if self._joining is not None and seen.records is not None:
+            await self._joining.speak(seen.records, seen.now.witness.present)
+
+    def _reached(self) -> None:
+        if self._joining is not None:
+            facts = self._session()
+            self._joining.reached(facts.create_revision if facts is not None else 0)
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         if lun is None:
@@ -335,7 +373,7 @@ class EtcdStore:
             if not others:
                 self._sure = {s.lease.resource: s.lease.token for s in ours}
                 return tuple(sorted((s.lease for s in ours), key=lambda lease: lease.resource))
-            ops = [put(s.key, write_lease(replace(s.lease, holder=self.holder))) for s in others]
+            ops = [put(s.key, write_lease(replace(s.lease, holder=self.holder), self._etcd.base)) for s in others]
             if await self._write_again([*me, *(if_modified_at(s.key, s.mod_revision) for s in others)], ops):
                 done.update(s.key for s in others)
 

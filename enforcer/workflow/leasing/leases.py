@@ -137,6 +137,11 @@ class Leases:
             self._ledger.publish()
             return None
 
+    def doubt(self) -> str:
+        """Say why this node cannot name all that it uses; "" if it can."""
+        lost = self._vacancy.lost()
+        return lost.why if lost else "a look at all processes has not ended" if self._devices.unseen else ""
+
     def holds_part(self, disk: Device, number: int) -> bool:
         """True if the lease of this partition is here. It would cover a new partition of that number at once."""
         return any(ResourceId(r.lun, (*r.path, f"p{number}")) in self._held for r in disk.resources)
@@ -220,6 +225,8 @@ class Leases:
             return denied
         facts = {**self._client.facts, **need.facts}
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
+        if need.in_use:
+            claims = frozenset(replace(claim, in_use=True) for claim in claims)
         return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
 
     async def _granted(self, outcome: Granted, need: _Need, budget_s: float) -> Granted | Denied:

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer store rebuild``: make a restored etcd say what the nodes really use, and let it grant again."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+from enforcer.audit.loose import mappings, number, text, texts
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import Exit
+
+LONGEST_S = 5000.0  # it waits for one ttl, whatever that is
+MOST_LUNS = 8
+
+
+def run(options: Namespace, output: Output) -> int:
+    if not options.json:
+        output.line("the nodes have one ttl from the stop to report what they use ...", at_once=True)
+    data = Client(options.socket, timeout=LONGEST_S).ask("store-rebuild", {"force": options.force})
+    if options.json:
+        output.json({"schema": 1, **data})
+        return Exit.OK
+    output.line("the lease store is rebuilt, and grants again")
+    for node in mappings(data, "reported"):
+        count = number(node, "leases")
+        output.line(f"  {text(node, 'node')} has reported {count} lease{'' if count == 1 else 's'}")
+    for node in mappings(data, "unheard"):
+        name, luns = text(node, "node"), texts(node, "luns")
+        more = f" and {len(luns) - MOST_LUNS} more" if len(luns) > MOST_LUNS else ""
+        output.line(f"{name} has not reported. Stranded until it does: {', '.join(luns[:MOST_LUNS])}{more}")
+        output.advise(f"enforcer fence confirm {name} --boot-id {text(node, 'boot_id')}")
+    return Exit.OK

@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""This node's report to a store that went back in time, and the verb ``store-rebuild``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from enforcer.cluster.rebuilding import HasRebuilder, Report
+from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.lease_names import resource_of
+from enforcer.model.resource import Mode
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.leasing.named_leases import NamedLeases
+from enforcer.workflow.leasing.sharing import want_in_use
+from enforcer.workflow.portions import in_portions
+
+
+class StoreRebuild:
+    """``notice(kind, sentence)`` writes to the audit log."""
+
+    def __init__(
+        self,
+        client: LeaseClient,
+        devices: Devices,
+        leases: Leases,
+        names: NamedLeases,
+        notice: Callable[[str, str], None],
+    ) -> None:
+        self._me, self._store, self._notice = client.me, client.store, notice
+        self._devices, self._leases, self._names = devices, leases, names
+        self._rebuilder = client.store.rebuilder() if isinstance(client.store, HasRebuilder) else None
+
+    async def report(self) -> bool:
+        """See Rebuilder.report."""
+        return self._rebuilder is not None and await self._rebuilder.report(self._gather)
+
+    async def rebuild(self, request: Mapping[str, object]) -> dict[str, object]:
+        """End a stop. It takes up to one ttl, and goes on if the peer goes away."""
+        if self._rebuilder is None:
+            hint = "end all guarded uses, and follow the hint that enforcer status gives"
+            raise EnforcerError(f"only etcd can be rebuilt, and the lease store is {self._store.name}", hint=hint)
+        done = await self._rebuilder.rebuild(force=request.get("force") is True)
+        unheard: dict[tuple[str, str], list[str]] = {}
+        for lease in done.stranded:
+            unheard.setdefault((lease.holder.node, lease.holder.boot_id), []).append(lease.resource.lun)
+        missing = f"; not heard: {', '.join(node for node, _ in unheard)}" if unheard else ""
+        self._notice(
+            "store-rebuild", f"the lease store is rebuilt from the reports of {', '.join(done.reported)}{missing}"
+        )
+        return {
+            "epoch": done.epoch,
+            "reported": [{"node": node, "leases": count} for node, count in done.reported.items()],
+            "unheard": [{"node": node, "boot_id": boot, "luns": luns} for (node, boot), luns in unheard.items()],
+        }
+
+    async def _gather(self) -> Report:
+        """All that this node holds or uses. Raises StoreUnavailable if it cannot tell: then it stays unheard."""
+        if doubt := self._leases.doubt():
+            raise StoreUnavailable(f"this node cannot report its uses to the lease store: {doubt}", hint="enforcer who")
+        uses = {use.resource: use for use in await self._unleased()}
+        uses |= {lease.resource: lease for lease, _ in self._leases.held()}
+        for named in (named for named in self._names.held() if named.token):
+            resource, guarantee = resource_of(named.name), Guarantee.CUT if named.promised else Guarantee.NONE
+            uses[resource] = Lease(resource, Mode.EX, self._me, named.token, "", guarantee)
+        sees = {self._me.node: set((await asyncio.to_thread(self._devices.published)).luns)}
+        for lun, nodes in self._devices.seen().items():
+            for node in nodes:
+                sees.setdefault(node, set()).add(lun)
+        self._notice("store-report", f"the lease store was stopped: this node reports {len(uses)} leases to it")
+        return Report(tuple(uses.values()), {node: frozenset(luns) for node, luns in sees.items()})
+
+    async def _unleased(self) -> list[Lease]:
+        """The uses of which this daemon knows no lease, as when it has started after the restore."""
+        found = []
+        async for known in in_portions(list(self._devices.known.values())):
+            device = known.device
+            if not known.guarding.guarded or self._leases.covered(device):
+                continue
+            counted = self._leases.uses.seems_used(device.dev) and not self._devices.table.of_metadata(device)
+            if device.in_use or counted:
+                mode, extents = (await want_in_use(device)).mode, dict(device.extents)
+                facts = {"use": device.in_use or "open"}
+                found += [
+                    Lease(r, mode, self._me, 0, "", facts=facts, extents=extents.get(r, ())) for r in device.resources
+                ]
+        return found
