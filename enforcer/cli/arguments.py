@@ -22,6 +22,7 @@ _CONFIRM = "confirm that a node was fenced, so that its leases may be taken over
 _FENCE = "switch a node off by its fence agent, so that its leases may be taken over"
 _LEASE_RUN = "run a command on one node of the cluster at a time"
 _REBUILD = "rebuild a restored etcd from what the nodes really use"
+_CLEAR = "end the veto against an ext4 that an unknown machine has left mounted"
 _SANLOCK = "make a shared disk into the lease store of a cluster"
 _DIRS = "in place of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be given again"
 _FILES = f"another log than {AUDIT_LOG}; may be given again"
@@ -211,6 +212,13 @@ def _store(parser: Parser) -> None:
     rebuild.add_argument("--json", action="store_true", help="one object")
 
 
+def _veto(parser: Parser) -> None:
+    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    clear = verbs.add_parser("clear", help=_CLEAR, description=f"{_CLEAR}. Do it only when that machine is off.")
+    clear.add_argument("device", metavar="DEVICE", help="as the refusal names it")
+    clear.add_argument("--json", action="store_true", help="one object")
+
+
 def _sanlock(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     init = verbs.add_parser("init", help=_SANLOCK, description=f"{_SANLOCK}. Once, on one node; sanlock must run.")
@@ -343,6 +351,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     ),
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
     "store": (_REBUILD, "enforcer store rebuild", _store),
+    "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _veto),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "write, check, try out, show or reload the policy files",

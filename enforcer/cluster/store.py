@@ -24,9 +24,10 @@ dropping of its caches, and nobody can tell. The same holds for a grant whose an
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Protocol, runtime_checkable
 
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, NodeRecord
 from enforcer.model.resource import ResourceId
 
@@ -123,6 +124,17 @@ class TellsAtOnce(Protocol):
 async def look(store: LeaseStore) -> Telling:
     """For a caller with several questions: one look, if the store can do that. Raises StoreUnavailable."""
     return await store.look() if isinstance(store, TellsAtOnce) else store
+
+
+@runtime_checkable
+class KeepsCleanReleases(Protocol):
+    """A store that hands the record of a clean release to the next holder (``Granted.clean_before``)."""
+
+    async def release_clean(self, record: CleanRelease, token: int) -> None:
+        """Release the record's resource as ``LeaseStore.release`` does, and keep the record in the same step."""
+
+    async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
+        """Delete their records. False if there was none. Raises StoreUnavailable."""
 
 
 @runtime_checkable

@@ -61,6 +61,7 @@ from enforcer.daemon.selftest_verb import SelftestVerb
 from enforcer.daemon.store_rebuild import StoreRebuild
 from enforcer.daemon.tasks import Tasks
 from enforcer.daemon.verbs import FenceVerbs, Status, Who
+from enforcer.daemon.veto_verb import VetoVerb
 from enforcer.daemon.volumes import Volumes
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
@@ -235,6 +236,7 @@ async def put_together(
         **FenceVerbs(me.node, store, fences, recorder.notice).verbs,
         **PrepareVerbs(judge.preparation).verbs(),
         "policy-reload": reload.answer,
+        "veto-clear": VetoVerb(leases.cleans, recorder.notice).clear,
         "store-rebuild": rebuild.rebuild,
         "selftest": selftest.answer,
         "handover": leasing.volumes.verbs.handover,

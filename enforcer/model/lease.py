@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.extents import Extents
 from enforcer.model.resource import Mode, ResourceId
 
@@ -114,6 +115,7 @@ class Granted:
     token: int
     leases: tuple[Lease, ...]
     fresh: bool
+    clean_before: tuple[CleanRelease, ...] = field(default=(), repr=False)  # the grant has taken these out of the store
 
 
 @dataclass(frozen=True, slots=True)

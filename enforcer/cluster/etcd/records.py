@@ -88,6 +88,12 @@ class Layout:
     def conflict(self, name: str) -> str:
         return self.conflicts + _quote(name)
 
+    def cleans_of(self, lun: str) -> str:
+        return f"{self.cleans}{_quote(lun)}/"
+
+    def clean(self, resource: ResourceId) -> str:
+        return self.cleans_of(resource.lun) + _quote("/".join(resource.path))
+
     def join(self, name: str) -> str:
         return self.joins + _quote(name)
 

@@ -18,6 +18,8 @@ from typing import Generic, TypeVar
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import Absences, Witness
+from enforcer.cluster.etcd import cleans
+from enforcer.cluster.etcd.cleans import OnLun
 from enforcer.cluster.etcd.api import Etcd, KeyValue, get, get_prefix
 from enforcer.cluster.etcd.board import uses
 from enforcer.cluster.etcd.record_copy import RecordCopy, Records
@@ -47,6 +49,7 @@ class Snapshot:
     stored: tuple[StoredLease, ...]
     present: Mapping[KeyValue, Holder]  # node/ records, read
     witness: Witness
+    cleans: tuple[OnLun, ...] = ()
 
     @cached_property
     def sessions(self) -> Mapping[str, KeyValue]:
@@ -108,23 +111,30 @@ class Snapshots:
         self._seen = _Kind(lambda pair: _published(layout, pair))
         self._last: tuple[Records, Overview] | None = None
 
-    async def around(self, luns: Sequence[str], node: str, *, budget_s: float) -> Snapshot:
-        """The leases on these LUNs, with what is known of their holders and of ``node``. Raises StoreUnavailable."""
+    async def around(self, luns: Sequence[str], node: str, *, budget_s: float, to_grant: bool = False) -> Snapshot:
+        """The leases on these LUNs, with what is known of their holders and of ``node``. Raises StoreUnavailable.
+
+        ``to_grant``: with the records of clean releases.
+        """
         layout, who = self._layout, {node}
+        disks = [lun for lun in luns if to_grant and not is_name(lun)]
         end = asyncio.get_running_loop().time() + budget_s
         while True:  # until everybody who holds something is among those who were asked for
             names = sorted(who)
             ops = [get(layout.node(name)) for name in names]
             ops += [get_prefix(layout.fences_of(name)) for name in names]
             ops += [get_prefix(layout.subtree(lun)) for lun in luns]
-            asked_ns = boot_ns()
-            answer = await self._etcd.read(ops, budget_s=max(0.0, end - asyncio.get_running_loop().time()))
-            sessions, fences = answer.ranges[: len(names)], answer.ranges[len(names) : 2 * len(names)]
-            stored = tuple(read_lease(layout, pair) for pair in _flat(answer.ranges[2 * len(names) :]))
+            asked_ns, left_s = boot_ns(), max(0.0, end - asyncio.get_running_loop().time())
+            answer = await self._etcd.read([*ops, *cleans.reads(layout, disks)], budget_s=left_s)
+            ranges = answer.ranges
+            sessions, fences, more = ranges[: len(names)], ranges[len(names) : 2 * len(names)], ranges[len(ops) :]
+            stored = tuple(read_lease(layout, pair) for pair in _flat(ranges[2 * len(names) : len(ops)]))
             if who.issuperset(s.lease.holder.node for s in stored):
                 present = {pair: read_holder(layout, layout.nodes, pair) for pair in _flat(sessions)}
                 facts = [read_fence(layout, pair) for pair in _flat(fences)]
-                return Snapshot(answer.revision, stored, present, self._witness(asked_ns, stored, present, facts))
+                witness = self._witness(asked_ns, stored, present, facts)
+                released = tuple(map(cleans.read, disks, more[::2], more[1::2]))
+                return Snapshot(answer.revision, stored, present, witness, released)
             who.update(s.lease.holder.node for s in stored)
 
     async def overview(self, *, budget_s: float) -> Overview:

@@ -40,7 +40,7 @@ import asyncio
 import contextlib
 import itertools
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
 from enforcer.cluster.claims import (
@@ -52,6 +52,8 @@ from enforcer.cluster.claims import (
     refusal,
     under_token,
 )
+from enforcer.cluster.etcd import cleans
+from enforcer.model.clean_release import CleanRelease
 from enforcer.cluster.etcd.api import (
     GRPC_NOT_FOUND,
     Etcd,
@@ -78,6 +80,7 @@ from enforcer.cluster.etcd.records import (
     write_fence,
     write_lease,
     write_seen,
+    write_value,
 )
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
@@ -174,7 +177,7 @@ class EtcdStore:
         clock = asyncio.get_running_loop().time
         end = clock() + budget_s
         for attempt in itertools.count():
-            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()))
+            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()), to_grant=True)
             self._reached()
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
@@ -190,13 +193,14 @@ class EtcdStore:
                 await self._joining.wait(self._look_and_speak)
                 continue
             unchanged = [if_unwritten_since(subtree, now.revision) for subtree in subtrees]
+            clean_before, ended = cleans.taken(self._layout, now.cleans, ruling.claims.values())
             since, answer, base = utc_now(), None, self._etcd.base
             for resource in ruling.mine:  # carried out late, this write could take sectors out of a lease
                 self._sure.pop(resource, None)
             try:
                 answer = await self._etcd.write(
                     [*unchanged, *me, *self._still_gone(ruling, now)],
-                    grant_ops(self._layout, ruling, promised, facts, since, base),
+                    [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended],
                     budget_s=end - clock(),
                 )
             except EtcdUnusable:
@@ -207,7 +211,7 @@ class EtcdStore:
                 if self._etcd.past is not None:
                     self._etcd.past.saw_grant(turn_key(self._layout, luns[0]), answer.revision)
                 leases = ruling.leases(base + answer.revision, since, promised, trim_facts(facts))
-                return self._granted(ruling, base + answer.revision, leases)
+                return replace(self._granted(ruling, base + answer.revision, leases), clean_before=tuple(clean_before))
             await asyncio.sleep(random.uniform(0, min(0.004 * (attempt + 1), 0.05)))
         raise AssertionError("count() does not end")
 
@@ -223,6 +227,24 @@ class EtcdStore:
         return Granted(token, leases, fresh)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
+        await self._release(resources, token, [])
+
+    async def release_clean(self, record: CleanRelease, token: int) -> None:
+        """See KeepsCleanReleases."""
+        written = put(self._layout.clean(record.resource), write_value(record.written()))
+        await self._release(frozenset({record.resource}), token, [written])
+
+    async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
+        """See KeepsCleanReleases."""
+        keys = [self._layout.clean(resource) for resource in resources]
+        for tries in itertools.count():
+            if not any((await self._etcd.read([*map(get, keys)], budget_s=CALL_S)).ranges):
+                return tries > 0
+            await self._write_again([], [*map(delete, keys)])
+        raise AssertionError("count() does not end")
+
+    async def _release(self, resources: frozenset[ResourceId], token: int, also: Sequence[Json]) -> None:
+        """``also``: is written with the deletion."""
         clock = asyncio.get_running_loop().time
         end = clock() + CALL_S
         granted_here = all(self._told.get(resource) == token for resource in resources)
@@ -235,7 +257,7 @@ class EtcdStore:
         if granted_here and revision > 0 and 0 < len(resources) <= BATCH:  # that of their records: no need to look
             keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
             try:
-                if await self._delete(dict.fromkeys(keys, revision), end):
+                if await self._delete(dict.fromkeys(keys, revision), end, also):
                     return
             except StoreUnavailable:
                 asked.update(keys)
@@ -248,7 +270,7 @@ class EtcdStore:
                 break
             asked.update(stored.key for stored in mine[:BATCH])
             try:
-                await self._delete({stored.key: stored.mod_revision for stored in mine[:BATCH]}, end)
+                await self._delete({stored.key: stored.mod_revision for stored in mine[:BATCH]}, end, also)
             except StoreUnavailable:
                 if clock() >= end:
                     raise
@@ -258,11 +280,11 @@ class EtcdStore:
         if lost:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
 
-    async def _delete(self, records: Mapping[str, int], end: float) -> bool:
+    async def _delete(self, records: Mapping[str, int], end: float, also: Sequence[Json]) -> bool:
         """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable."""
         answer = await self._etcd.write(
             [if_modified_at(key, revision) for key, revision in records.items()],
-            [delete(key) for key in records],
+            [*map(delete, records), *also],
             budget_s=max(0.0, end - asyncio.get_running_loop().time()),
         )
         return answer.succeeded

@@ -14,11 +14,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from enforcer.cluster import terms
+from enforcer.model import clean_release
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
 
 VERSION = 1
+MOST_CLEANS = 300  # they share a megabyte with the leases
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,8 @@ class Records:
     nodes: Mapping[str, NodeEntry] = field(default_factory=dict)
     turns: Mapping[str, tuple[str, int]] = field(default_factory=dict)  # LUN -> node and token of the last grant
     fenced: Mapping[tuple[str, str], tuple[str, str]] = field(default_factory=dict)  # (node, boot id) -> by whom, when
+    # The oldest first. An older version drops them whenever it writes, so none outlives its grants.
+    cleans: tuple[CleanRelease, ...] = ()
 
     def dump(self) -> bytes:
         """The document."""
@@ -66,6 +71,8 @@ class Records:
         turns = {lun: list(turn) for lun, turn in self.turns.items()}
         fenced = [[*boot, *fact] for boot, fact in sorted(self.fenced.items())]
         body = {"v": VERSION, "leases": leases, "nodes": nodes, "turns": turns, "fenced": fenced}
+        if self.cleans:
+            body["cleans"] = [record.written() for record in self.cleans[-MOST_CLEANS:]]
         return json.dumps(body, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
@@ -81,6 +88,7 @@ def load(document: bytes) -> Records:
             {entry.holder.node: entry for entry in entries},
             {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()},
             {(str(node), str(boot)): (str(by), str(at)) for node, boot, by, at in body["fenced"]},
+            tuple(filter(None, map(clean_release.read, body.get("cleans", ())))),
         )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         what = f"the records on the shared disk cannot be read: {type(error).__name__}: {error}"

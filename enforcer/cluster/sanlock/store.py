@@ -25,7 +25,7 @@ import asyncio
 import errno
 import logging
 import random
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -40,6 +40,7 @@ from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image
 from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.lease_names import is_name
@@ -132,8 +133,10 @@ class SanlockStore:
             kept = tuple(lease for lease in now.records.leases if lease not in gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
             turns = dict.fromkeys(luns, (self.holder.node, now.token))
-            after = replace(now.records, leases=kept + new, turns={**now.records.turns, **turns})
-            return Granted(now.token, new, fresh), after
+            cleans = now.records.cleans
+            stay = tuple(x for x in cleans if not any(x.is_touched_by(each.resource, each.extents) for each in new))
+            after = replace(now.records, leases=kept + new, turns={**now.records.turns, **turns}, cleans=stay)
+            return Granted(now.token, new, fresh, tuple(x for x in cleans if x.resource in ruling.wanted)), after
 
         try:
             answer = await self._change(work, budget_s)
@@ -145,6 +148,22 @@ class SanlockStore:
         return answer
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
+        await self._release(resources, token, ())
+
+    async def release_clean(self, record: CleanRelease, token: int) -> None:
+        """See KeepsCleanReleases."""
+        await self._release(frozenset({record.resource}), token, (record,))
+
+    async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
+        """See KeepsCleanReleases."""
+
+        def work(now: Moment) -> tuple[bool, Records]:
+            stay = tuple(record for record in now.records.cleans if record.resource not in resources)
+            return stay != now.records.cleans, replace(now.records, cleans=stay)
+
+        return await self._change(work, CALL_S)
+
+    async def _release(self, resources: frozenset[ResourceId], token: int, clean: tuple[CleanRelease, ...]) -> None:
         for resource in resources:
             if self._told.get(resource) == token:
                 del self._told[resource]
@@ -154,7 +173,8 @@ class SanlockStore:
             ours = {lease.resource: lease for lease in now.records.leases if self._same_boot(lease.holder)}
             mine = under_token(ours, resources, token)
             kept = tuple(x for x in now.records.leases if x.resource not in mine or not self._same_boot(x.holder))
-            return [str(r) for r in sorted(resources) if r not in mine], replace(now.records, leases=kept)
+            after = replace(now.records, leases=kept, cleans=now.records.cleans + (clean if mine else ()))
+            return [str(r) for r in sorted(resources) if r not in mine], after
 
         if lost := await self._change(work, CALL_S):
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")

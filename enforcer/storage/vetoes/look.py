@@ -17,10 +17,13 @@ from enforcer.storage.vetoes.medium import Medium
 HEAD_BYTES: Final = 1 << 14  # where every format begins: OCFS2's superblock ends at 12 KiB
 
 
-def look(medium: Medium, local: Callable[[], Local]) -> tuple[Mark, ...]:
+def look(
+    medium: Medium, local: Callable[[], Local], since_release: Callable[[bytes], tuple[Mark, ...]] = lambda _: ()
+) -> tuple[Mark, ...]:
     """All marks on the disk, also excusable ones. Raises OSError if it cannot be read.
 
-    ``local()`` is called only for a mark that needs a name of this node.
+    ``local()`` is called only for a mark that needs a name of this node. ``since_release(head)``: the marks that only
+    a record of the last release shows.
     """
     head = medium.read(0, HEAD_BYTES)
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {
@@ -36,4 +39,4 @@ def look(medium: Medium, local: Callable[[], Local]) -> tuple[Mark, ...]:
             found += read()
         except Damaged as error:
             found.append(damaged(layer, error))
-    return tuple(found)
+    return (*found, *since_release(head))

@@ -33,6 +33,7 @@ from enforcer.storage.vetoes import local, marks, medium, ocfs2
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
+from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
@@ -68,6 +69,7 @@ class Vetoes:
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
         self._store, self._devices, self._uses, self._node, self._disks = store, devices, uses, node, disks
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
+        self.cleans = CleanReleases(store, devices, disks)
 
     def heard(self, lun: str, before: OnLun, now: OnLun) -> None:
         """What others hold of a LUN has changed: whose lease is gone, has let go or is proven silent."""
@@ -179,7 +181,7 @@ class Vetoes:
         for device in paths:
             try:
                 with medium.opened(self._disks, device.dev) as disk:
-                    return device, look(disk, here)
+                    return device, look(disk, here, functools.partial(self.cleans.marks, device))
             except OSError as error:
                 if error.errno not in _NOBODY_CAN:
                     trouble = error

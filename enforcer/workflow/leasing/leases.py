@@ -84,7 +84,8 @@ class Leases:
         self._freshness = Freshness(devices, uses, self._partitions, disks)
         self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
         self._vacancy = Vacancy(devices, uses, disks)
-        self._releases = Releases(ledger, uses, self._partitions, self._vacancy)
+        self.cleans = self._vetoes.cleans
+        self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
 
     @property
     def partitions(self) -> PartitionTables:
@@ -233,6 +234,7 @@ class Leases:
         """The store has said yes. What has to be done with the disks before the first use; why it cannot begin."""
         want, actions, new = need.want, set[Action](), set[ResourceId]()
         late = self._sharing.in_the_way(need.device, want)
+        self.cleans.granted(outcome)
         for lease in outcome.leases:  # first of all: whatever happens next, what is ours is known to be ours
             before = self._held.get(lease.resource)
             new.update((lease.resource,) if before is None else ())
@@ -263,6 +265,7 @@ class Leases:
             self._releases.look_soon(granted)
             return denied
         self._permit(outcome.leases, need)
+        self.cleans.used(outcome.leases, need.facts.get("kind", ""))
         return outcome
 
     def _ours(self, wanted: frozenset[ResourceId], need: _Need) -> Granted | None:
@@ -278,6 +281,7 @@ class Leases:
             return None
         leases = tuple(h.lease for h in held)
         self._permit(leases, need)
+        self.cleans.used(leases, need.facts.get("kind", ""))
         return Granted(max(lease.token for lease in leases), leases, False)
 
     def _permit(self, leases: tuple[Lease, ...], need: _Need) -> None:

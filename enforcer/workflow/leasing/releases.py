@@ -20,6 +20,7 @@ from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
+from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
@@ -38,7 +39,8 @@ REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a devic
 class Releases:
     """All methods run on the daemon's loop."""
 
-    def __init__(self, ledger: Ledger, uses: Uses, partitions: PartitionTables, vacancy: Vacancy) -> None:
+    def __init__(self, ledger: Ledger, uses: Uses, partitions: PartitionTables, vacancy: Vacancy, cleans: CleanReleases | None = None) -> None:
+        self._cleans = cleans
         self._ledger, self._held, self._devices = ledger, ledger.held, ledger.devices
         self._uses, self._partitions, self._vacancy = uses, partitions, vacancy
         self._wake, self._giving = asyncio.Event(), dict[ResourceId, asyncio.Task[None]]()
@@ -172,7 +174,10 @@ class Releases:
         try:
             await self._ledger.reservations.give_up(held.lease)
             cause, what = Cause.STORE, "the lease store has not taken it back"
-            await self._ledger.store.release(frozenset({resource}), held.lease.token)
+            if self._cleans is not None:
+                await self._cleans.release(held.lease, unused=held.stale)
+            else:
+                await self._ledger.store.release(frozenset({resource}), held.lease.token)
         except LeaseLost as lost:
             log.info("%s: given back already: %s", resource, lost)
         except (EnforcerError, OSError) as error:

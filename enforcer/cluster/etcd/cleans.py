@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``clean/LUN/PATH`` in etcd: written with a release, and deleted with the next grant that touches it.
+
+An older version grants without deleting the record. Its ``turn/`` record has no ``base``, and that voids all records
+of the LUN.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from enforcer.cluster.etcd.api import KeyValue, delete, delete_prefix, get, get_prefix
+from enforcer.cluster.etcd.client import Json
+from enforcer.cluster.etcd.records import Layout, read_value
+from enforcer.model import clean_release
+from enforcer.model.clean_release import CleanRelease
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.lease import Claim
+
+MOST_DELETES = 8  # on one LUN; for more, one operation deletes all of its records
+
+
+@dataclass(frozen=True, slots=True)
+class OnLun:
+    """The records of one LUN. ``valid``: the last grant on it was by a version that knows them."""
+
+    lun: str
+    records: tuple[CleanRelease, ...]
+    valid: bool
+
+
+def reads(layout: Layout, luns: Iterable[str]) -> list[Json]:
+    """Two operations for each LUN."""
+    return [op for lun in luns for op in (get_prefix(layout.cleans_of(lun)), get(layout.turn(lun)))]
+
+
+def read(lun: str, records: Iterable[KeyValue], turn: Iterable[KeyValue]) -> OnLun:
+    """Read the answers to :func:`reads`."""
+    with contextlib.suppress(StoreUnavailable):
+        found = tuple(filter(None, (clean_release.read(read_value(pair)) for pair in records)))
+        return OnLun(lun, found, not found or any("base" in read_value(pair) for pair in turn))
+    return OnLun(lun, (), valid=False)
+
+
+def taken(layout: Layout, found: Iterable[OnLun], claims: Collection[Claim]) -> tuple[list[CleanRelease], list[Json]]:
+    """The records of the claimed resources, and the operations that delete all that the grant touches."""
+    ours, ops = list[CleanRelease](), list[Json]()
+    for each in found:
+        touched = [x for x in each.records if any(x.is_touched_by(c.resource, c.extents) for c in claims)]
+        ours += [x for x in touched if each.valid and any(x.resource == claim.resource for claim in claims)]
+        if not each.valid or len(touched) > MOST_DELETES:
+            ops.append(delete_prefix(layout.cleans_of(each.lun)))
+        else:
+            ops += [delete(layout.clean(x.resource)) for x in touched]
+    return ours, ops

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The record of a lease that was given back with its filesystem unmounted. Every later grant of it ends the record."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from enforcer.model import extents
+from enforcer.model.extents import Extents
+from enforcer.model.resource import ResourceId
+
+
+@dataclass(frozen=True, slots=True)
+class CleanRelease:
+    """``state``: of the filesystem, in the words of ``storage/vetoes/recovery.py``. ``at``: RFC 3339, for people."""
+
+    resource: ResourceId
+    node: str
+    at: str
+    state: str
+    extents: Extents = ()
+
+    def is_touched_by(self, resource: ResourceId, sectors: Extents) -> bool:
+        """True if a lease of that resource lets its holder write to this filesystem."""
+        same_lun = self.resource.lun == resource.lun
+        return self.resource.meets(resource) or (same_lun and extents.overlap(self.extents, sectors))
+
+    def written(self) -> dict[str, str]:
+        """The record as a store keeps it."""
+        said = {"resource": str(self.resource), "node": self.node, "at": self.at, "state": self.state}
+        return {**said, "extents": extents.show(self.extents)}
+
+
+def read(record: Mapping[str, object]) -> CleanRelease | None:
+    """Undo :meth:`CleanRelease.written`. A record that cannot be read is none, and so gives no veto."""
+    try:
+        resource, node, at, state, sectors = (str(record[key]) for key in ("resource", "node", "at", "state", "extents"))
+        return CleanRelease(ResourceId.parse(resource), node, at, state, extents.parse(sectors) if sectors else ())
+    except (KeyError, ValueError, TypeError):
+        return None

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Records of clean releases, on their way from one holder to the next.
+
+A grant takes the record out of the store, so it cannot outlive a holder that crashes. A release writes a new one if a
+filesystem was mounted under the lease and the disk now calls it unmounted. If nothing was permitted under the lease,
+the old record goes back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from datetime import UTC, datetime
+from functools import partial
+
+from enforcer.cluster.store import KeepsCleanReleases, LeaseStore
+from enforcer.model.clean_release import CleanRelease
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Granted, Lease
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
+from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.vetoes import medium, recovery
+from enforcer.storage.vetoes.marks import Mark
+from enforcer.workflow.disks.devices import Devices
+
+log = logging.getLogger(__name__)
+STATE = Patience(1.0)  # another node may wait for the release
+
+
+class CleanReleases:
+    """One node's. Methods run on the daemon's loop, but for :meth:`marks`."""
+
+    def __init__(self, store: LeaseStore, devices: Devices, disks: DiskAccess) -> None:
+        self._store, self._devices, self._disks = store, devices, disks
+        self._before: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
+        self._mounted: set[ResourceId] = set()
+
+    def granted(self, outcome: Granted) -> None:
+        """Keep the records that came with a grant."""
+        self._before.update((record.resource, record) for record in outcome.clean_before)
+
+    def used(self, leases: Collection[Lease], kind: str) -> None:
+        """Note that a use begins under these leases."""
+        for record in list(self._before.values()):
+            if any(record.is_touched_by(lease.resource, lease.extents) for lease in leases):
+                del self._before[record.resource]
+        if kind == UseKind.MOUNT:
+            self._mounted.update(lease.resource for lease in leases)
+
+    def marks(self, device: Device, head: bytes) -> tuple[Mark, ...]:
+        """Compare the first bytes of a device with its record."""
+        records = [self._before.get(resource) for resource in device.resources]
+        if not records or records[0] is None or None in records or not self._is_lowest(device):
+            return ()
+        now, before = recovery.state(head), recovery.recorded(records[0])
+        found = recovery.marks(now, records[0], f"/dev/{device.name}")
+        if not found and now and before and now.uuid == before.uuid and now != before:
+            said = "%s was changed outside the cluster since %s unmounted it at %s (%d mounts then, %d now)"
+            log.warning(said, device.name, records[0].node, records[0].at, before.mounts, now.mounts)
+        return found
+
+    async def release(self, lease: Lease, *, unused: bool) -> None:
+        """Give the lease back, with a record if there is one. Raises as ``LeaseStore.release`` does.
+
+        ``unused``: the kernel has let nothing pass under it.
+        """
+        resource = lease.resource
+        keeps = self._store if isinstance(self._store, KeepsCleanReleases) else None
+        record = keeps and (self._before.get(resource) if unused else await self._now(lease))
+        self._before.pop(resource, None)
+        self._mounted.discard(resource)
+        if keeps and record:
+            await keeps.release_clean(record, lease.token)
+        else:
+            await self._store.release(frozenset({resource}), lease.token)
+
+    async def clear(self, resources: Collection[ResourceId]) -> bool:
+        """Delete the records of these resources. False if there was none. Raises StoreUnavailable."""
+        here = [record for resource in resources if (record := self._before.pop(resource, None))]
+        return (isinstance(self._store, KeepsCleanReleases) and await self._store.clear_clean(resources)) or bool(here)
+
+    async def _now(self, lease: Lease) -> CleanRelease | None:
+        """The state on the disk. None in any doubt, because a wrong record refuses a legitimate takeover."""
+        mounted = lease.resource in self._mounted or lease.facts.get("kind") == UseKind.MOUNT
+        if not mounted or lease.mode is not Mode.EX or lease.handover is not None:
+            return None
+        known = filter(None, map(self._devices.known.get, self._devices.counted_for(lease.resource)))
+        paths = [each.device for each in known if lease.resource in each.device.resources]
+        paths = sorted(filter(self._is_lowest, paths), key=lambda device: len(device.below), reverse=True)
+        try:
+            read = partial(self._read, [device.dev for device in paths])
+            state = await self._disks.ask(STATE, paths[0].dev, read) if paths else None
+        except TimeoutError:
+            return None
+        if state is None or state.needs_recovery:
+            return None
+        at = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        return CleanRelease(lease.resource, lease.holder.node, at, str(state), lease.extents)
+
+    def _read(self, paths: Iterable[DevNum]) -> recovery.State | None:
+        for dev in paths:
+            try:
+                with medium.opened(self._disks, dev) as disk:
+                    return recovery.state(disk.read(0, recovery.HEAD_BYTES))
+            except (OSError, EnforcerError):
+                continue
+        return None
+
+    def _is_lowest(self, device: Device) -> bool:
+        """False for a map such as LUKS on a device of the same lease: the next holder reads below it."""
+        below = filter(None, map(self._devices.known.get, device.below))
+        return bool(device.carrier) or not any(each.device.resources == device.resources for each in below)
