@@ -10,6 +10,7 @@ import os
 import sys
 from collections.abc import Mapping
 
+from enforcer.cli import advice
 from enforcer.model.errors import PrerequisiteMissing
 from enforcer.model.escape import to_json
 
@@ -43,8 +44,27 @@ class Output:
 
     def draw(self, *things: RenderableType, crop: bool = True) -> None:
         """Tables and styled text. ``crop``: what goes beyond the terminal's width is cut off."""
+        warned = False
         for thing in things:
-            self.console.print(thing, crop=crop)
+            said = getattr(thing, "plain", "")  # of a text; a table has none
+            if advice.offers_confirm(said):
+                self.advise(said, warned=warned, style=str(getattr(thing, "style", "")))
+            else:
+                self.console.print(thing, crop=crop)
+            warned = advice.is_warning(said)
+        self._stream.flush()
+
+    def advise(self, text: str, *, warned: bool = False, style: str = "") -> None:
+        """Escaped text that offers ``fence confirm``: its warning comes first, and no terminal width folds it."""
+        for line in advice.lines(text, warned=warned):
+            if advice.offers_confirm(line):
+                self.console.print(f"  {line}", style=style, soft_wrap=True)
+            else:
+                self.console.print(line, style=style)
+
+    def prompt(self, question: str) -> None:
+        """A question whose answer follows on the same line."""
+        self._stream.write(question)
         self._stream.flush()
 
     @property

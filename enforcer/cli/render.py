@@ -11,6 +11,7 @@ from rich.text import Text
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
+from enforcer.cli import advice
 from enforcer.cli.words import Explanation
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 
@@ -31,9 +32,11 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
     grid.add_column(overflow="fold")
     for label, said in found.rows:
         grid.add_row(Text("  " + label), cell(said))
-    for index, step in enumerate(found.next_steps):
+    apart = any(map(advice.offers_confirm, found.next_steps))  # a table would fold the command
+    for index, step in enumerate(() if apart else found.next_steps):
         grid.add_row(Text("" if index else "  next", style="bold"), cell(step, "bold"))
-    return [cell(found.headline, STYLES.get(effect, "bold")), grid]
+    below = [cell(step, "bold") for step in found.next_steps if apart]
+    return [cell(found.headline, STYLES.get(effect, "bold")), grid, *below]
 
 
 def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
@@ -136,7 +139,9 @@ def who_tables(data: Mapping[str, object]) -> list[Table | Text]:
     cluster = mapping(data, "cluster")
     if text(cluster, "view") not in ("", "none"):
         drawn += [Text(""), cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red")]
-    drawn += [cell(f"! {said}", "bold red") for said in texts(data, "disagreements")]
+    offered = {x.plain.strip() for x in drawn if isinstance(x, Text) and advice.offers_confirm(x.plain)}
+    told = (said for said in texts(data, "disagreements") if said.rpartition(": ")[2] not in offered)
+    drawn += [cell(f"! {said}", "bold red") for said in told]
     return drawn
 
 
@@ -146,7 +151,8 @@ def fencing(lease: Mapping[str, object]) -> list[Table | Text]:
         return []
     node, boot = text(mapping(lease, "holder"), "node"), text(mapping(lease, "holder"), "boot_id")
     said = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
-    return [cell(said, "bold yellow"), cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold")]
+    doubt = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
+    return [*doubt, cell(said, "bold yellow"), cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold")]
 
 
 def _leases(leases: Sequence[Mapping[str, object]]) -> Table:

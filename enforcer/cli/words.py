@@ -10,6 +10,7 @@ from typing import Final
 
 from enforcer.audit.sentence import in_zone, local, since
 from enforcer.audit.view import DeviceView, HolderView, Record, parse_time
+from enforcer.cli import advice
 from enforcer.model.intent import Effect, Source
 from enforcer.model.lease import Guarantee, Liveness
 
@@ -226,7 +227,7 @@ def _next_steps(record: Record) -> tuple[str, ...]:
             f"enforcer audit --effect would-refuse{f' --rule {record.rule}' if record.rule else ''}",
         )
     if record.remedy:
-        return (record.remedy,)
+        return tuple(advice.lines(record.remedy))
     return _by_holder(record) if record.holder else _by_source(record)
 
 
@@ -235,10 +236,7 @@ def _by_holder(record: Record) -> tuple[str, ...]:
     assert holder is not None
     look = f"enforcer who {holder.resource or record.device_name}".rstrip()
     if holder.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE):
-        return (
-            f"make sure that {holder.node} is off or cut off from the storage, and only then:",
-            f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}",
-        )
+        return advice.warning(holder.node), f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
     if holder.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT):
         return ("try again: the lease may be taken over now", look)
     return (f"end its use on {holder.node} and try again; who holds it now:", look)

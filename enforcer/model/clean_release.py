@@ -35,7 +35,9 @@ class CleanRelease:
 def read(record: Mapping[str, object]) -> CleanRelease | None:
     """Undo :meth:`CleanRelease.written`. A record that cannot be read is none, and so gives no veto."""
     try:
-        resource, node, at, state, sectors = (str(record[key]) for key in ("resource", "node", "at", "state", "extents"))
+        resource, node, at, state, sectors = (
+            str(record[key]) for key in ("resource", "node", "at", "state", "extents")
+        )
         return CleanRelease(ResourceId.parse(resource), node, at, state, extents.parse(sectors) if sectors else ())
     except (KeyError, ValueError, TypeError):
         return None

@@ -9,9 +9,11 @@ to be given, and is never guessed; who forgets it is shown the candidates.
 
 from __future__ import annotations
 
+import sys
 from argparse import Namespace
 
 from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli import fence_question
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
@@ -27,6 +29,13 @@ def run(options: Namespace, output: Output) -> int:
     if not options.boot_id:
         hint = _hint(client, options)
         raise UsageError("--boot-id is missing: say which boot of the node has ended", hint=hint)
+    if (
+        sys.stdin is not None
+        and sys.stdin.isatty()
+        and sys.stdout.isatty()
+        and not (options.json or getattr(options, "yes", False))
+    ):
+        fence_question.ask(client, options.node, options.boot_id, output, sys.stdin)
     request = {"node": options.node, "boot_id": options.boot_id, "force": options.force}
     data = client.ask("fence-confirm", request)
     if options.json:

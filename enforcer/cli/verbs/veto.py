@@ -32,5 +32,7 @@ def run(options: Namespace, output: Output) -> int:
     elif data.get("cleared") is True:
         output.line(f"{name}: the veto is cleared; the next mount replays the journal")
     else:
-        raise EnforcerError(f"{name} has no record to clear", hint="enforcer explain last names the veto and the device")
+        raise EnforcerError(
+            f"{name} has no record to clear", hint="enforcer explain last names the veto and the device"
+        )
     return Exit.OK

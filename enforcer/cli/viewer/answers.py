@@ -8,6 +8,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from enforcer.audit.sentence import in_zone
+from enforcer.cli import advice
 from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words, counted, moment
 from enforcer.cli.words import milliseconds
 
@@ -146,7 +147,8 @@ def of_readiness(found: Readiness) -> Iterator[Block]:
         who = f"{case.program} ({case.unit})" if case.unit else case.program
         yield Words(f"{case.count:,} x {case.kind} of {case.subject} by {who} on {case.node}", "heading")
         yield Words(f"Last at {moment(case.last)}, {case.event}: {in_zone(case.reason)}")
-        yield Words(f"To let it pass: {case.change}")
+        for line in advice.lines(f"To let it pass: {case.change}"):
+            yield Words(line, "code" if advice.offers_confirm(line) else "")
         yield from (Words(line, "code") for line in case.exception.split("\n") if line)
     yield Words("If all of these are meant to fail, on each node" if found.cases else "On each node", "heading")
     if found.rule in DEFAULTS:

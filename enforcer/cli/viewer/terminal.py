@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from rich.table import Table
 from rich.text import Text
 
+from enforcer.cli import advice
 from enforcer.cli.output import Output
 from enforcer.cli.render import cell
 from enforcer.cli.viewer.fit import fitted, shared, width_of
@@ -43,12 +44,15 @@ _BAR = 16  # cells
 def draw(blocks: Iterable[Block], output: Output) -> None:
     """Titles, headings and tables have an empty line before them."""
     width, spaced = output.console.width, True
+    warned = False
     for block in blocks:
         heads = isinstance(block, Words) and block.tone in ("title", "heading")
         if not spaced and (heads or isinstance(block, Grid)):
             output.line()
         spaced = heads
         match block:
+            case Words(text, "code") if advice.offers_confirm(text):
+                output.advise(for_terminal(text, PATH_LIMIT), warned=warned, style=_TONES["code"])
             case Words(text, "code"):  # whoever copies it gets one line
                 output.console.print(cell(f"  {text}", _TONES["code"]), soft_wrap=True)
             case Words(text, tone):
@@ -59,6 +63,7 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
                 output.draw(*_lanes(block, width))
             case Legend():
                 output.draw(Text("  ").join(Text.assemble((x, _MARKS[x]), " ", MARKS[x]) for x in _MARKS))
+        warned = isinstance(block, Words) and advice.is_warning(block.text)
 
 
 def _grid(grid: Grid, width: int) -> Table:

@@ -19,9 +19,9 @@ from typing import Generic, TypeVar
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import Absences, Witness
 from enforcer.cluster.etcd import cleans
-from enforcer.cluster.etcd.cleans import OnLun
 from enforcer.cluster.etcd.api import Etcd, KeyValue, get, get_prefix
 from enforcer.cluster.etcd.board import uses
+from enforcer.cluster.etcd.cleans import OnLun
 from enforcer.cluster.etcd.record_copy import RecordCopy, Records
 from enforcer.cluster.etcd.records import (
     Fence,

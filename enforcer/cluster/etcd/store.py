@@ -53,7 +53,6 @@ from enforcer.cluster.claims import (
     under_token,
 )
 from enforcer.cluster.etcd import cleans
-from enforcer.model.clean_release import CleanRelease
 from enforcer.cluster.etcd.api import (
     GRPC_NOT_FOUND,
     Etcd,
@@ -87,6 +86,7 @@ from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
     Claim,

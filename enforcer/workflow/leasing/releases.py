@@ -39,7 +39,14 @@ REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a devic
 class Releases:
     """All methods run on the daemon's loop."""
 
-    def __init__(self, ledger: Ledger, uses: Uses, partitions: PartitionTables, vacancy: Vacancy, cleans: CleanReleases | None = None) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        uses: Uses,
+        partitions: PartitionTables,
+        vacancy: Vacancy,
+        cleans: CleanReleases | None = None,
+    ) -> None:
         self._cleans = cleans
         self._ledger, self._held, self._devices = ledger, ledger.held, ledger.devices
         self._uses, self._partitions, self._vacancy = uses, partitions, vacancy

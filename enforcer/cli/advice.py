@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Advice that offers ``enforcer fence confirm``. A false statement destroys a filesystem, so a warning comes first."""
+
+from __future__ import annotations
+
+import re
+
+_WORD = r"""(?:'[^']*'|[^\s;,])+"""
+_COMMAND = re.compile(rf"enforcer fence confirm ({_WORD}) --boot-id {_WORD}")
+_THEN = "and only then:"
+
+
+def warning(node: str) -> str:
+    """The line before the command."""
+    return f"make sure that {node} is off or cut off from the storage, {_THEN}"
+
+
+def offers_confirm(text: str) -> bool:
+    """True if the text holds the whole command."""
+    return "fence confirm" in text and _COMMAND.search(text) is not None
+
+
+def is_warning(line: str) -> bool:
+    """True if the command may follow this line."""
+    return line.endswith(_THEN)
+
+
+def lines(text: str, *, warned: bool = False) -> list[str]:
+    """Split a text, so that each such command has a line of its own below a warning.
+
+    ``warned``: the line before the text is a warning.
+    """
+    found: list[str] = []
+    at = 0
+    for command in _COMMAND.finditer(text):
+        found += filter(None, [text[at : command.start()].strip("; ")])
+        if not (is_warning(found[-1]) if found else warned):
+            found.append(warning(command[1]))
+        found.append(command[0])
+        at = command.end()
+    return [*found, *filter(None, [text[at:].strip("; ")])] if found else [text]
+
+
+def warning_for(hint: str) -> str:
+    """The warning for a hint that stays in one piece; "" if it does not name the command."""
+    nodes = dict.fromkeys(command[1] for command in _COMMAND.finditer(hint))
+    return warning(" and ".join(nodes) or "the node") if "fence confirm" in hint else ""

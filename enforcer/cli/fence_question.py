@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The question before ``enforcer fence confirm`` on a terminal: what it would free, and when the node was heard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TextIO
+
+from enforcer.audit.loose import mapping, mappings, text
+from enforcer.audit.sentence import in_zone
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+from enforcer.model.volumes import WISHES
+
+MOST_LEASES = 20
+
+
+def ask(client: Client, node: str, boot_id: str, output: Output, answers: TextIO) -> None:
+    """Return if the administrator says yes. Raises EnforcerError."""
+    name = for_terminal(node)
+    for line in (*_would_free(client.ask("who"), node, boot_id), _last_heard(client, node, boot_id)):
+        output.line(line)
+    output.line(f"If {name} still writes, or is only paused, this destroys the filesystems on these devices.")
+    output.prompt(f"Have you seen that {name} is off or cut off from the storage? [yes/no] ")
+    if answers.readline().strip().lower() not in ("y", "yes"):
+        raise EnforcerError("nothing was confirmed")
+
+
+def _would_free(who: Mapping[str, object], node: str, boot_id: str) -> Iterator[str]:
+    if trouble := text(who, "trouble", 1024):
+        raise EnforcerError(f"nobody can tell what this would free: {trouble}", hint="enforcer status")
+    leases = [
+        lease
+        for lease in mappings(who, "leases")
+        if _is(mapping(lease, "holder"), node, boot_id) and text(lease, "resource").partition("/")[0] != WISHES
+    ]
+    whose = f"{for_terminal(node)} (boot id {for_terminal(boot_id)})"
+    yield f"This frees the leases of {whose}:" if leases else f"{whose} holds no lease."
+    for lease in leases[:MOST_LEASES]:
+        facts = mapping(lease, "facts")
+        use = " ".join(filter(None, (text(facts, "fstype"), text(facts, "target"), text(facts, "comm"))))
+        yield f"  {text(lease, 'resource')}  {use}".rstrip()
+    if leases[MOST_LEASES:]:
+        yield f"  and {len(leases) - MOST_LEASES} more"
+    if leases and (doubt := text(leases[0], "doubt", 1024)):
+        yield f"{doubt}."
+
+
+def _last_heard(client: Client, node: str, boot_id: str) -> str:
+    try:
+        told = client.ask("node-list")
+    except EnforcerError:  # an older daemon
+        return "When it was last heard is not known."
+    record = next((each for each in mappings(told, "nodes") if _is(each, node, boot_id)), {})
+    if record.get("live") is True:
+        return "It is live: it was last heard within the last seconds."
+    if heard := text(record, "last_heard"):
+        return in_zone(f"It was last heard before {heard}, when its session was seen for the last time.")
+    return in_zone(f"It was last heard before {text(told, 'listening_since')}, when enforcerd started here.")
+
+
+def _is(holder: Mapping[str, object], node: str, boot_id: str) -> bool:
+    return (holder.get("node"), holder.get("boot_id")) == (node, boot_id)
