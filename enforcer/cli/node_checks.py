@@ -13,7 +13,6 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.audit.loose import mapping, text
 from enforcer.cli.client import Client
-from enforcer.cluster.machine import hardware_identity
 from enforcer.install import layout
 from enforcer.install.node import on_own_filesystem
 from enforcer.model.errors import EnforcerError, NotRunning
@@ -51,6 +50,8 @@ def check(config: Path | None, client: Client) -> list[Check]:
 
 def machine_identity(root: Path = Path("/")) -> Check:
     """A machine without an identity works, so the check passes. Its remedy makes it a warning."""
+    from enforcer.cluster.machine import hardware_identity
+
     try:
         if identity := hardware_identity(root):
             return Check("machine identity", True, f"{identity}: a new boot frees the leases of the one before")

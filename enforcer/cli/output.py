@@ -56,9 +56,10 @@ class Output:
 
     def advise(self, text: str, *, warned: bool = False, style: str = "") -> None:
         """Escaped text that offers ``fence confirm``: its warning comes first, and no terminal width folds it."""
+        indent = " " * max(2, len(text) - len(text.lstrip(" ")))
         for line in advice.lines(text, warned=warned):
             if advice.offers_confirm(line):
-                self.console.print(f"  {line}", style=style, soft_wrap=True)
+                self.console.print(indent + line, style=style, soft_wrap=True)
             else:
                 self.console.print(line, style=style)
 

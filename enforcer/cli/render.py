@@ -35,7 +35,9 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
     apart = any(map(advice.offers_confirm, found.next_steps))  # a table would fold the command
     for index, step in enumerate(() if apart else found.next_steps):
         grid.add_row(Text("" if index else "  next", style="bold"), cell(step, "bold"))
-    below = [cell(step, "bold") for step in found.next_steps if apart]
+    width = 4 + max(len(label) for label in ("next", *(label for label, _ in found.rows)))
+    steps = enumerate(found.next_steps if apart else ())
+    below = [cell(("" if index else "  next").ljust(width) + step, "bold") for index, step in steps]
     return [cell(found.headline, STYLES.get(effect, "bold")), grid, *below]
 
 

@@ -176,13 +176,12 @@ async def put_together(
     configuration, guarantees = Configuration(start.settings, audit_only=start.audit_only), Guarantees()
     base = _make_base(start, configuration, guarantees, stack)
     outside.push_async_callback(base.store.close)
-    settings, run_dir, me = base.settings, Path(base.settings.paths.run_dir), base.me
-    policy, store, recorder, disks = base.policy, base.store, base.recorder, base.disks
+    settings, me, policy, store, recorder = base.settings, base.me, base.policy, base.store, base.recorder
 
     kernel = await stack.enter_async_context(gate)
     devices, naming = await _find_devices(base, kernel)
     await store.open()
-    view = make_view(settings, devices.resolve, recorder.notice, disks)
+    view = make_view(settings, devices.resolve, recorder.notice, base.disks)
     outside.push_async_callback(view.close)
     fences = _make_fences(base, view, stack)
     leasing = _make_leases(base, devices, kernel.tables)
@@ -213,7 +212,7 @@ async def put_together(
 
     reload = Reload(configuration, policy, kernel.tables, devices, leasing.uncounted, recorder)
     own = OwnDevices(devices, leases, kernel.tables, session, me.node)
-    looking = stack.enter_context(closing(Looking(me.node, disks)))
+    looking = stack.enter_context(closing(Looking(me.node, base.disks)))
     how_it_is = Status(
         view,
         partial(status.of_daemon, me, policy, devices, audit_only=start.audit_only),
@@ -243,7 +242,7 @@ async def put_together(
     }
     await _start(_make_control(base, reading, acting, LeaseVerbs(me, store, names)), stack)
 
-    back = WayBack(devices, disks, run_dir, busy=leases.uses.busy, notice=recorder.notice)
+    back = WayBack(devices, base.disks, Path(settings.paths.run_dir), busy=leases.uses.busy, notice=recorder.notice)
     tasks.start(leases.run(), reconciler.run(), leasing.promises.run(), names.run(), back.run(), leasing.volumes.run())
     tasks.start(fencings.run(), mounts.run(), kernel.watch(), base.lease_news.run(leasing.client.session.live))
     tasks.start(leases.paths.run(), multipathd.run())

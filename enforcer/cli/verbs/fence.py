@@ -13,7 +13,6 @@ import sys
 from argparse import Namespace
 
 from enforcer.audit.loose import mapping, mappings, text, texts
-from enforcer.cli import fence_question
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
@@ -35,6 +34,8 @@ def run(options: Namespace, output: Output) -> int:
         and sys.stdout.isatty()
         and not (options.json or getattr(options, "yes", False))
     ):
+        from enforcer.cli import fence_question
+
         fence_question.ask(client, options.node, options.boot_id, output, sys.stdin)
     request = {"node": options.node, "boot_id": options.boot_id, "force": options.force}
     data = client.ask("fence-confirm", request)

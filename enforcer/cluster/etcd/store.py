@@ -141,7 +141,7 @@ class EtcdStore:
 
     def rebuilder(self) -> EtcdRebuild | None:
         """See HasRebuilder."""
-        return self._same and EtcdRebuild(self._same, self._layout, self.holder, self.gone_after_s)
+        return EtcdRebuild(self._same, self._layout, self.holder, self.gone_after_s) if self._same else None
 
     async def open(self) -> None:
         """Nothing to prepare: a store that cannot be reached yet must not keep the daemon from starting."""

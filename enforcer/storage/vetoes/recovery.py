@@ -2,8 +2,8 @@
 """ext4's flag ``needs_recovery``, held against the state in which the last holder of the lease left the filesystem.
 
 A kernel sets the flag when it mounts an ext3 or ext4 with a journal for writing, and clears it at the umount and while
-the filesystem is frozen. The same mount raises ``s_mnt_count`` and sets ``s_mtime`` (ext4_setup_super and ext4_freeze in
-fs/ext4/super.c). The flag alone says nothing, because a crash leaves it too.
+the filesystem is frozen. The same mount raises ``s_mnt_count`` and sets ``s_mtime`` (ext4_setup_super and ext4_freeze
+in fs/ext4/super.c). The flag alone says nothing, because a crash leaves it too.
 """
 
 from __future__ import annotations

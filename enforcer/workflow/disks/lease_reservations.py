@@ -161,8 +161,9 @@ class Reservations:
             if used or any(r.lun == lun for r in held) or not self._luns.named(lun) or not self._luns.due(lun):
                 return
             try:
-                if any(h.lease.holder.node == self._me.node for h in await self._store.leases(lun)):
-                    return  # not proven over: a machine with this name, and perhaps this initiator name, may use it
+                if any(h.namesake == self._me.boot_id for h in await self._store.leases(lun)):
+                    self._luns.later(lun)  # another machine with this name, and perhaps this initiator, may use it
+                    return
                 for disk in self._disks_of(lun):
                     async with asyncio.timeout(MOVE_S):
                         await self._leave(lun, disk.dev, key_of_node(self._me.node))

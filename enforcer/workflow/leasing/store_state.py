@@ -11,5 +11,5 @@ class StoreState:
     """Written by the daemon's reconciler, read by everybody else."""
 
     trouble: str = ""  # what is wrong with the store, or ""
-    stopped: bool = False  # it answers, but went back in time
     adopted: bool = False  # the leases that this boot held before the daemon started are known
+    stopped: bool = False  # it answers, but went back in time
