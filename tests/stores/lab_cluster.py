@@ -177,8 +177,16 @@ class Cluster:
         if self.access is not None:
             self.access = replace(self.access, cluster=self.cluster)
 
-    async def boot(self, name: str, *, boot: str = "", session: str = "s1", client: EtcdCaller | None = None) -> Node:
-        holder = Holder(name, boot or f"boot-of-{name}", session)
+    async def boot(
+        self,
+        name: str,
+        *,
+        boot: str = "",
+        session: str = "s1",
+        client: EtcdCaller | None = None,
+        after: tuple[str, ...] | None = None,
+    ) -> Node:
+        holder = Holder(name, boot or f"boot-of-{name}", session, after)
         if self.kind == "sqlite":
             node = Node(holder, SqliteStore(holder, Path(self.where), multi_attached=lambda _lun: False))
         elif self.kind == "external":

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.chaos [--san] [--seed N] [--steps N]``: a run of chaos in the lab, and its verdict.
+"""``python -m tools.chaos [--san | --proofs] [--seed N] [--steps N]``: a run of chaos in the lab, and its verdict.
 
 Exit code 0 if every write was the holder's and every cell was reached, 1 if not, 2 if a virtual machine was lost or
 the host's clock was set meanwhile: then nothing is proven either way.
@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from tools.chaos import report, session
+from tools.chaos import proofs, report, session
 from tools.chaos.plan import FAULTS, cells, plan
 from tools.chaos.san import plan as san_plan
 from tools.chaos.san import session as san_session
@@ -29,15 +29,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tools.chaos", description="Faults at random, and who wrote when.")
     parser.add_argument("--seed", type=int, help="which plan (default: one at random)")
     parser.add_argument("--steps", type=int, help=f"how many faults (default: {STEPS}; with --san {san_plan.STEPS})")
-    parser.add_argument("--san", action="store_true", help="on the SAN, with faults of its paths")
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument("--san", action="store_true", help="on the SAN, with faults of its paths")
+    kind.add_argument("--proofs", action="store_true", help=f"restores of etcd, and clones ({proofs.STEPS} steps)")
     parser.add_argument("--kernel", default="6.12", help="series of the guests' kernel (default: 6.12)")
     parser.add_argument("--list", action="store_true", help="print the plan and do nothing")
     options = parser.parse_args(arguments)
     seed = random.randrange(1 << 20) if options.seed is None else options.seed
     if options.steps is None:
-        options.steps = san_plan.STEPS if options.san else STEPS
+        options.steps = san_plan.STEPS if options.san else proofs.STEPS if options.proofs else STEPS
     if options.list:
-        steps = san_plan.plan(seed, options.steps) if options.san else plan(seed, options.steps)
+        steps = (san_plan.plan if options.san else proofs.plan if options.proofs else plan)(seed, options.steps)
         print("\n".join(f"{step.number:4} {step}" for step in steps))
         return 0
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs begin with it ignored
@@ -50,6 +52,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         if options.san:
             problems = san_session.run(seed, options.steps, options.kernel, say)
+        elif options.proofs:
+            problems = proofs.run(seed, options.steps, options.kernel, say)
         else:
             result, lines = session.run(seed, options.steps, options.kernel, say)
             print("\n".join(["", report.summary(result), *lines]), flush=True)

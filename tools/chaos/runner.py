@@ -21,7 +21,7 @@ from tools.chaos.faults import ACTS, Scene
 from tools.chaos.plan import Hold, LeaseState, Step, Use
 from tools.chaos.uses import Missed, Passed, Standing, User
 from tools.lab import pace, ways
-from tools.lab.cluster import Cluster
+from tools.lab.cluster import Cluster, grants
 from tools.lab.disk import SharedDisk
 from tools.lab.vm import CommandFailed, Node
 
@@ -323,7 +323,7 @@ class Runner:
         limit = pace.Limit(90)
         while True:
             status = self.cluster.ask(machine.node, "status")
-            reached = status.get("enforcing") and status["store"]["reachable"]
+            reached = status.get("enforcing") and grants(status)
             if reached and (status["keeper"]["deadline_in_s"] or 0) > RENEW_S:
                 break
             if limit.over():

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The etcd of Debian 13, whatever release this machine is: it has settings that the etcd of Debian 12 does not know.
 
-The package is downloaded by apt, which checks its signature, and unpacked into the cache. It is not installed.
+The packages are downloaded by apt, which checks their signatures, and unpacked into the cache. They are not installed.
 ``python -m tools.lab.debian_etcd`` prints the path of the program.
 """
 
@@ -15,14 +15,14 @@ from pathlib import Path
 
 from tools.lab import kernels
 
-PACKAGE = "etcd-server/trixie"
+PACKAGES = ("etcd-server/trixie", "etcd-client/trixie")
 
 
-def program() -> Path:
-    """The program, from the cache if it is there. Raises KernelError if it cannot be downloaded."""
+def program(name: str = "etcd") -> Path:
+    """``etcd``, ``etcdctl`` or ``etcdutl``, downloaded once. Raises KernelError if it cannot be downloaded."""
     place = kernels.cache_dir() / "etcd"
     place.mkdir(parents=True, exist_ok=True)
-    found = place / "trixie/usr/bin/etcd"
+    found = place / "trixie/usr/bin" / name
     with (place / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not found.exists():
@@ -32,7 +32,8 @@ def program() -> Path:
                 apt.update()
                 root = Path(draft) / "root"
                 root.mkdir()
-                apt.unpack(PACKAGE, root)
+                for package in PACKAGES:
+                    apt.unpack(package, root)
                 shutil.rmtree(place / "trixie", ignore_errors=True)
                 root.rename(place / "trixie")
     return found

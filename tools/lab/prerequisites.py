@@ -61,6 +61,7 @@ STORES = (
     "lvm2",
     "ocfs2-tools",
     "sanlock",
+    "strace",
     "util-linux",
     "xfsprogs",
 )  # real servers, and what makes real images

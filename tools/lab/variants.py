@@ -39,7 +39,17 @@ def use(node: Node, variant: bytes) -> None:
 
 def released(place: Path) -> Path:
     """Unpack the sources of version 0.1.0 there, and compile its object. Raises CompileError, CalledProcessError."""
+    return _unpacked(place, RELEASED)
+
+
+def released_0_2(place: Path) -> Path:
+    """The same for version 0.2.0."""
+    return _unpacked(place, *(RELEASED.parent / "0.2.0").glob("source-*.tar.xz"))
+
+
+def _unpacked(place: Path, *archives: Path) -> Path:
     place.mkdir(exist_ok=True)
-    subprocess.run(["tar", "-xf", RELEASED, "-C", place], check=True)
+    for archive in archives:
+        subprocess.run(["tar", "-xf", archive, "-C", place], check=True)
     bpf.compile_object(place / "enforcer/kernel/enforcer.bpf.o", place)
     return place

@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The client waits for a member that is slow, and leaves one that is dead or has lost its leader."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+
+import pytest
+from lab_waiting import HANG_S, LONG_S
+
+from enforcer.cluster.etcd.client import STATUS, VERSION, EtcdClient
+from enforcer.model.errors import StoreUnavailable
+
+PER_TRY_S = 0.3
+WELL = {"header": {"revision": "7", "raft_term": "2"}}
+
+
+class Member:
+    """Holds each request until ``go`` is set. ``about``: its answers about itself, by path; it hangs for the others."""
+
+    def __init__(self, about: dict[str, dict[str, str]]) -> None:
+        self.about, self.go, self.asked, self.probed = about, asyncio.Event(), 0, 0
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError, EOFError, asyncio.CancelledError), contextlib.closing(writer):
+            while path := (await reader.readuntil(b"\r\n\r\n{}")).split()[1].decode():
+                self.probed += path == VERSION
+                self.asked += path not in (STATUS, VERSION)
+                if path not in self.about:
+                    await (asyncio.Event() if path in (STATUS, VERSION) else self.go).wait()
+                body = json.dumps(self.about.get(path, WELL)).encode()
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+
+@contextlib.asynccontextmanager
+async def client_of(*members: Member, per_try_s: float = PER_TRY_S, slow_s: float = 0):
+    servers = [await asyncio.start_server(member.serve, "127.0.0.1", 0) for member in members]
+    urls = [f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in servers]
+    client = EtcdClient(urls, per_try_s=per_try_s, slow_s=slow_s)
+    try:
+        async with asyncio.timeout(LONG_S):
+            yield client
+    finally:
+        await client.close()
+        for server in servers:
+            server.close()
+
+
+def test_a_read_takes_the_first_answer_even_of_a_member_that_was_late() -> None:
+    async def scenario() -> None:
+        first, second = Member({}), Member({})
+        async with client_of(first, second) as client:
+            reading = asyncio.create_task(client.call("/kv/txn", {}, budget_s=HANG_S))
+            while not second.asked:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            first.go.set()
+            assert await reading == WELL
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    "about",
+    [{}, {VERSION: {}, STATUS: {"raftTerm": "2"}}, {VERSION: {}, STATUS: {"leader": "5", "raftTerm": "3"}}],
+    ids=["frozen", "without a leader", "with another leader"],
+)
+def test_a_write_that_cannot_succeed_is_given_up_long_before_its_budget_and_not_sent_again(about) -> None:
+    async def scenario() -> None:
+        first, second = Member({**about, "/v3/kv/range": WELL}), Member({})
+        async with client_of(first, second, slow_s=HANG_S) as client:
+            await client.call("/kv/range", {}, budget_s=HANG_S)
+            with pytest.raises(StoreUnavailable):
+                await client.call("/kv/txn", {}, budget_s=HANG_S, retry=False)
+        assert second.asked == 0
+
+    asyncio.run(scenario())

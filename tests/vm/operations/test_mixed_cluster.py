@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One node runs the daemons of version 0.2.0, the other today's. Each loses its power with a mount, and boots again."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tools.lab import names, pace, variants, ways
+from tools.lab.backups import Backup
+from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.story import Story
+from tools.lab.vm import Node
+
+MOUNT, UMOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT, f"umount {ways.MOUNT_POINT}"
+pytestmark = pytest.mark.disruptive
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory: pytest.TempPathFactory) -> bytes:
+    place: Path = variants.released_0_2(tmp_path_factory.mktemp("old"))
+    subprocess.run([sys.executable, "-m", "compileall", "-q", place / "enforcer"], check=True)
+    return subprocess.check_output(["tar", "-cC", place, "enforcer"])
+
+
+def boot(cluster: Cluster, node: Node, old: bytes = b"") -> None:
+    """After a power cut. With ``old``, its state directory knows no boot, as that version leaves it."""
+    node.power_off()
+    node.start()
+    cluster.configure(node)
+    ways.bring(node, ways.build(cluster.lab.workdir))
+    if old:
+        node.put("/run/old.tar", old)
+        use_old = f"sed -i 's,cd {CHECKOUT},cd /run/old,' /run/start-*; rm -f /var/lib/enforcer/boots.json"
+        node.run(f"mkdir /run/old; tar -xf /run/old.tar -C /run/old; {use_old}", 120, check=True)
+    cluster.ready(node, 240, daemon=cluster.start(node))
+    assert ("unknown verb" in str(cluster.ask(node, "node-list").get("error"))) == bool(old)
+
+
+def takes_turn(story: Story, node: Node, other: Node) -> None:
+    """The node mounts it and keeps it, and the other one is refused."""
+    story.works(node, MOUNT.format(story.part(node)))
+    since = story.mark()
+    story.refused(other, ways.MOUNTS[0], story.part(other), node.name.replace("node", "node-"))
+    story.untouched(other, since)
+
+
+def test_it_works_through_a_reboot_of_either(story: Story, cluster: Cluster, one: Node, two: Node, old: bytes) -> None:
+    boot(cluster, one, old)
+    takes_turn(story, two, one)
+    story.works(two, UMOUNT)
+    cluster.wait_free(two, story.part(two))
+    takes_turn(story, one, two)  # today's node has recorded a clean umount, and the old one does not end that record
+    boot(cluster, one, old)
+    takes_turn(story, two, one)
+    boot(cluster, two)
+    takes_turn(story, one, two)
+
+
+def test_an_old_node_grants_nothing_from_a_stopped_store(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
+    backup = Backup(cluster.lab.etcd, "snapshot with bumped revision")  # which the old version does not notice
+    story.works(two, MOUNT.format(two.device(cluster.ext4)))
+    since = cluster.ext4.mark()
+    backup.restore()
+    pace.until(60, lambda: "stopped-until" in cluster.ask(one, "status")["store"]["detail"], "node-1 is not stopped")
+    assert not one.run(f"/run/attempt open {one.device(cluster.ext4)}").ok
+    assert not cluster.ext4.writes_of(one, since=since)
+
+
+def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
+    story: Story, cluster: Cluster, one: Node, two: Node
+) -> None:
+    cluster.stop_daemon(one)
+    one.run(names.STOP_KEEPER, 60)
+    cluster.configure(one)
+    cluster.start(one)
+    pace.until(240, lambda: cluster.ask(one, "status").get("store", {}).get("stopped"), "node-1 is not upgraded")
+    story.works(two, cluster.cli("store rebuild"), 120)
+    for node in (one, two):
+        cluster.ready(node)
+    story.works(two, UMOUNT)
+    story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
+    boot(cluster, one)
+    takes_turn(story, two, one)

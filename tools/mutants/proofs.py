@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Things that must not be believed: a name, a restored store, a store that knows no other user of a filesystem."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+MODEL = "tests/model/test_proofs.py::test_two_machines_never_write"
+RESTORE = "tests/vm/failures/test_restore.py::test_a_node_that_was_away_does_not_believe_a_restored_etcd"
+
+MUTANTS = (
+    Mutant(
+        "clone-proves-a-reboot",
+        "A copy of the state directory on other hardware frees no lease.",
+        "enforcer/cluster/machine.py",
+        "(now.hardware and boot.hardware == now.hardware)",
+        "now.hardware",
+        "tests/vm/failures/test_same_name.py::test_a_clone_does_not_take_the_disk_of_its_running_original",
+    ),
+    Mutant(
+        "name-proves-a-reboot",
+        "Other nodes do not take a new boot id under a name for a reboot.",
+        "enforcer/cluster/claims.py",
+        "if present is not None and present.follows(holder.boot_id):",
+        "if present is not None:",
+        MODEL,
+    ),
+    Mutant(
+        "granted-before-joining",
+        "A node that was away waits for the others before its first grant.",
+        "enforcer/cluster/etcd/store.py",
+        "not self._joining.joined and not all(claim.in_use for claim in claims):",
+        "False:",
+        RESTORE,
+    ),
+    Mutant(
+        "joined-without-an-answer",
+        "A node does not join before the others have had their chance.",
+        "enforcer/cluster/etcd/joining.py",
+        "return not self.awaited(asked) and (everybody or waited_s >= ROUND_S)",
+        "return True",
+        MODEL,
+    ),
+    Mutant(
+        "bumped-revision-believed",
+        "A store that has lost a grant is not believed, whatever its revision is.",
+        "enforcer/cluster/etcd/epochs.py",
+        " or seen.grant_revision < known.grant_revision",
+        "",
+        MODEL,
+    ),
+    Mutant(
+        "unheard-node-uses-nothing",
+        "A rebuild strands what an unheard node could see.",
+        "enforcer/cluster/rebuilding.py",
+        "for holder, luns in sees.items() if holder.node not in heard for",
+        "for holder, luns in sees.items() if False for",
+        MODEL,
+    ),
+    Mutant(
+        "stranger-not-seen",
+        "An ext4 that was mounted since its last clean release is refused.",
+        "enforcer/storage/vetoes/recovery.py",
+        "or not now.needs_recovery or",
+        "or now.needs_recovery or",
+        "tests/vm/disks/test_strangers.py::test_the_other_node_is_refused_and_told_why",
+    ),
+)
