@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer import settings
+from enforcer.cluster.identity import holder, node_name
+from enforcer.cluster.machine import Machine
 from enforcer.install import layout
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
@@ -43,9 +45,19 @@ def configure() -> None:
     if ("wrote", layout.SETTINGS) in root.done:
         _say("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
     restarted = _restart_all() if has_systemd() else True
+    if not restarted:
+        _remember_boot()
     if _OF_MAKE_INSTALL.is_dir():
         when = "now" if restarted else "once all services are restarted"
         _say(f"you can remove {_OF_MAKE_INSTALL} {when}, unless a program of yours uses it")
+
+
+def _remember_boot() -> None:
+    """An older daemon runs on and writes no boot down. Without this, a crash would leave its leases stranded."""
+    with contextlib.suppress(EnforcerError, OSError):
+        chosen = settings.load(fencing=False)
+        me = holder(node_name(chosen.node.name), Path(chosen.paths.run_dir))
+        Machine(me, Path(chosen.paths.state_dir)).remember()
 
 
 def _restart_all() -> bool:

@@ -36,7 +36,7 @@ MAY = {
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {"", "model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage", "workflow"},
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
-    "install": {"model", "policy", "settings", "lost", "kernel", "keeper"},
+    "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper"},
     "revoker": {"", "model", "settings", "lost"},
     "cli": {
         "",

@@ -16,7 +16,8 @@ from enforcer.install.node import Root
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A node whose settings and policy are in order. ``called`` lists what systemctl was told."""
     (tmp_path / "policy.d").mkdir()
-    (tmp_path / "enforcer.toml").write_text(f'[paths]\npolicy_dirs = ["{tmp_path}/policy.d"]\n')
+    paths = f'policy_dirs = ["{tmp_path}/policy.d"]\nrun_dir = "{tmp_path}/run"\nstate_dir = "{tmp_path}"\n'
+    (tmp_path / "enforcer.toml").write_text(f'[node]\nname = "node-1"\n[paths]\n{paths}')
     (tmp_path / "called").touch()
     (tmp_path / "systemctl").write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/called\n')
     (tmp_path / "systemctl").chmod(0o755)
@@ -47,3 +48,10 @@ def test_a_mistake_in_a_file_leaves_the_old_services_running(
     said = capsys.readouterr().err
     assert restarted(node) == []
     assert f"{file}:1" in said and "try-restart" in said
+
+
+def test_the_boot_of_an_old_daemon_that_runs_on_is_written_down(node: Path) -> None:
+    """Otherwise a crash before the next restart would leave its leases stranded."""
+    (node / "policy.d/10-site.toml").write_text("[half edited\n")
+    package.configure()
+    assert Path("/proc/sys/kernel/random/boot_id").read_text().strip() in (node / "boots.json").read_text()
