@@ -12,6 +12,7 @@ from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.lease import UNHEARD
 from enforcer.model.volumes import WISHES
 
 MOST_LEASES = 20
@@ -53,12 +54,15 @@ def _last_heard(client: Client, node: str, boot_id: str) -> str:
         told = client.ask("node-list")
     except EnforcerError:  # an older daemon
         return "When it was last heard is not known."
-    record = next((each for each in mappings(told, "nodes") if _is(each, node, boot_id)), {})
-    if record.get("live") is True:
+    named = [each for each in mappings(told, "nodes") if each.get("node") == node]
+    records = [each for each in named if _is(each, node, boot_id) or boot_id.startswith(UNHEARD)]
+    if any(each.get("live") is True for each in records):
         return "It is live: it was last heard within the last seconds."
-    if heard := text(record, "last_heard"):
-        return in_zone(f"It was last heard before {heard}, when its session was seen for the last time.")
-    return in_zone(f"It was last heard before {text(told, 'listening_since')}, when enforcerd started here.")
+    if heard := max((text(each, "last_heard") for each in records), default=""):
+        return in_zone(f"It was last heard at {heard}, as far as this node knows.")
+    return in_zone(
+        f"When it was last heard is not known; enforcerd has run here since {text(told, 'listening_since')}."
+    )
 
 
 def _is(holder: Mapping[str, object], node: str, boot_id: str) -> bool:

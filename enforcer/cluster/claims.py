@@ -30,6 +30,7 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
     SELF_FENCING,
+    UNHEARD,
     Claim,
     Denied,
     Guarantee,
@@ -41,8 +42,6 @@ from enforcer.model.lease import (
 )
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_volume
-
-UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (``rebuilding.py``)
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,7 +267,8 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
 def why_unproven(held: HeldLease) -> str:
     """Say what is unusual about a stranded lease; "" if its node is simply gone."""
     if held.lease.holder.boot_id.startswith(UNHEARD):
-        return f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
+        said = f"{held.lease.holder.node} could see this LUN, and has not reported since the lease store was restored"
+        return said + (", or is back and cannot prove that it is the same machine" if held.namesake else "")
     if held.namesake:
         return (
             f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
@@ -297,7 +297,12 @@ def check_fence(witness: Witness, known: Iterable[Holder], me: Holder, node: str
         raise EnforcerError(f"{node} has no lease and no session of boot id {boot_id}; {told}", hint="enforcer who")
     if (node, boot_id) == (me.node, me.boot_id):
         raise EnforcerError("a running node cannot be confirmed fenced from itself", hint="run this on another node")
-    if present is not None and (present.boot_id == boot_id or boot_id.startswith(UNHEARD)) and not force:
+    if present is not None and boot_id.startswith(UNHEARD) and not force:
+        raise EnforcerError(
+            f"{node} is live, and may be about to report",
+            hint="if enforcer status there shows no trouble, and no other machine has its name, repeat with --force",
+        )
+    if present is not None and present.boot_id == boot_id and not force:
         raise EnforcerError(
             f"{node} is live: it renews its session, so it is not fenced",
             hint="cut it off first; if its path to the storage alone is cut, repeat with --force",

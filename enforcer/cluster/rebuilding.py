@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from itertools import permutations
 from typing import NamedTuple, Protocol, runtime_checkable
 
-from enforcer.cluster.claims import UNHEARD, excludes
-from enforcer.model.lease import Claim, Holder, Lease
+from enforcer.cluster.claims import excludes
+from enforcer.model.lease import UNHEARD, Claim, Holder, Lease
 from enforcer.model.lease_names import is_name
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES

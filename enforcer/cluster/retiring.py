@@ -6,9 +6,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol, runtime_checkable
 
-from enforcer.cluster.claims import fence_command, may_take_over
+from enforcer.cluster.claims import fence_command
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
+from enforcer.model.lease import HeldLease, Holder, Lease, Liveness, NodeRecord
+
+# Not SILENT: a takeover by the clock must also bar the boot, which could otherwise come back with a new deadline.
+_OVER = (Liveness.FENCED, Liveness.REBOOTED)
 
 
 @runtime_checkable
@@ -32,7 +35,7 @@ def check_retire(node: str, me: Holder, nodes: Collection[NodeRecord], leases: C
             f"{node} is live: it has a session",
             hint="run enforcer drain there, switch it off or stop its daemons, and wait until its session has ended",
         )
-    if kept := [each.lease for each in held if not may_take_over(each)]:
+    if kept := [each.lease for each in held if each.liveness not in _OVER]:
         commands = "; ".join(dict.fromkeys(fence_command(lease.holder) for lease in kept))
         raise EnforcerError(f"{node} still holds {kept[0].resource}, and is not proven silent", hint=commands)
     return [each.lease for each in held]

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from enforcer.cluster.rebuilding import HasRebuilder, Report
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.errors import EnforcerError, StoreStopped
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.lease_names import resource_of
 from enforcer.model.resource import Mode
@@ -58,9 +58,9 @@ class StoreRebuild:
         }
 
     async def _gather(self) -> Report:
-        """All that this node holds or uses. Raises StoreUnavailable if it cannot tell: then it stays unheard."""
+        """All that this node holds or uses. Raises StoreStopped if it cannot tell: then it stays unheard."""
         if doubt := self._leases.doubt():
-            raise StoreUnavailable(f"this node cannot report its uses to the lease store: {doubt}", hint="enforcer who")
+            raise StoreStopped(f"this node cannot report its uses to the lease store: {doubt}", hint="enforcer who")
         uses = {use.resource: use for use in await self._unleased()}
         uses |= {lease.resource: lease for lease, _ in self._leases.held()}
         for named in (named for named in self._names.held() if named.token):
@@ -70,7 +70,7 @@ class StoreRebuild:
         for lun, nodes in self._devices.seen().items():
             for node in nodes:
                 sees.setdefault(node, set()).add(lun)
-        self._notice("store-report", f"the lease store was stopped: this node reports {len(uses)} leases to it")
+        self._notice("store-report", f"this node reports {len(uses)} leases to a lease store that was once restored")
         return Report(tuple(uses.values()), {node: frozenset(luns) for node, luns in sees.items()})
 
     async def _unleased(self) -> list[Lease]:

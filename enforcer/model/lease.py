@@ -25,6 +25,9 @@ class Guarantee(StrEnum):
 SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 
 
+UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (cluster/rebuilding.py)
+
+
 class Standing(StrEnum):
     """A store's answer about one resource. UNKNOWN denies; no time-out ever becomes FREE."""
 

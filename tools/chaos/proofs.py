@@ -78,7 +78,7 @@ def _play(cluster: Cluster, step: Step) -> str:
     backup = None if step.lie == CLONE else Backup(etcd, step.lie)
     writer = uses.begin(holder, disk, Use.RAW, patience_s=PATIENCE_S)
     pace.until(90, writer.open, "the holder gets no lease")
-    time.sleep(TTL_S / 2 + 1)  # a rival that is there sees the lease, and one that is not has been away
+    time.sleep(TTL_S + 1)  # a rival that is there sees the lease, and one that is not has been away
     holder.link(step.away != "holder")
     if backup is None:
         names.restart_as(cluster, rival, f"node-{step.holder}", clone_of=holder)

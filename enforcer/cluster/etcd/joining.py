@@ -88,7 +88,8 @@ class Joining:
     def reached(self, session: int) -> None:
         """Note a read. ``session``: its create revision, or 0. A paused machine sees its absence only by that."""
         now_ns = boot_ns()
-        if now_ns - self._read_ns > self._ttl_s / 2 * 1e9 or (session and self._session not in (0, session)):
+        away = now_ns - self._read_ns > max(self._ttl_s / 2, 2 * ROUND_S) * 1e9
+        if away or (session and self._session not in (0, session)):
             self.joined, self._asked, self._heard = False, 0, None
         self._read_ns, self._session = now_ns, session or self._session
 

@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from enforcer.cluster import rebuilding
-from enforcer.cluster.claims import UNHEARD
 from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, delete_prefix, if_modified_at, if_unwritten_since, put
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.epochs import Epoch, read_epoch
@@ -26,6 +25,7 @@ from enforcer.cluster.etcd.records import (
     read_seen,
     read_value,
     utc_now,
+    write_fence,
     write_lease,
     write_seen,
     write_value,
@@ -36,14 +36,13 @@ from enforcer.cluster.session import SLACK_S
 from enforcer.model import disk_facts
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, StoreUnavailable
-from enforcer.model.lease import Holder, Lease
+from enforcer.model.lease import UNHEARD, Holder, Lease
 
 CALL_S = 3.0
 BATCH = 50
 TRIES = 100  # only other writers make a loop go round again
 GAP = 10**9  # tokens between two epochs, for grants that no reporter has seen
-# Older versions know no stop. But they grant nothing while they cannot read a fencing fact about their own node.
-BAR, BAR_VALUE = "stopped-until-the-store-is-rebuilt", json.dumps({"v": 0}).encode()
+BAR_VALUE = json.dumps({"v": 0}).encode()
 
 Step = tuple[Sequence[Json], Json]  # what a write compares, and the write
 
@@ -58,7 +57,7 @@ class _Records:
     seen: Mapping[str, KeyValue]  # by node, as are the next
     reports: Mapping[str, KeyValue]
     heard: Mapping[str, Mapping[str, object]]  # the reports for this epoch's stop
-    bars: frozenset[str]
+    fences: frozenset[str]  # their keys
 
 
 class EtcdRebuild:
@@ -74,8 +73,8 @@ class EtcdRebuild:
             return False
         etcd, read = self._reader()
         now, report = await read(), None
-        if not now.epoch.revision:
-            return False  # nobody could write the stop yet
+        if not (now.epoch.stopped or self._same.believed):
+            return False  # the stop is not written yet, or the store is that of strangers
         for _ in range(TRIES):
             if report is None and self._owes(now):
                 report = self._with_tokens(await gather())
@@ -99,8 +98,14 @@ class EtcdRebuild:
 
     def _report_steps(self, now: _Records, report: Report) -> list[Step]:
         layout, me, stopped = self._layout, self._me, bool(now.epoch.stopped)
-        changes = rebuilding.reported(me, report.uses, now.leases, stopped=stopped)
-        steps: list[Step] = [
+        # A fencing of the unheard node was one of this boot, if it still uses anything. Others may have written since.
+        fence, unheard = layout.fence(me.node, me.boot_id), layout.fence(me.node, UNHEARD + now.epoch.id)
+        fenced = bool(report.uses) and unheard in now.fences
+        changes = rebuilding.reported(me, () if fenced else report.uses, now.leases, stopped=stopped)
+        steps: list[Step] = (
+            [([], put(fence, write_fence("as an unheard node")))] if fenced and fence not in now.fences else []
+        )
+        steps += [
             (
                 [] if stopped else [if_unwritten_since(layout.subtree(lease.resource.lun), now.revision)],
                 put(self._key(lease), write_lease(lease, carried=True)),
@@ -110,14 +115,19 @@ class EtcdRebuild:
         steps += [([], delete(self._key(lease))) for lease in changes.drop]
         if stopped:
             steps += filter(None, (self._seen_again(now, node, luns) for node, luns in report.sees.items()))
-            bars = {layout.fence(node, BAR) for node in {*now.seen, *report.sees} - {me.node, *now.heard}}
-            steps += [([], put(key, BAR_VALUE)) for key in sorted(bars - now.bars)]
+            for node in sorted({*now.seen, *report.sees} - {me.node, *now.heard}):
+                if (bar := layout.bar(node)) not in now.fences:
+                    steps.append(([if_modified_at(bar, 0), self._not_heard_since(now, node)], put(bar, BAR_VALUE)))
         if steps or now.heard.get(me.node, {}).get("boot_id") == me.boot_id:
             return steps
         known = self._same.known
         highest = max([known.epoch + known.revision, *(use.token for use in report.uses)])
         said = {"stop": now.epoch.id, "boot_id": me.boot_id, "cluster": known.id, "highest": highest}
-        return [([], put(layout.report(me.node), write_value(said)))]
+        return [([], put(layout.report(me.node), write_value(said))), ([], delete(layout.bar(me.node)))]
+
+    def _not_heard_since(self, now: _Records, node: str) -> Json:
+        pair = now.reports.get(node)
+        return if_modified_at(self._layout.report(node), pair.mod_revision if pair else 0)
 
     def _seen_again(self, now: _Records, node: str, luns: frozenset[str]) -> Step | None:
         """Put back the LUNs that the store has forgotten of a node. Otherwise they would count as not shared."""
@@ -166,18 +176,16 @@ class EtcdRebuild:
         changes = rebuilding.rebuilt(now.leases, now.heard, luns, now.epoch.id)
 
         def unheard_still(lease: Lease) -> list[Json]:
-            pair = now.reports.get(lease.holder.node)
-            return [if_modified_at(layout.report(lease.holder.node), pair.mod_revision if pair else 0)]
+            return [self._not_heard_since(now, lease.holder.node)]
 
         since = utc_now()
         steps = [(unheard_still(x), put(self._key(x), write_lease(replace(x, since=since), base))) for x in changes.put]
         steps += [(unheard_still(lease), delete(self._key(lease))) for lease in changes.drop]
-        steps += [([], delete(key)) for key in sorted(now.bars)]
         if steps:
             return [*steps]
         clusters = {*now.epoch.clusters, *(str(said.get("cluster")) for said in now.heard.values())}
         begun = Epoch(base, now.epoch.id, clusters=tuple(sorted(clusters)))
-        kinds = layout.resources, layout.seens, layout.reports, layout.fences
+        kinds = layout.resources, layout.seens, layout.reports
         unchanged = [if_unwritten_since(kind, now.revision) for kind in kinds]
         return [([], delete_prefix(layout.cleans)), (unchanged, put(layout.epoch, begun.value()))]
 
@@ -214,7 +222,7 @@ class EtcdRebuild:
                 seen,
                 reports,
                 {node: each for node, each in said.items() if each.get("stop") == epoch.id},
-                frozenset(pair.key for pair in records.below[layout.fences] if pair.key.endswith(f"/{BAR}")),
+                frozenset(pair.key for pair in records.below[layout.fences]),
             )
 
         return etcd, read

@@ -47,6 +47,7 @@ from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
 
 VERSION = 1
+BAR = "stopped-until-this-node-has-reported"
 MOST_AFTER = 8  # earlier boots in a node's record; its daemon removes the leases of all that it proves
 MAX_FACTS = 16
 MAX_FACT = 256  # characters
@@ -82,6 +83,13 @@ class Layout:
     def fences_of(self, name: str) -> str:
         return f"{self.fences}{_quote(name)}/"
 
+    def bar(self, name: str) -> str:
+        """A fencing fact that nobody can read, which stands while the node is unheard after a restore.
+
+        Older versions know neither the stop nor the leases of unheard nodes. But they do nothing while it stands.
+        """
+        return self.fence(name, BAR)
+
     def turn(self, lun: str) -> str:
         return self.turns + _quote(lun)
 
@@ -102,7 +110,7 @@ class Layout:
 
     def about(self, name: str) -> list[str]:
         """The keys that go when a node is retired, beside those of its leases and mounts."""
-        return [self.seen(name), self.conflict(name), self.join(name), self.report(name)]
+        return [self.seen(name), self.conflict(name), self.join(name), self.report(name), self.bar(name)]
 
     def mounts_of(self, name: str) -> str:
         return f"{self.mounts}{_quote(name)}/"
@@ -241,6 +249,8 @@ def write_fence(by: str, *, promised: bool = False) -> bytes:
 def read_fence(layout: Layout, kv: KeyValue) -> Fence:
     """A ``fenced/`` record. Raises StoreUnavailable."""
     node, boot_id = layout.parts(kv.key, layout.fences, 2)
+    if boot_id == BAR:
+        return Fence(("", BAR), "", promised=True)  # about nobody
     value = read_value(kv)
     return Fence((node, boot_id), _text(kv, value, "at"), value.get("promised") is True)
 

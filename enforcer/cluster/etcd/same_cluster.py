@@ -29,7 +29,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from enforcer.cluster.etcd.api import Etcd, get, if_modified_at, if_written_since, put, take_last_pages
+from enforcer.cluster.etcd.api import Etcd, get, get_written, if_modified_at, if_written_since, put, take_last_pages
 from enforcer.cluster.etcd.client import EtcdCaller, Json
 from enforcer.cluster.etcd.epochs import Epoch, Past, Sighting, compare, learnt, read_epoch
 from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
@@ -58,8 +58,9 @@ class SameCluster:
         from a rebuilt one before :meth:`resume`.
         """
         self.inner, self._path, self._cluster = inner, state_dir / FILE, cluster
-        self.grants, self._node, self._key = grants, node, Layout(cluster).epoch
-        self.seen = Epoch()  # as last read
+        self.grants, self._node, self._layout = grants, node, Layout(cluster)
+        self._key = self._layout.epoch
+        self.seen, self.believed = Epoch(), False  # at the last read
         self._resumed = Epoch()
         self._known: KnownCluster | None = None
         self._saved, self._saved_s = KnownCluster(), -SAVE_S  # what stands in the file
@@ -125,10 +126,10 @@ class SameCluster:
         epoch, (found, revision) = read_epoch(record.pairs), _header(answer)
         granted_at = max((pair.mod_revision for page in grant for pair in page.pairs), default=0)
         past = await self._learn(known, Sighting(found or known.id, revision, epoch, granted_at))
-        self.seen = epoch
-        if past in (Past.SET_BACK, Past.FOREIGN):
+        self.seen, self.believed = epoch, past in (Past.SAME, Past.NEWER)
+        if not self.believed:
             doubt = self._doubt(past, found)
-            await self._stop(epoch, str(doubt))
+            await self._stop(epoch, str(doubt), foreign=past is Past.FOREIGN)
             raise doubt
         if self.grants and epoch.stopped:
             raise StoreStopped(f"the lease store is stopped: {epoch.stopped}", hint=REBUILD)
@@ -145,13 +146,19 @@ class SameCluster:
         await self._remember(learnt(now, seen, past))
         return past
 
-    async def _stop(self, epoch: Epoch, why: str) -> None:
+    async def _stop(self, epoch: Epoch, why: str, *, foreign: bool) -> None:
         """Stop all grants in the store itself. If the write fails, the next call tries again."""
-        if not epoch.stopped:
-            with contextlib.suppress(EnforcerError):
+        with contextlib.suppress(EnforcerError):
+            if not epoch.stopped and not (foreign and await self._is_of_strangers()):
                 stop = put(self._key, epoch.stop(self._node, why).value())
                 await Etcd(self.inner).write([if_modified_at(self._key, epoch.revision)], [stop], budget_s=STOP_S)
                 log.critical("%s: all grants are stopped until somebody types %s", why, REBUILD)
+
+    async def _is_of_strangers(self) -> bool:
+        """True if the store knows nodes, and not this one. Wrong endpoints must not stop a cluster that is well."""
+        asked = [get(self._layout.seen(self._node)), get_written(self._layout.seens, 0, 1)]
+        own, anybody = (await Etcd(self.inner).read(asked, budget_s=STOP_S)).ranges
+        return bool(anybody) and not own
 
     def _doubt(self, past: Past, found: str) -> StoreStopped:
         known = self.known
@@ -187,7 +194,7 @@ class SameCluster:
         A revision is written down behind the answer and now and then: nobody waits for this node's own disk.
         """
         before, self._known = self._known, now
-        if not now.id or now == self._saved:
+        if not now.id or (now == self._saved and self.grants):
             return
         if (now.id, now.set_back, now.epoch) != (self._saved.id, self._saved.set_back, self._saved.epoch):
             try:
@@ -200,7 +207,13 @@ class SameCluster:
 
     async def _save_behind(self, now: KnownCluster) -> None:
         try:
-            await asyncio.to_thread(self._save, now)
+            if now != self._saved:
+                await asyncio.to_thread(self._save, now)
+            self._saved_s = time.monotonic()
+            # The keeper reads no grants. It learns of them here, and so notices a restore without the daemon.
+            told = (await asyncio.to_thread(self._read)).get(self._cluster, now)
+            if (told.id, told.epoch) == (self.known.id, self.known.epoch):
+                self.saw_grant(told.grant_key, told.grant_revision)
         except (OSError, StoreUnavailable) as error:
             self._saved_s = time.monotonic()
             log.error("what was seen of etcd is not remembered over a restart: %s: %s", self._path, error)

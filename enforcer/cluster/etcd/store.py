@@ -89,6 +89,7 @@ from enforcer.cluster.session import SessionFacts
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (
+    UNHEARD,
     Claim,
     Denied,
     Granted,
@@ -362,7 +363,8 @@ class EtcdStore:
             )
             record = now.sessions.get(node)
             unchanged = if_modified_at(self._layout.node(node), record.mod_revision if record else 0)
-            answer = await self._etcd.write([unchanged], [put(fence, write_fence(by))], budget_s=CALL_S)
+            unbarred = [delete(self._layout.bar(node))] if boot_id.startswith(UNHEARD) else []
+            answer = await self._etcd.write([unchanged], [put(fence, write_fence(by)), *unbarred], budget_s=CALL_S)
             if answer.succeeded:
                 present = now.witness.present.get(node)
                 if record is not None and present is not None and present.boot_id == boot_id:

@@ -12,7 +12,7 @@ import struct
 from dataclasses import dataclass
 
 from enforcer.model.clean_release import CleanRelease
-from enforcer.storage.vetoes.marks import Mark
+from enforcer.storage.vetoes.marks import SKEW_S, Mark
 
 LAYER = "ext4-recovery"
 HEAD_BYTES = 2048  # the superblock ends here
@@ -33,8 +33,9 @@ class State:
         return f"ext4 {self.uuid} {self.mounts} {self.mounted_s}"
 
     def is_past_of(self, other: State) -> bool:
-        """True if it is the same filesystem, and no mount has begun since ``other``."""
-        return self.uuid == other.uuid and self.mounts <= other.mounts and self.mounted_s <= other.mounted_s
+        """True if no mount has begun since ``other``. Clocks differ a little, and fsck resets the count."""
+        long_before = self.mounted_s < other.mounted_s - SKEW_S
+        return long_before or (self.mounts <= other.mounts and self.mounted_s <= other.mounted_s)
 
 
 def state(head: bytes) -> State | None:
@@ -60,10 +61,10 @@ def recorded(released: CleanRelease) -> State | None:
 def marks(now: State | None, released: CleanRelease, device: str) -> tuple[Mark, ...]:
     """The mark of a mount that began after the release.
 
-    An array that puts a snapshot back shows the flag too, but of a mount before the release.
+    An array that puts a snapshot back shows the flag too, but of a mount before the release, or of another filesystem.
     """
     before = recorded(released)
-    if now is None or before is None or not now.needs_recovery or now.is_past_of(before):
+    if now is None or before is None or not now.needs_recovery or now.uuid != before.uuid or now.is_past_of(before):
         return ()
     says = (
         f"its ext4 is marked as mounted (needs_recovery), although {released.node} unmounted it at {released.at}: "

@@ -15,7 +15,7 @@ from functools import partial
 
 from enforcer.cluster.store import KeepsCleanReleases, LeaseStore
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Granted, Lease
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess, Patience
@@ -34,9 +34,12 @@ class CleanReleases:
         self._store, self._devices, self._disks = store, devices, disks
         self._before: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
         self._mounted: set[ResourceId] = set()
+        self._unanswered: set[ResourceId] = set()  # whose release was sent
 
     def granted(self, outcome: Granted) -> None:
         """Keep the records that came with a grant."""
+        for lease in (lease for lease in outcome.leases if lease.resource in self._unanswered):
+            self._forget(lease.resource)  # that release may have arrived, and another node may have come and gone
         self._before.update((record.resource, record) for record in outcome.clean_before)
 
     def used(self, leases: Collection[Lease], kind: str) -> None:
@@ -67,12 +70,21 @@ class CleanReleases:
         resource = lease.resource
         keeps = self._store if isinstance(self._store, KeepsCleanReleases) else None
         record = keeps and (self._before.get(resource) if unused else await self._now(lease))
+        self._unanswered.add(resource)
+        try:
+            if keeps and record:
+                await keeps.release_clean(record, lease.token)
+            else:
+                await self._store.release(frozenset({resource}), lease.token)
+        except LeaseLost:
+            self._forget(resource)
+            raise
+        self._forget(resource)  # not if the store was silent: the next try brings the record again
+
+    def _forget(self, resource: ResourceId) -> None:
         self._before.pop(resource, None)
         self._mounted.discard(resource)
-        if keeps and record:
-            await keeps.release_clean(record, lease.token)
-        else:
-            await self._store.release(frozenset({resource}), lease.token)
+        self._unanswered.discard(resource)
 
     async def clear(self, resources: Collection[ResourceId]) -> bool:
         """Delete the records of these resources. False if there was none. Raises StoreUnavailable."""

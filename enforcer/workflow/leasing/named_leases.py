@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.cluster.identity import read_tiers
-from enforcer.cluster.store import Telling
+from enforcer.cluster.store import Joins, Telling
 from enforcer.lost import groups
 from enforcer.lost.files import read_deadline, revoker_trouble
 from enforcer.lost.named import NAMED, Named, read_named, write_named
@@ -170,6 +170,8 @@ class NamedLeases:
             if isinstance(outcome, Granted):
                 return outcome
             entry.unsure = outcome.standing is not Standing.ELSEWHERE
+            if isinstance(self._store, Joins) and outcome.reason == self._store.joining:
+                continue  # for one ttl at most; nobody else has the lease
             if outcome.blocking and await self._in_the_way.freed(outcome.blocking):
                 continue
             outcome = self._in_the_way.explain(outcome)

@@ -6,21 +6,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import lab_asking
 import pytest
 from lab_cluster import until
 
-from enforcer.cluster.etcd import joining, rebuild
+from enforcer.cluster.etcd import joining, rebuild, same_cluster
 from enforcer.cluster.etcd.api import Etcd, delete_prefix
 from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.rebuilding import Report
-from enforcer.model.errors import EnforcerError, StoreStopped
+from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
 from enforcer.model.resource import ResourceId
 from tools.lab.backups import WAYS, Backup
@@ -100,7 +100,7 @@ def test_a_restored_etcd_is_stopped_and_rebuilt_from_what_the_nodes_use(server: 
         holder.uses += held.leases
         backup.restore()
 
-        assert "went back in time" in await holder.round() or "new cluster" in way
+        assert ("another etcd cluster" if "new cluster" in way else "went back in time") in await holder.round()
         assert "enforcer store rebuild" in (await refusal(away, "a")).remedy
         for node in (away, third):
             assert await node.round()
@@ -142,6 +142,11 @@ def test_an_unheard_node_keeps_its_luns_until_it_reports_or_is_fenced_and_stops_
         await there.must_take("b", "a/p2")
         assert [each.lease for each in (await refusal(there, "a/p1")).blocking] == sleeper.uses
 
+        dead.uses.append(replace(sleeper.uses[0], holder=dead.holder, resource=ResourceId("c")))
+        with pytest.raises(LeaseLost, match="confirmed fenced"):  # it comes back without a reboot
+            await dead.round()
+        assert await there.store.leases("c") == ()
+
     asyncio.run(scenario())
 
 
@@ -157,6 +162,27 @@ def test_a_node_that_joins_waits_for_a_live_one_but_not_with_what_it_uses_alread
         assert not (await asyncio.wait({waiting}, timeout=1))[0]
         await live.round()
         assert isinstance(await waiting, Granted)
+
+    asyncio.run(scenario())
+
+
+def test_the_keeper_notices_a_bumped_restore_without_the_daemon(server: EtcdServer, monkeypatch) -> None:
+    monkeypatch.setattr(same_cluster, "SAVE_S", 0.0)
+
+    async def scenario() -> None:
+        node = Node.of(server, "node-1")
+        await join(node)
+        backup = Backup(server, "snapshot with bumped revision")
+        await node.must_take("a")
+
+        async def keeper_knows() -> bool:
+            await node.round()
+            return bool(node.session._etcd.client.known.grant_key)
+
+        await until(keeper_knows)
+        backup.restore()
+        with pytest.raises(StoreStopped, match="it has lost a grant"):
+            await node.session.renew(budget_s=30)
 
     asyncio.run(scenario())
 
@@ -180,9 +206,7 @@ def test_deleted_keys_and_a_second_restore_of_the_same_backup_are_noticed(server
     asyncio.run(scenario())
 
 
-def test_a_stop_ends_no_session_of_a_node_that_has_not_noticed_anything(server: EtcdServer) -> None:
-    """So a node that brings the memory of another etcd cuts nobody off."""
-
+def test_a_stranger_stops_nothing_and_a_stop_ends_no_session_of_a_node_that_has_not_noticed(server: EtcdServer) -> None:
     async def scenario() -> None:
         node = Node.of(server, "node-1")
         await join(node)
@@ -190,9 +214,13 @@ def test_a_stop_ends_no_session_of_a_node_that_has_not_noticed_anything(server: 
             await node.store.rebuilder().rebuild(force=False)
         (server.workdir / "node-2").mkdir()
         (server.workdir / "node-2/etcd-cluster.json").write_text('{"san": {"id": "17", "revision": 3, "set_back": 0}}')
+        stranger = Node.of(server, "node-2")
+        assert "another etcd cluster" in await stranger.round() and await node.round() == ""
+        await Node.of(server, "node-3").round()
+        (server.workdir / "node-3/etcd-cluster.json").write_text('{"san": {"id": "17", "revision": 3, "set_back": 0}}')
         with contextlib.suppress(StoreStopped):
-            await Node.of(server, "node-2").session.open()
-        assert "the lease store is stopped: node-2 found" in await node.round()
+            await Node.of(server, "node-3").session.open()
+        assert "the lease store is stopped: node-3 found" in await node.round()
         await node.session.renew(budget_s=30)
 
     asyncio.run(scenario())

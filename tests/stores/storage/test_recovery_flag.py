@@ -28,16 +28,16 @@ def changed(image: Path, *commands: str) -> recovery.State | None:
     ("since", "vetoes"),
     [
         (("ssv mnt_count 6", "ssv mtime @1800000100", MOUNTED), True),
-        (("ssv mnt_count 6", "ssv mtime @1700000000", MOUNTED), True),
+        (("ssv mnt_count 6", "ssv mtime @1799999990", MOUNTED), True),
         (("ssv mnt_count 1", "ssv mtime @1800000100", MOUNTED), True),
-        (("ssv uuid time", "ssv mnt_count 1", MOUNTED), True),
+        (("ssv uuid time", "ssv mnt_count 9", MOUNTED), False),
         (("ssv mnt_count 6", "ssv mtime @1800000100"), False),
         ((MOUNTED,), False),
-        (("ssv mnt_count 2", "ssv mtime @1700000000", MOUNTED), False),
+        (("ssv mnt_count 20", "ssv mtime @1700000000", MOUNTED), False),
     ],
     ids=[
-        *("mounted", "mounted with a wrong clock", "checked and mounted", "made anew and mounted", "unmounted again"),
-        *("a snapshot of the last mount", "an older snapshot"),
+        *("mounted", "mounted with a wrong clock", "checked and mounted", "a snapshot of another", "unmounted again"),
+        *("a snapshot of the last mount", "a snapshot from before an fsck"),
     ],
 )
 def test_only_a_mount_after_the_release_is_a_mark(tmp_path: Path, since: tuple[str, ...], vetoes: bool) -> None:

@@ -95,7 +95,7 @@ def confirmed(daemon: Daemon) -> bool:
 def test_on_a_terminal_it_shows_what_it_frees_and_asks(daemon: Daemon, answer: bytes, status: int) -> None:
     code, shown = typed(daemon, answer)
     assert (code, confirmed(daemon)) == (status, status == 0)
-    assert "wwn-0x5000c500aa/p1" in shown and "last heard before 2026-11-21 09:58:00" in shown
+    assert "wwn-0x5000c500aa/p1" in shown and "last heard at 2026-11-21 09:58:00" in shown
     assert "Traceback" not in shown
 
 

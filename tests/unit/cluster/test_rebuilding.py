@@ -9,7 +9,9 @@ import pytest
 
 from enforcer.cluster.etcd.joining import ROUND_S, Company, Word
 from enforcer.cluster.rebuilding import rebuilt, reported
-from enforcer.model.lease import Handover, Holder, Lease
+from enforcer.cluster.retiring import check_retire
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Handover, HeldLease, Holder, Lease, Liveness
 from enforcer.model.resource import Mode, ResourceId
 
 ONE, TWO = Holder("node-1", "b1", "s", ()), Holder("node-2", "b2", "s", ())
@@ -67,3 +69,9 @@ def test_a_late_report_takes_nothing_from_a_holder_of_the_rebuilt_store() -> Non
 def test_a_node_joins_when_the_others_have_had_their_chance(words, live, known, waits_s) -> None:
     others = Company(words, dict.fromkeys(live, "x"), set(known))
     assert others.lets_join(10, waits_s, 30) and (not waits_s or not others.lets_join(10, waits_s - 0.1, 30))
+
+
+def test_a_node_that_is_silent_only_by_the_clock_is_not_retired() -> None:
+    """Its boot would not be barred, and could come back with a new deadline."""
+    with pytest.raises(EnforcerError, match="not proven silent"):
+        check_retire("node-2", ONE, [], [HeldLease(lease("a", TWO, 5), Liveness.SILENT)])

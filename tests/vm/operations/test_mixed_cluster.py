@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One node runs the daemons of version 0.2.0, the other today's. Each loses its power with a mount, and boots again."""
+"""One node runs the daemons of version 0.2.0, the other today's. Each loses its power with a mount, and boots again.
+
+Each case goes on where the one before has ended.
+"""
 
 from __future__ import annotations
 
@@ -60,14 +63,18 @@ def test_it_works_through_a_reboot_of_either(story: Story, cluster: Cluster, one
     takes_turn(story, one, two)
 
 
-def test_an_old_node_grants_nothing_from_a_stopped_store(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
+def test_an_old_node_grants_nothing_after_a_restore(story: Story, cluster: Cluster, one: Node, two: Node) -> None:
     backup = Backup(cluster.lab.etcd, "snapshot with bumped revision")  # which the old version does not notice
     story.works(two, MOUNT.format(two.device(cluster.ext4)))
     since = cluster.ext4.mark()
     backup.restore()
     pace.until(60, lambda: "stopped-until" in cluster.ask(one, "status")["store"]["detail"], "node-1 is not stopped")
     assert not one.run(f"/run/attempt open {one.device(cluster.ext4)}").ok
+    story.works(two, cluster.cli("store rebuild"), 120)
+    cluster.ready(two)
+    assert not one.run(f"/run/attempt open {one.device(cluster.ext4)}").ok
     assert not cluster.ext4.writes_of(one, since=since)
+    assert "has not reported" in story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")["reason"]
 
 
 def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
@@ -76,11 +83,7 @@ def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
     cluster.stop_daemon(one)
     one.run(names.STOP_KEEPER, 60)
     cluster.configure(one)
-    cluster.start(one)
-    pace.until(240, lambda: cluster.ask(one, "status").get("store", {}).get("stopped"), "node-1 is not upgraded")
-    story.works(two, cluster.cli("store rebuild"), 120)
-    for node in (one, two):
-        cluster.ready(node)
+    cluster.ready(one, 240, daemon=cluster.start(one))
     story.works(two, UMOUNT)
     story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
     boot(cluster, one)
