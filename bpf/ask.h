@@ -95,14 +95,15 @@ int BPF_PROG(keep_to_root, struct dentry *dentry, int ret)
 }
 
 /* -ERESTARTSYS only while a signal is really pending, else 512 would reach the caller: the kernel turns it into a
- * restart or into EINTR on the way through arch_do_signal_or_restart().  jobctl holds stop and freezer traps. */
+ * restart or into EINTR on the way through arch_do_signal_or_restart().  jobctl holds stop and freezer traps.
+ * Task work interrupts the wait like a signal, and restarts the call: a completion of the caller's io_uring does. */
 static __always_inline int interrupted(void)
 {
 	struct task_struct *me = (void *)bpf_get_current_task();
 	unsigned long pending = BPF_CORE_READ(me, pending.signal.sig[0]) | BPF_CORE_READ(me, signal, shared_pending.signal.sig[0]);
 
 	pending &= ~BPF_CORE_READ(me, blocked.sig[0]);
-	return pending || BPF_CORE_READ(me, jobctl) ? -ERESTARTSYS : -EINTR;
+	return pending || BPF_CORE_READ(me, jobctl) || BPF_CORE_READ(me, task_works) ? -ERESTARTSYS : -EINTR;
 }
 
 static __always_inline void report_no_answer(struct enf_ask *a, int error)

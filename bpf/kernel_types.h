@@ -56,6 +56,7 @@ struct task_struct {
 	int tgid;
 	__u64 start_boottime;
 	unsigned long jobctl;
+	struct callback_head *task_works;
 	struct task_struct *group_leader;
 	struct task_struct *real_parent;
 	struct signal_struct *signal;

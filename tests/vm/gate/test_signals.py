@@ -46,6 +46,24 @@ def test_a_disturbed_waiter_ends_with_the_verdict(held: str, two: Node, cluster:
     assert [r["effect"] for r in records] == ["refuse"], records
 
 
+# IORING_OP_TIMEOUT (11) after one second; the offsets are those of io_uring_params and io_uring_sqe
+WITH_A_RING = """
+import ctypes, mmap, os, struct
+libc, params, after = ctypes.CDLL(None, use_errno=True), ctypes.create_string_buffer(120), (ctypes.c_long * 2)(1, 0)
+ring = libc.syscall(425, 1, params)
+queue, entries = mmap.mmap(ring, 4096), mmap.mmap(ring, 64, offset=0x10000000)
+struct.pack_into("=B15xQI", entries, 0, 11, ctypes.addressof(after), 1)
+struct.pack_into("=I", queue, struct.unpack_from("=I", params, 44)[0], 1)
+assert libc.syscall(426, ring, 1, 0, 0, None, 0) == 1
+result = [libc.open(dev.encode(), os.O_RDWR), ctypes.get_errno()]
+"""
+
+
+def test_a_completion_of_the_callers_io_uring_does_not_end_its_open(held: str, two: Node) -> None:
+    """qemu-img has a ring, and takes EINTR for a failure."""
+    assert two.py(WITH_A_RING, 60, dev=held) == [-1, 16], "EBUSY, the verdict"
+
+
 def test_ctrl_c_ends_it_at_once(held: str, two: Node, cluster: Cluster) -> None:
     before = cluster.now_ns(two)
     disturb = "began = time.monotonic(); os.kill(child, signal.SIGINT)"
