@@ -10,12 +10,12 @@ from enforcer.cluster.etcd.api import delete, put
 from enforcer.cluster.etcd.client import Json
 from enforcer.cluster.etcd.records import Layout, write_fence, write_lease, write_turn
 from enforcer.model.lease import Guarantee
-from enforcer.model.lease_names import PREFIX, is_name
+from enforcer.model.lease_names import is_name
 
 
 def turn_key(layout: Layout, lun: str) -> str:
-    """The ``turn/`` record that a grant on this LUN writes. Every job may have a new name, so all names share one."""
-    return layout.turn(PREFIX if is_name(lun) else lun)
+    """The record that every grant on this LUN writes. Every job may have a new name, so all names share one."""
+    return layout.names_turn if is_name(lun) else layout.turn(lun)
 
 
 def grant_ops(

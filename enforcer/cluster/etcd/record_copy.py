@@ -60,6 +60,7 @@ class RecordCopy:
             layout.seens,
             layout.conflicts,
             layout.joins,
+            layout.names_turn,
         )
         self._known, self._base = Records(), 0
 

@@ -9,6 +9,7 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``res/LUN/PATH/NODE``                     none     boot_id, session, mode, since, guarantee, facts, token?,
                                                    extents?, handover? (cluster/terms.py)
 ``turn/LUN``                              none     node: who was granted something on it last
+``turn-of-names``                         none     the same, for all names together
 ``fenced/NODE/BOOT_ID``                   none     by, at, promised: proven silent
 ``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
 ``mount/NODE/ID``                         none     a guarded mount of it, for people (etcd/mount_board.py)
@@ -69,6 +70,7 @@ class Layout:
         self.cleans = self.root + "clean/"
         self.joins = self.root + "join/"
         self.reports = self.root + "report/"
+        self.names_turn = self.root + "turn-of-names"
         self.epoch = self.root + "epoch"
 
     def node(self, name: str) -> str:

@@ -78,7 +78,7 @@ class Overview:
         return self.now.held if lun is None else tuple(h for h in self.now.held if h.lease.resource.lun == lun)
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
-        return {lun: (node, token) for lun, node, token in self.turns() if not is_name(lun)}
+        return {lun: (node, token) for lun, node, token in self.turns()}
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return self._nodes
@@ -157,7 +157,8 @@ class Snapshots:
             partial(uses, layout, records),
             records,
         )
-        newest = max(records.below[layout.turns], key=lambda pair: pair.mod_revision, default=None)
+        turns = (*records.below[layout.turns], *records.below[layout.names_turn])
+        newest = max(turns, key=lambda pair: pair.mod_revision, default=None)
         if newest is not None and self._etcd.past is not None:
             self._etcd.past.saw_grant(newest.key, newest.mod_revision)
         self._last = records, overview

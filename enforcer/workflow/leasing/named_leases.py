@@ -161,7 +161,7 @@ class NamedLeases:
         facts = {**self._client.facts, "comm": wish.owner.comm, "command": wish.command}
         facts, pause_s = {fact: said for fact, said in facts.items() if said}, POLL_S
         while entry.giving is None:
-            entry.unsure = True
+            entry.unsure, was_joining = True, self._joining()
             outcome = await self._store.acquire(frozenset({Claim(resource)}), facts, budget_s=ASK_S)
             if isinstance(outcome, Granted) and outcome.token < self._highest.get(entry.named.name, 0):
                 outcome = forgetful(outcome)
@@ -170,8 +170,8 @@ class NamedLeases:
             if isinstance(outcome, Granted):
                 return outcome
             entry.unsure = outcome.standing is not Standing.ELSEWHERE
-            if isinstance(self._store, Joins) and outcome.reason == self._store.joining:
-                continue  # for one ttl at most; nobody else has the lease
+            if was_joining and not outcome.blocking and self._joining() in ("", outcome.reason):
+                continue  # the time went to joining, which takes one ttl at most
             if outcome.blocking and await self._in_the_way.freed(outcome.blocking):
                 continue
             outcome = self._in_the_way.explain(outcome)
@@ -181,6 +181,9 @@ class NamedLeases:
             await asyncio.sleep(min(pause_s, (end_ns - boot_ns()) / 1e9))
             pause_s = min(MOST_POLL_S, 1.5 * pause_s)  # a thousand nodes may wait for one job
         raise _over(entry)
+
+    def _joining(self) -> str:
+        return self._store.joining if isinstance(self._store, Joins) else ""
 
     # -- giving back -----------------------------------------------------------------------------------------------
 
