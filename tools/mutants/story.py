@@ -153,8 +153,8 @@ ERRNO = (
         "told-by-mount-alone",
         "So does a caller of fsconfig(2).",
         "enforcer/daemon/recorder.py",
-        "        if verdict.effect is Effect.REFUSE and began:\n",
-        '        if verdict.effect is Effect.REFUSE and began and intent.caller.syscall == "mount":\n',
+        " and began and not verdict.told:\n",
+        ' and began and intent.caller.syscall == "mount":\n',
         f"{REFUSED}::test_the_refused_caller_reads_one_line_on_its_terminal",
     ),
     Mutant(
@@ -162,6 +162,8 @@ ERRNO = (
         "A store out of reach refuses, and the record says so.",
         "enforcer/cluster/etcd/store.py",
         "        except TimeoutError:\n"
+        "            if self._joining is not None and self._joining.waits:\n"
+        '                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again")\n'
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'
         '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"
