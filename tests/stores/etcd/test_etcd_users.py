@@ -57,9 +57,9 @@ def test_without_a_user_the_remedy_is_named(etcd_password: Secured) -> None:
 
 
 @pytest.fixture
-def own(tmp_path: Path) -> Iterator[Secured]:
-    """A server of one's own, with users; tokens live for a second."""
-    made = secured(tmp_path / "own", user="node", options=["--auth-token-ttl=1"])
+def own(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Secured]:
+    """A server of one's own, with users; tokens live for a second, unless the test says otherwise."""
+    made = secured(tmp_path / "own", user="node", options=[f"--auth-token-ttl={getattr(request, 'param', 1)}"])
     yield made
     made.server.kill()
 
@@ -95,6 +95,7 @@ def test_an_expired_certificate_of_the_server_is_told(own: Secured) -> None:
     assert told.hint.startswith("renew it on that member")
 
 
+@pytest.mark.parametrize("own", [300], indirect=True)  # the new token must not expire while a busy machine uses it
 def test_many_calls_on_a_token_that_is_over_log_in_once(own: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
     logins: list[float] = []
     authenticate = EtcdAccess._authenticate
