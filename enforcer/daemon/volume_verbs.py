@@ -14,6 +14,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.model.lease import Handover, HeldLease
 from enforcer.model.resource import Device, Resources
 from enforcer.model.volumes import METADATA, VOLUME, is_change, is_volume, lies_on_volumes, volume_name
+from enforcer.policy import spellings
 from enforcer.storage import names
 from enforcer.storage.lvm.metadata import Group, Volume
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -63,15 +64,17 @@ class VolumeVerbs:
         }
 
     async def handover(self, request: Mapping[str, object]) -> Answer:
-        """Let the same program on another node open a volume that is in use here."""
+        """Let the same program on another node open a volume, a LUN or a partition that is in use here."""
         name, node = _word(request, "volume"), _word(request, "to")
         if name.lower().startswith("vg:"):  # every volume of the group has this alias
             raise UsageError(f"{name} is a group; name one volume as GROUP/VOLUME", hint=f"enforcer who {name}")
-        wanted = {name, "lv:" + re.sub(r"(?i)^lv:", "", name)}
+        wanted = {name, "lv:" + re.sub(r"(?i)^lv:", "", name), *spellings.masks((name,))[0]}
         devices = (known.device for known in self._parts.devices.known.values())
-        device = next((d for d in devices if lies_on_volumes(d) and wanted & set(d.aliases)), None)
-        if device is None:
-            raise EnforcerError(f"{name} is no active volume with a lease of its own", hint="enforcer who vg:GROUP")
+        named = {d.resources: d for d in devices if d.resources and wanted & set(d.aliases)}
+        device = next(iter(named.values())) if len(named) == 1 else None
+        if device is None or (volume_name(device) and not lies_on_volumes(device)):
+            said = f"{name} is no active volume with a lease of its own, and not one LUN or partition"
+            raise EnforcerError(said, hint="enforcer who; enforcer who vg:GROUP")
         live = {n.holder.node: n.holder for n in await self._client.store.nodes() if n.live}
         live.pop(self._client.me.node, None)
         if node not in live:
@@ -87,7 +90,7 @@ class VolumeVerbs:
             raise EnforcerError(f"it cannot be told in time who uses {name}", hint="try again") from None
         except EnforcerError as error:
             raise EnforcerError(f"{name} is not handed over: {error}", hint=error.hint) from None
-        return {"volume": volume_name(device), "to": node, "guest": handover.guest, "within_s": BY_HAND_S}
+        return {"volume": volume_name(device) or name, "to": node, "guest": handover.guest, "within_s": BY_HAND_S}
 
 
 def _word(request: Mapping[str, object], key: str) -> str:

@@ -23,6 +23,7 @@ class Volumes:
     def __init__(self, client: LeaseClient, parts: VolumeParts) -> None:
         self._me, self._parts, self.old_maps = client.me, parts, parts.old_maps
         self.handovers = Handovers(client.me, parts.devices, parts.leases, parts.wishes, parts.maps.disks)
+        self.handovers.reserved = parts.reserved
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:
@@ -33,4 +34,7 @@ class Volumes:
 
     async def run(self) -> None:
         """For ever."""
-        await asyncio.gather(self._parts.upkeep.run(), self.old_maps.run())
+        try:
+            await asyncio.gather(self._parts.upkeep.run(), self.old_maps.run())
+        finally:
+            self.handovers.close()

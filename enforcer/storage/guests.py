@@ -13,10 +13,11 @@ from pathlib import Path
 from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
+from enforcer.storage.incoming import Channel, channel
 from enforcer.storage.nodes import number_of
 
 QEMU, PROGRAM = "qemu:", "program:"  # how ``Handover.guest`` begins
-_RESTORES = ("exec:", "file:")  # such a guest comes from a saved state, and may run on elsewhere
+_SNAPSHOTS = ("loadvm", "loadstate")  # options that load a saved state; the second one is Proxmox's
 
 
 def is_qemu(comm: str) -> bool:
@@ -30,16 +31,22 @@ class Process:
 
     comm: str
     guest: str = ""  # the same in both QEMUs of a migration; empty for another program, or without -uuid and -id
-    incoming: bool = False  # it was started as the target of a migration, which may be long over
+    incoming: bool = False  # it was started to listen for a migration, which may be long over
+    unproven: Channel = Channel.NONE  # it was started to take a state in this other way, perhaps a saved one
 
     @classmethod
     def of(cls, comm: str, line: Sequence[str]) -> Process:
         """By its name and its command line."""
         if not is_qemu(comm):
             return cls(comm)
-        options = {option.lstrip("-"): value for option, value in pairwise(line) if option.startswith("-")}
+        given = [(option.lstrip("-"), value) for option, value in pairwise(line) if option.startswith("-")]
+        options = dict(given)
         name = for_terminal((options.get("uuid") or options.get("id", "")).lower(), 64)
-        return cls(comm, name and QEMU + name, not options.get("incoming", "exec:").startswith(_RESTORES))
+        way = channel([value for option, value in given if option == "incoming"])
+        if way is not Channel.NONE and not options.keys().isdisjoint(_SNAPSHOTS):
+            way = Channel.OTHER
+        listens = way is Channel.SOCKET
+        return cls(comm, name and QEMU + name, listens, Channel.NONE if listens else way)
 
     @property
     def heir_as(self) -> str:

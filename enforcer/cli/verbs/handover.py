@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer handover``: let another node open a volume that a guest uses here, for a live migration."""
+"""``enforcer handover``: let another node open a disk that a guest uses here, for a live migration."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The stage for the use of a logical volume, and for the target of a live migration."""
+"""The stage for the use of a logical volume, and for the target of a live migration on any disk."""
 
 from __future__ import annotations
 
@@ -11,15 +11,18 @@ from functools import partial
 from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Source, Verdict
-from enforcer.model.lease import Denied, Holder
-from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.lease import Denied, Handover, Holder
+from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume, lies_on_volumes
 from enforcer.storage import guests
+from enforcer.storage.incoming import Channel
 from enforcer.storage.lvm.commands import is_command
 from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.request import GO_ON, Request
-from enforcer.workflow.requests.volume_words import all_live
+from enforcer.workflow.requests.volume_words import all_live, of_restore
+from enforcer.workflow.volumes.guest_wishes import is_for, wish
+from enforcer.workflow.volumes.handovers import RESERVED, UNRESERVE
 from enforcer.workflow.volumes.parts import VolumeParts
 
 LEAVING_NS = 3_000_000_000  # a lease outlives its use for a moment
@@ -53,17 +56,17 @@ class VolumeUses:
 
     def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement) -> None:
         self._me, self._parts, self._agreement = me, parts, agreement
-        self._heirs: dict[DevNum, int] = {}  # the process that has taken a hand-over last
+        self._heirs: dict[ResourceId, int] = {}  # the process that has taken a hand-over last
 
     async def judge(self, request: Request) -> Verdict | None:
-        """Other devices go on to the next stage, unless QEMU opens them."""
+        """Other devices go on to the next stage, unless a program opens them: it may be an heir."""
         device, parts = request.found.device, self._parts
-        if device is None or not (lies_on_volumes(device) or guests.is_qemu(request.caller.comm)):
+        opens = request.entry.op is abi.Op.FILE_OPEN and request.kind is UseKind.WRITE_OPEN
+        if device is None or not (opens or lies_on_volumes(device)):
             return GO_ON
         check = partial(parts.old_maps.against_use, (device, *request.found.others))
         request.want = replace(request.want, check=check)
         request.for_process = request.kind is UseKind.DM_LOAD
-        opens = request.entry.op is abi.Op.FILE_OPEN and request.kind is UseKind.WRITE_OPEN
         try:
             if opens and (handover := parts.leases.as_held(device).handover) and self._writes(request, device):
                 request.want, request.for_process = replace(request.want, handover=handover), True
@@ -77,7 +80,7 @@ class VolumeUses:
             return replace(verdict, errno=errno.EROFS)
         by_sectors = any(not any(map(held.lease.resource.meets, device.resources)) for held in verdict.blocking)
         old = await check() if by_sectors else None  # then this map is at fault, not the other node's
-        return vetoed(request, old) if old else verdict
+        return vetoed(request, old) if old else await self._for_guest(request, device, verdict)
 
     def _writes(self, request: Request, device: Device) -> bool:
         """True if the caller has the device open for writing already."""
@@ -88,24 +91,48 @@ class VolumeUses:
         device, pid = request.found.device, request.entry.tgid
         if device is None or not all_live(refusal):
             return False
+        lease = refusal.blocking[0].lease
+        if not (lies_on_volumes(device) or guests.is_qemu(request.caller.comm) or lease.handover):
+            return False
         below = {whole for resource in device.resources for whole in resource.wholes()[:-1] if is_volume(whole)}
         if any(held.lease.resource in below for held in refusal.blocking):
             return await is_leaving(request, refusal)  # a pool or RAID keeps its lease as long as it is active
         caller = await asyncio.to_thread(guests.process, pid)
-        offered = refusal.blocking[0].lease.handover
         if guests.is_qemu(caller.comm):
-            if not caller.incoming:
+            if not caller.incoming and caller.unproven is Channel.NONE:
                 return await is_leaving(request, refusal)
-            if not lies_on_volumes(device) or await asyncio.to_thread(guests.has_open, pid, device.dev):
+            if await asyncio.to_thread(guests.has_open, pid, device.dev):
                 return True  # it has only read so far: such a QEMU writes after the other one has closed the disk
-        if offered is not None and offered.goes_to(self._me) and offered.guest == caller.heir_as:
-            first = self._heirs.get(device.dev, pid)
-            if self._parts.leases.uses.seems_used(device.dev) or (first != pid and running(first) == caller.comm):
-                return False  # it is for one process
-            self._heirs[device.dev] = pid
-            request.want, request.for_process = replace(request.want, handover=offered), True
-            return True
         request.want = replace(request.want, handover=None)
-        if caller.guest:
-            await self._parts.wishes.make(request.number, str(refusal.blocking[0].lease.resource), caller.guest)
-        return caller.incoming or await is_leaving(request, refusal)
+        if self._can_be_handed_over(device, refusal):
+            if lease.handover is not None and lease.handover.goes_to(self._me) and is_for(lease.handover, caller, pid):
+                return self._takes(request, device, caller, lease.handover)
+            await wish(self._parts.wishes, request.number, lease.resource, caller, pid)
+        return caller.incoming or caller.unproven is Channel.DEFERRED or await is_leaving(request, refusal)
+
+    def _can_be_handed_over(self, device: Device, refusal: Verdict) -> bool:
+        """False if the other node has a whole or a part of the device, or if the storage would let only one write."""
+        same = all(held.lease.resource in device.resources for held in refusal.blocking)
+        return same and not any(map(self._parts.reserved, device.resources))
+
+    def _takes(self, request: Request, device: Device, caller: guests.Process, offered: Handover) -> bool:
+        """False if another process has taken it, by whatever path to the disk."""
+        resource, pid = device.resources[0], request.entry.tgid
+        first, paths = self._heirs.get(resource, pid), (device.dev, *self._parts.devices.counted_for(resource))
+        if any(map(self._parts.leases.uses.seems_used, paths)) or (first != pid and running(first) == caller.comm):
+            return False
+        self._heirs[resource] = pid
+        request.want, request.for_process = replace(request.want, handover=offered), True
+        return True
+
+    async def _for_guest(self, request: Request, device: Device, verdict: Verdict) -> Verdict:
+        """The verdict. If it refuses a QEMU that waits for the state of a guest, it says why there is no hand-over."""
+        if not guests.is_qemu(request.caller.comm) or not all_live(verdict):
+            return verdict
+        caller = await asyncio.to_thread(guests.process, request.entry.tgid)
+        unproven = caller.unproven is not Channel.NONE
+        if (caller.incoming or unproven) and any(map(self._parts.reserved, device.resources)):
+            return replace(verdict, reason=f"{verdict.reason}; {RESERVED}", remedy=UNRESERVE)
+        if unproven and self._can_be_handed_over(device, verdict):
+            return of_restore(verdict, device, self._me.node)
+        return verdict

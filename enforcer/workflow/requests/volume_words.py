@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Verdict
-from enforcer.model.lease import Lease, Liveness
+from enforcer.model.lease import Handover, Lease, Liveness
 from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume, lies_on_volumes, volume_name
 from enforcer.storage.lvm.commands import is_command
@@ -37,6 +37,8 @@ def reworded(request: Request, refusal: Verdict) -> Verdict:
     elif is_volume(lease.resource) and not any(map(is_volume, device.resources)):
         verb = "taken as a whole" if request.kind is UseKind.DM_LOAD else "written"
         words = f"{device.name} holds volumes in use on {lease.holder.node}; not {verb}", _who(_name(lease))
+    elif lease.handover is not None:
+        words = _handed_over(device.name, lease.holder.node, lease.handover)
     return refusal if words is None else replace(refusal, reason=words[0], remedy=words[1] or refusal.remedy)
 
 
@@ -55,6 +57,19 @@ def of_change(refusal: Verdict, group: str, command: str, named: Mapping[Resourc
     else:
         words = _of_whole_disk(group, lease)
     return replace(refusal, reason=words[0], remedy=words[1])
+
+
+def of_restore(refusal: Verdict, device: Device, here: str) -> Verdict:
+    """The refusal of a QEMU that may load a saved state of its guest."""
+    lease = _lasting(refusal)
+    if lease.handover is not None:
+        return refusal
+    node, name = lease.holder.node, volume_name(device) or lease.resource
+    reason = f"{refusal.reason}; this QEMU may restore a saved state, and nothing shows a migration from {node}"
+    by_hand = f"enforcer handover {name} --to {here}"
+    return replace(
+        refusal, reason=reason, remedy=f"leave the guest on {node}; only for a live migration, there: {by_hand}"
+    )
 
 
 def _of_volume(request: Request, device: Device, lease: Lease) -> Words | None:
@@ -76,9 +91,13 @@ def _of_volume(request: Request, device: Device, lease: Lease) -> Words | None:
     if kind := _KINDS.get(lease.facts.get("fstype", "").partition("-")[0]):
         return f"{name} is active on {node}; a volume with {kind} is for one node at a time", _who(name)
     if lease.handover is not None:
-        said = f"{name} is in use on {node}, and is being handed over to {for_terminal(lease.handover.node)}"
-        return f"{said}; only the guest that moves may write", "try again after the migration"
+        return _handed_over(name, node, lease.handover)
     return None if request.decision.message else (f"{name} is in use on {node} since {lease.since}", "")
+
+
+def _handed_over(name: str, node: str, handover: Handover) -> Words:
+    said = f"{name} is in use on {node}, and is being handed over to {for_terminal(handover.node)}"
+    return f"{said}; only the guest that moves may write", "try again after the migration"
 
 
 def _of_whole_disk(group: str, lease: Lease) -> Words:

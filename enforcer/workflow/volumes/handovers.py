@@ -4,31 +4,39 @@
 The source names the heir in its own lease. Only then can the heir have a lease beside it. Each of the two ends with
 the last use on its own node, and the one that is left becomes an ordinary lease. The store refuses that as long as the
 other one is there, so a node that dies in a hand-over frees nothing.
+
+A wish alone proves nothing: the other node may restore a saved state of the guest. Its QEMU must listen on a socket, or
+the guest's manager on this node must say that a migration begins.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from enforcer.cluster.claims import may_take_over
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Claim, Handover, HeldLease, Holder, Lease
+from enforcer.model.lease import Claim, Guarantee, Handover, HeldLease, Holder, Lease
 from enforcer.model.resource import DevNum, Mode, ResourceId
-from enforcer.model.volumes import is_volume
+from enforcer.model.volumes import is_change
 from enforcer.storage import guests
-from enforcer.storage.disk_access import PROCESSES, DiskAccess
+from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
+from enforcer.storage.guest_managers import WITHIN_S, GuestManagers
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.leases import Leases
-from enforcer.workflow.volumes.wishes import FOR, GUEST, Wishes
+from enforcer.workflow.volumes.guest_wishes import GuestWish
+from enforcer.workflow.volumes.wishes import Wishes
 
 log = logging.getLogger(__name__)
 OFFER_S = 30.0  # for the heir to take its lease
 KERNEL = 0  # as a writer
+MANAGER = Patience(WITHIN_S + 1)
+RESERVED = "it is reserved at the storage, which lets only one node write"
+UNRESERVE = "stop the guest to move it, or take the LUN out of reservation in [lost]"
 
 
 class Handovers:
@@ -36,19 +44,29 @@ class Handovers:
 
     def __init__(self, me: Holder, devices: Devices, leases: Leases, wishes: Wishes, disks: DiskAccess) -> None:
         self._me, self._devices, self._leases, self._wishes, self._disks = me, devices, leases, wishes, disks
+        self.managers = GuestManagers(disks.root)
+        self.reserved: Callable[[ResourceId], bool] = lambda _: False  # the storage lets only one node write to it
         self._until_ns: dict[ResourceId, int] = {}  # of offers; boot clock
+        self._wished: set[Handover] = set()  # offers that are for one process, which has wished for them
+        self._asking: dict[Handover, asyncio.Task[None]] = {}
 
     async def hear(self, stored: Sequence[HeldLease]) -> None:
         """End what is over, and answer wishes. Raises nothing for the store's sake."""
         await self._wishes.tidy(stored)
-        await self._end(stored)
-        for wish in self._wishes.of_others(stored):
-            resource, guest = ResourceId.parse(wish.facts.get(FOR, "")), wish.facts.get(GUEST, "")
-            if guest.startswith(guests.QEMU) and is_volume(resource) and self._leases.of(resource):
-                try:
-                    await self._grant(resource, Handover(wish.holder.node, wish.holder.boot_id, guest))
-                except (EnforcerError, TimeoutError) as error:
-                    log.warning("%s is not handed over to %s: %s", resource, wish.holder.node, error)
+        wishes = list(filter(None, map(GuestWish.read, self._wishes.of_others(stored))))
+        await self._end(stored, {wish.handover for wish in wishes})
+        for wish in wishes:
+            if not self._leases.of(wish.resource) or wish.handover in self._asking:
+                continue
+            if wish.listens:
+                await self._answer(wish)
+            else:  # a manager may take long, and the caller of this has other work
+                self._asking[wish.handover] = asyncio.create_task(self._answer(wish))
+
+    def close(self) -> None:
+        """Offer nothing more to those whose manager is being asked."""
+        for task in self._asking.values():
+            task.cancel()
 
     async def only_writer(self, resources: Collection[ResourceId]) -> guests.Process:
         """Raises EnforcerError unless one process, and nothing else, uses these; TimeoutError."""
@@ -62,6 +80,7 @@ class Handovers:
 
     async def offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float = OFFER_S) -> None:
         """Name the heir. Raises EnforcerError."""
+        self._not_reserved(resources)
         before = self._of(resources, self._leases.uses.writers())
 
         def terms(held: Held) -> Claim | None:
@@ -73,32 +92,57 @@ class Handovers:
         self._until_ns.update(dict.fromkeys(resources, boot_ns() + int(for_s * 1e9)))
         if denied := await self._leases.restate(resources, terms):
             raise EnforcerError(denied.reason, hint=denied.remedy)
+        if any(held.lease.handover is None for held in filter(None, map(self._leases.of, resources))):
+            raise EnforcerError("the lease store keeps no hand-overs", hint="set schema = 2 in [store]")
 
-    async def _grant(self, resource: ResourceId, handover: Handover) -> None:
-        """All volumes of the guest at once, so that its new QEMU waits only at the first."""
-        if (await self.only_writer([resource])).guest != handover.guest:
+    async def _answer(self, wish: GuestWish) -> None:
+        try:
+            await self._grant(wish)
+        except (EnforcerError, TimeoutError) as error:
+            why = str(error) or "no answer"
+            log.warning("%s is not handed over to %s: %s", wish.resource, wish.handover.node, why)
+        finally:
+            self._asking.pop(wish.handover, None)
+
+    async def _grant(self, wish: GuestWish) -> None:
+        """All disks of the guest at once, so that its new QEMU waits only at the first."""
+        self._not_reserved([wish.resource])
+        if not wish.listens:
+            await self._disks.ask(MANAGER, wish.guest, partial(self.managers.confirm_migration, wish.guest))
+        if (await self.only_writer([wish.resource])).guest != wish.guest:
             raise EnforcerError("another guest uses it")
         writers = await self._writers()
-        qemu = self._of([resource], writers)
-        volumes = [lease for lease, _ in self._leases.held() if is_volume(lease.resource) and self._unoffered(lease)]
-        if resources := [lease.resource for lease in volumes if self._of([lease.resource], writers) == qemu]:
-            await self.offer(resources, handover)
+        qemu = self._of([wish.resource], writers)
+        free = [lease for lease, _ in self._leases.held() if self._unoffered(lease) and not self._is_reserved(lease)]
+        if resources := [lease.resource for lease in free if qemu and self._of([lease.resource], writers) == qemu]:
+            self._wished.update([wish.handover] if wish.for_process else [])
+            await self.offer(resources, wish.handover)
 
     def _unoffered(self, lease: Lease) -> bool:
         held = self._leases.of(lease.resource)
-        return lease.handover is None or (held is not None and held.unsaid)
+        return not is_change(lease.resource) and (lease.handover is None or (held is not None and held.unsaid))
 
-    async def _end(self, stored: Sequence[HeldLease]) -> None:
+    def _is_reserved(self, lease: Lease) -> bool:
+        return lease.guarantee is Guarantee.RESERVATION or self.reserved(lease.resource)
+
+    def _not_reserved(self, resources: Collection[ResourceId]) -> None:
+        """Raises EnforcerError. The heir would take the reservation, and the guest could not write here any more."""
+        if any(self._is_reserved(held.lease) for held in filter(None, map(self._leases.of, resources))):
+            raise EnforcerError(RESERVED, hint=UNRESERVE)
+
+    async def _end(self, stored: Sequence[HeldLease], wished: Collection[Handover]) -> None:
         mine = {lease.resource: lease.handover for lease, _ in self._leases.held() if lease.handover}
         self._until_ns = {r: self._until_ns.get(r, boot_ns() + int(OFFER_S * 1e9)) for r in mine} | {
             r: until_ns for r, until_ns in self._until_ns.items() if until_ns > boot_ns()
         }
-        others = (held for held in stored if held.lease.holder.node != self._me.node) if mine else ()
-        partners = {held.lease.resource for held in others if not may_take_over(held)}
+        others = partners(stored, self._me) if mine else {}
+        alive = {*wished, *(lease.handover for lease in others.values())}
+        given_up = self._wished - alive  # such an offer would be in the way of the next try
+        self._wished &= {*wished, *mine.values()}
         for resource, handover in mine.items():
-            if resource in partners:
+            if resource in others:
                 self._until_ns[resource] = 0  # it was taken, so it ends when the other lease does
-            elif handover.goes_to(self._me) or boot_ns() > self._until_ns[resource]:
+            elif handover.goes_to(self._me) or handover in given_up or boot_ns() > self._until_ns[resource]:
                 await self._leases.restate([resource], partial(_with, None))
 
     def _of(self, resources: Collection[ResourceId], writers: dict[DevNum, set[int]]) -> set[int]:
@@ -106,15 +150,22 @@ class Handovers:
 
     async def _writers(self) -> dict[DevNum, set[int]]:
         """Also those that began before the kernel counted. Raises TimeoutError."""
-        volumes = (lease.resource for lease, _ in self._leases.held() if is_volume(lease.resource))
-        early = self._devices.used_uncounted(dev for r in volumes for dev in self._devices.counted_for(r))
+        held = (lease.resource for lease, _ in self._leases.held())
+        early = self._devices.used_uncounted(dev for r in held for dev in self._devices.counted_for(r))
         scanned = await self._disks.ask(PROCESSES, "/proc", self._disks.uses) if early else {}
         found = self._leases.uses.writers()
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)
-            if used.mounted_at or used.swap or used.holders:
+            mapped = used.holders and not await asyncio.to_thread(self._devices.carries, dev)  # a path is no use
+            if used.mounted_at or used.swap or mapped:
                 found[dev].add(KERNEL)
         return found
+
+
+def partners(stored: Sequence[HeldLease], me: Holder) -> dict[ResourceId, Lease]:
+    """The leases of other nodes that may still write."""
+    others = (held for held in stored if held.lease.holder.node != me.node and not may_take_over(held))
+    return {held.lease.resource: held.lease for held in others}
 
 
 def _with(handover: Handover | None, held: Held) -> Claim:

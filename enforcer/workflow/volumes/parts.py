@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from enforcer.model.resource import ResourceId
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -31,3 +32,11 @@ class VolumeParts:
         self.groups, self.wishes, self.upkeep = Groups(devices, maps.disks), Wishes(client), Upkeep(devices, leases)
         self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
         self.needs = Needs(client, devices, self.groups)
+
+    def reserved(self, resource: ResourceId) -> bool:
+        """True if the settings want whoever leases this to reserve it at the storage, under any of its names."""
+        names = {
+            resource,
+            *(r for device in self.devices.exactly(resource) for r in (*device.resources, *device.former)),
+        }
+        return any(not r.path and self.maps.reserved(r.lun) for r in names)

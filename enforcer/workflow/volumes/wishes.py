@@ -8,7 +8,7 @@ permit depends on one: without it, a caller only waits in vain.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, HeldLease, Lease, Liveness
@@ -21,21 +21,22 @@ FOR, GUEST = "for", "guest"  # its facts
 
 
 class Wishes:
-    """Those of this node, by the number of the request."""
+    """Those of this node, by the number of the request, or by a name of their own."""
 
     def __init__(self, client: LeaseClient) -> None:
         self._client = client
         self._tokens: dict[ResourceId, int] = {}  # 0: not written
 
-    async def make(self, request: int, what: str, guest: str = "") -> None:
-        """To call it again for the same request changes nothing."""
+    async def make(self, request: int | str, what: str, guest: str = "", more: Mapping[str, str] | None = None) -> None:
+        """To call it again for the same request changes nothing. ``more``: further facts."""
         resource = _resource(request)
         if not self._tokens.setdefault(resource, 0):
             claims = frozenset({Claim(resource, Mode.CW)})
-            outcome = await self._client.store.acquire(claims, {FOR: what, GUEST: guest}, budget_s=WRITE_S)
+            facts = {FOR: what, GUEST: guest, **(more or {})}
+            outcome = await self._client.store.acquire(claims, facts, budget_s=WRITE_S)
             self._tokens[resource] = outcome.token if isinstance(outcome, Granted) else 0
 
-    async def end(self, request: int) -> None:
+    async def end(self, request: int | str) -> None:
         """The request waits no longer."""
         if token := self._tokens.pop(_resource(request), 0):
             await self._release(_resource(request), token)
@@ -66,5 +67,5 @@ class Wishes:
             await self._client.store.release(frozenset({resource}), token)
 
 
-def _resource(request: int) -> ResourceId:
+def _resource(request: int | str) -> ResourceId:
     return ResourceId(WISHES, (str(request),))

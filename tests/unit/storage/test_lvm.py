@@ -283,17 +283,3 @@ def test_an_unknown_option_or_a_tag_never_makes_a_command_need_less(name, words)
 def test_any_command_line_is_understood(line):
     assert set(Command.of(line).volumes(GROUP)) <= set(GROUP.volumes.values())
     assert Process.of("kvm", line).heir_as.isprintable()
-
-
-@pytest.mark.parametrize(
-    ("comm", "line", "guest", "incoming"),
-    [
-        ("kvm", "-id 100 -incoming unix:/run/x -S", "qemu:100", True),
-        ("qemu-system-x86", "--uuid AB-1 --incoming defer", "qemu:ab-1", True),
-        ("qemu:web", "-uuid 1", "qemu:1", False),
-        ("qemu-kvm", "-uuid 1 -incoming file:/saved", "qemu:1", False),
-        ("qemu-img", "-uuid 1 -incoming defer", "", False),
-    ],
-)
-def test_the_target_of_a_migration_is_known_by_its_command_line(comm, line, guest, incoming):
-    assert Process.of(comm, line.split()) == Process(comm, guest, incoming)

@@ -55,8 +55,8 @@ class Shared:
         node = self.node
         node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
         client = LeaseClient(node.store, ME, lambda: None)
-        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
-        self.volumes = Volumes(client, parts)
+        self.parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
+        self.volumes = Volumes(client, self.parts)
         court.volumes = lambda agreement: self.volumes.stages((), agreement)
         monkeypatch.setattr(dmtable, "named", lambda _disks, table: table)
         monkeypatch.setattr(Groups, "on", self._seen)
@@ -74,7 +74,7 @@ class Shared:
         """One process opens it, and keeps it open."""
         assert (await self.open(dev)).token
         self.node.count(dev, uses=1)
-        self.node.tables.uses[dev.minor] = abi.Use(dev=dev.to_kernel(), tgid=GUEST, flags=abi.UseFlag.BY_PROGRAM)
+        self.node.tables.uses[dev.to_kernel()] = abi.Use(dev=dev.to_kernel(), tgid=GUEST, flags=abi.UseFlag.BY_PROGRAM)
         self.node.leases.permit_over(entry().number)
 
     async def load(self, dev: DevNum, first: int, length: int) -> Verdict:

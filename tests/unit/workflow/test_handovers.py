@@ -1,0 +1,275 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Who gets a hand-over, and the alarm if both of its sides write. The test plays the other node in the store."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import threading
+from dataclasses import replace
+
+import pytest
+from lab_court import refuses
+from lab_node import A1, MAP, ME, OTHER, PART, PATH2, SECOND, A, B, multipath, run
+from lab_volumes import GUEST, Shared, X, resource
+from lab_waiting import LONG_S, until
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Guarantee, Handover, NodeRecord
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import WISHES
+from enforcer.storage import guests
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.usage import Usage, Writer
+from enforcer.workflow.requests import agreement, callers
+
+SOCKET, DEFER, FILE = "-incoming unix:/run/x", "-incoming defer", "-incoming file:/saved"
+DISKS = pytest.mark.parametrize(("dev", "own"), [(X, resource("x")), (SECOND, B), (PART, A1)], ids=["lv", "lun", "p1"])
+LISTENS, DEFERS, RELEASED = {"guest": "qemu:1", "heir": "qemu:1/7"}, {"heir": "qemu:1/7"}, {"guest": "qemu:1"}
+THERE = Handover(OTHER.node, OTHER.boot_id, "qemu:1/7")
+
+
+def here(guest):
+    return Handover(ME.node, ME.boot_id, guest)
+
+
+class Side(Shared):
+    """One node of a migration, with guest 1 in its only QEMU. ``migrates``: what the guest's manager says."""
+
+    def __init__(self, court, monkeypatch):
+        super().__init__(court, monkeypatch)
+        self.activate(X, 100, 10)
+        self.store, self.options, self.migrates, self.wishes = self.node.store, "", False, []
+        self.answers = threading.Event()
+        self.answers.set()
+        self.volumes.handovers.managers = self
+        self.store.during = self._note_wishes
+        monkeypatch.setattr(guests, "process", lambda _: guests.Process.of("kvm", f"-id 1 {self.options}".split()))
+        monkeypatch.setattr(agreement, "SOON_POLL_S", 0.001)
+        monkeypatch.setattr(agreement, "soon_ns", self._soon_ns)
+
+    def _soon_ns(self, *_):
+        """A caller gets a few tries, however slow the machine is."""
+        self.tries += 1
+        return 1 << 62 if self.tries < 5 else 0
+
+    async def _note_wishes(self, _call):
+        made = [dict(lease.facts) for lease in self.messages()]
+        self.wishes += [facts for facts in made if facts not in self.wishes]
+
+    def messages(self):
+        return [lease for (r, node), lease in self.store.records.items() if (r.lun, node) == (WISHES, ME.node)]
+
+    def confirm_migration(self, guest):
+        assert self.answers.wait(LONG_S)
+        if not self.migrates or guest != "qemu:1":
+            raise EnforcerError("it is saved")
+
+    async def starts(self, dev, options):
+        self.options, self.tries = options, 0
+        return await self.open(dev, comm=b"kvm")
+
+    def other_says(self, own, facts):
+        self.store.hold(ResourceId(WISHES, ("1",)), mode=Mode.CW, facts={"for": str(own), **facts})
+
+    def other_holds(self, own, handover=None):
+        return self.store.hold(own, handover=handover, extents=((100, 10),) if own == resource("x") else ())
+
+    async def round(self):
+        before = asyncio.all_tasks()
+        stored = await self.store.leases()
+        await self.volumes.handovers.hear(stored)
+        await asyncio.gather(*asyncio.all_tasks() - before)
+
+    def offered(self, own):
+        return self.store.records[own, ME.node].handover
+
+    def has_written(self, dev, sectors):
+        fields = [0] * 6 + [sectors] + [0] * 10
+        (self.node.sysfs / f"sys/dev/block/{dev}/stat").write_text(" ".join(map(str, fields)))
+
+
+@pytest.fixture
+def side(court, monkeypatch):
+    return Side(court, monkeypatch)
+
+
+# -- the source --------------------------------------------------------------------------------------------------------
+
+
+@DISKS
+@pytest.mark.parametrize(
+    ("facts", "migrates", "guest"),
+    [
+        (LISTENS, False, "qemu:1/7"),
+        (DEFERS, True, "qemu:1/7"),
+        (DEFERS, False, None),
+        (RELEASED, True, "qemu:1"),
+        (RELEASED, False, None),
+        ({"guest": "qemu:2", "heir": "qemu:2/7"}, True, None),
+    ],
+)
+def test_a_wish_is_granted_for_a_socket_or_on_the_word_of_the_manager(side, dev, own, facts, migrates, guest):
+    async def scenario():
+        await side.use(dev)
+        side.migrates = migrates
+        side.other_says(own, facts)
+        await side.round()
+
+    run(scenario())
+    assert side.offered(own) == (guest and replace(THERE, guest=guest))
+
+
+def test_a_slow_manager_holds_up_no_round(side):
+    async def scenario():
+        await side.use(X)
+        side.migrates = True
+        side.answers.clear()
+        side.other_says(resource("x"), DEFERS)
+        for _ in range(2):
+            await side.volumes.handovers.hear(await side.store.leases())
+        assert side.offered(resource("x")) is None
+        side.answers.set()
+        await until(lambda: side.offered(resource("x")))
+
+    run(scenario())
+
+
+def test_all_disks_of_a_guest_are_offered_and_stay_so_until_its_new_qemu_has_given_up(side):
+    async def scenario():
+        await side.use(X)
+        await side.use(PART)
+        side.other_says(A1, LISTENS)
+        await side.round()
+        side.store.records.pop((ResourceId(WISHES, ("1",)), OTHER.node))
+        side.other_holds(A1, THERE)
+        await side.round()
+        assert side.offered(resource("x")) == side.offered(A1) == THERE
+        side.store.records.pop((A1, OTHER.node))
+        side.other_says(A1, {**LISTENS, "heir": "qemu:1/8"})
+        await side.round()
+        assert side.offered(resource("x")) == side.offered(A1) == replace(THERE, guest="qemu:1/8")
+
+    run(scenario())
+
+
+def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daemon(side):
+    node = side.node
+    multipath(node)
+    node.carriers |= {SECOND, PATH2}
+    node.used = {MAP: Usage(writers=[Writer(7, "kvm")])} | {dev: Usage(holders=["dm-9"]) for dev in node.carriers}
+
+    async def scenario():
+        node.devices.note_use(MAP, "open")
+        assert await node.leases.take_in_use(node.devices.known[MAP].device, budget_s=LONG_S) is None
+        side.other_says(B, LISTENS)
+        await side.round()
+
+    run(scenario())
+    assert side.offered(B) == THERE
+
+
+def test_a_lun_is_handed_over_by_hand(side):
+    async def scenario():
+        side.store.seen = (NodeRecord(OTHER, "", (), True),)
+        await side.use(SECOND)
+        assert (await side.volumes.verbs.handover({"volume": "wwn-b", "to": OTHER.node}))["volume"] == "wwn-b"
+        await side.round()
+
+    run(scenario())
+    assert side.offered(B) == replace(THERE, guest="qemu:1")
+
+
+def test_a_store_without_handovers_is_named(side, monkeypatch):
+    acquire = side.store.acquire
+
+    async def by_name_only(claims, facts, *, budget_s):
+        return await acquire(frozenset(replace(c, handover=None) for c in claims), facts, budget_s=budget_s)
+
+    monkeypatch.setattr(side.store, "acquire", by_name_only)
+
+    async def scenario():
+        await side.use(SECOND)
+        with pytest.raises(EnforcerError, match="keeps no hand-overs"):
+            await side.volumes.handovers.offer([B], THERE)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("by", ["its lease", "the settings"])
+def test_a_reserved_lun_is_not_offered(side, by):
+    async def scenario():
+        await side.use(SECOND)
+        await side.use(PART)
+        held = side.node.leases.of(B)
+        if by == "its lease":
+            held.lease = replace(held.lease, guarantee=Guarantee.RESERVATION)
+        else:
+            side.parts.maps = VolumeMaps(side.node.disks, (), lambda _lun: True)
+        with pytest.raises(EnforcerError, match="reserved"):
+            await side.volumes.handovers.offer([B], THERE)
+        side.other_says(A1, LISTENS)
+        await side.round()
+
+    run(scenario())
+    assert (side.offered(B), side.offered(A1)) == (None, THERE)
+
+
+# -- the target --------------------------------------------------------------------------------------------------------
+
+
+@DISKS
+@pytest.mark.parametrize(("options", "guests_named"), [(SOCKET, ["qemu:1"]), (DEFER, [""]), (FILE, []), ("", [])])
+def test_only_a_qemu_that_listens_makes_a_wish_that_the_released_version_grants(side, dev, own, options, guests_named):
+    side.other_holds(own)
+    verdict = run(side.starts(dev, options))
+    assert refuses(verdict)
+    assert side.wishes == [{"for": str(own), "guest": guest, "heir": f"qemu:1/{GUEST}"} for guest in guests_named]
+    assert ("may restore a saved state" in verdict.reason) == (options in (DEFER, FILE))
+    assert ("enforcer handover" in verdict.remedy) == (options in (DEFER, FILE))
+
+
+@DISKS
+@pytest.mark.parametrize(
+    ("options", "guest", "takes"),
+    [
+        *((options, f"qemu:1/{GUEST}", True) for options in (SOCKET, DEFER)),
+        *((options, "qemu:1", True) for options in (SOCKET, DEFER, FILE)),
+        *((options, "qemu:1/7", False) for options in (SOCKET, DEFER, FILE)),
+        ("", "qemu:1", False),
+    ],
+)
+def test_an_offer_is_for_the_process_that_wished_or_was_made_by_hand(side, dev, own, options, guest, takes):
+    side.other_holds(own, here(guest))
+    assert refuses(run(side.starts(dev, options))) is not takes
+
+
+def test_an_offer_by_hand_is_for_one_process_by_any_path(side):
+    multipath(side.node)
+    side.other_holds(B, here("qemu:1"))
+
+    async def scenario():
+        assert (await side.starts(MAP, DEFER)).token
+        side.node.count(MAP, uses=1)
+        assert "being handed over" in (await side.starts(PATH2, DEFER)).reason
+
+    run(scenario())
+
+
+def test_a_partition_is_not_asked_of_a_node_that_has_the_whole_disk(side):
+    side.other_holds(A, here("qemu:1"))
+    assert refuses(run(side.starts(PART, SOCKET))) and side.wishes == []
+
+
+def test_an_heir_does_not_take_the_reservation_from_a_running_guest(side):
+    side.parts.maps = VolumeMaps(side.node.disks, (), lambda _lun: True)
+    side.other_holds(B, here("qemu:1"))
+    assert "reserved at the storage" in run(side.starts(SECOND, SOCKET)).reason and not side.store.ours()
+
+
+def test_libvirts_own_open_of_a_lun_fails_as_on_a_read_only_disk(side, monkeypatch):
+    describe = callers.describe
+    monkeypatch.setattr(callers, "describe", lambda *a, **k: replace(describe(*a, **k), exe="/usr/sbin/libvirtd"))
+    side.other_holds(B)
+    side.tries = 0
+    assert refuses(run(side.open(SECOND)), errno.EROFS)
