@@ -69,7 +69,12 @@ def rows(layers: Mapping[str, object]) -> Iterator[Row]:
         says += f", {text(lease, 'liveness')}, guarantee {text(lease, 'guarantee')}, since {text(lease, 'since')}"
         yield f"store ({text(store, 'kind')})", text(holder, "node"), f"{says}; {use}" if use else says
     for use_of in mappings(layers, "conflicts"):
-        yield "  double use", text(use_of, "node"), f"{text(use_of, 'says')} there, without a lease"
+        leased = text(use_of, "node") in texts(use_of, "holders")  # both sides of a hand-over are
+        yield (
+            "  double use",
+            text(use_of, "node"),
+            f"{text(use_of, 'says')} there{'' if leased else ', without a lease'}",
+        )
     yield _cluster(mapping(layers, "cluster"))
     held = [f"token {number(h, 'token')}, {text(h, 'hold')}" for h in mappings(layers, "enforcerd")]
     yield "enforcerd", "this node" if held else _FREE, "; ".join(held) or "holds nothing of it"

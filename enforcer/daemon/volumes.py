@@ -23,7 +23,7 @@ class Volumes:
     def __init__(self, client: LeaseClient, parts: VolumeParts) -> None:
         self._me, self._parts, self.old_maps = client.me, parts, parts.old_maps
         self.handovers = Handovers(client.me, parts.devices, parts.leases, parts.wishes, parts.maps.disks)
-        self.handovers.reserved = parts.reserved
+        self.handovers.reserved, self.double_writes = parts.reserved, parts.double_writes
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

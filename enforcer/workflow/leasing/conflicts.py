@@ -5,12 +5,14 @@ It happens to what was mounted before anybody asked: enforcerd off, the gate out
 that goes on cannot be refused any more. So the node that lacks the lease writes it on the board (``cluster/board.py``),
 whose other readers learn by that what no lease tells; whoever holds the resource shouts as well, and everybody refuses
 what is new on it, the holder too: what it mounts may be destroyed already.
+
+It also happens if both nodes of a hand-over write. Both have a lease then, so the node that tells is among the holders.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 
 from enforcer.cluster.board import Board, DoubleUse, TellsUses
 from enforcer.cluster.store import Telling
@@ -38,6 +40,7 @@ class Conflicts:
         self._before: dict[ResourceId, DoubleUse] = {}
         self._told: dict[tuple[str, ResourceId], str] = {}  # what was shouted, and is not over
         self.known: tuple[DoubleUse, ...] = ()
+        self.in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]] = dict
 
     def found(self, device: Device, denied: Denied) -> None:
         """A use here of what others hold, found in this round.
@@ -70,7 +73,8 @@ class Conflicts:
 
         ``held``: here. ``now``: the round's look at the store; if it did not see the board, that is read.
         """
-        mine = tuple(self._mine[resource] for resource in sorted(self._mine))
+        found = {**self.in_handovers(), **self._mine}
+        mine = tuple(found[resource] for resource in sorted(found))
         # nothing new from now on, even if the store is silent
         self._refuse((*mine, *(use for use in self.known if use.node != self._me.node)))
         posted = now.uses() if isinstance(now, TellsUses) else await self._board.read()
@@ -78,10 +82,11 @@ class Conflicts:
             await self._board.post(mine)
         self._refuse((*mine, *(use for use in posted if use.node != self._me.node)))
         for use in mine:
-            self._shout(use, f"{use.says} here, and leased to {' and '.join(use.holders)}")
+            self._shout(use, _both_write(use) or f"{use.says} here, and leased to {' and '.join(use.holders)}")
         for use in self.known:
             if use.node != self._me.node and any(use.resource.meets(own) for own in held):
-                self._shout(use, f"{use.says} on {use.node}, which has no lease of it, and leased here")
+                without = f"{use.says} on {use.node}, which has no lease of it, and leased here"
+                self._shout(use, _both_write(use) or without)
         self._over()
 
     def _refuse(self, known: tuple[DoubleUse, ...]) -> None:
@@ -90,7 +95,8 @@ class Conflicts:
 
     def _sentence(self, use: DoubleUse) -> str:
         where = "here" if use.node == self._me.node else f"on {use.node}"
-        return f"in use on two nodes: {use.says} {where} without a lease, which {' and '.join(use.holders)} has"
+        without = f"{use.says} {where} without a lease, which {' and '.join(use.holders)} has"
+        return f"in use on two nodes: {_both_write(use) or without}"
 
     def _shout(self, use: DoubleUse, what: str) -> None:
         sentence = f"IN USE ON TWO NODES: {use.resource}: {what}"
@@ -116,6 +122,11 @@ class Conflicts:
                 self.warnings.remove(sentence)
             log.warning("over: %s", sentence)
             self._notice("conflict-over", sentence)
+
+
+def _both_write(use: DoubleUse) -> str:
+    """The words for a conflict in a hand-over, or "" for another one."""
+    return f"{use.says} on {use.node}" if use.node in use.holders else ""
 
 
 def _says(device: Device) -> str:

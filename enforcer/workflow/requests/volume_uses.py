@@ -76,6 +76,8 @@ class VolumeUses:
             parts.upkeep.start(parts.wishes.end(request.number))
             if request.for_process:
                 parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, request.entry.tgid))
+        if request.want.handover is not None:
+            parts.double_writes.begin(device.resources)
         if opens and verdict.blocking and request.caller.exe.endswith(LIBVIRT):
             return replace(verdict, errno=errno.EROFS)
         by_sectors = any(not any(map(held.lease.resource.meets, device.resources)) for held in verdict.blocking)

@@ -7,9 +7,11 @@ from collections.abc import Callable
 
 from enforcer.model.resource import ResourceId
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.write_counts import WriteCounts
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.volumes.double_writes import DoubleWrites
 from enforcer.workflow.volumes.groups import Groups
 from enforcer.workflow.volumes.needs import Needs
 from enforcer.workflow.volumes.old_maps import OldMaps
@@ -32,6 +34,7 @@ class VolumeParts:
         self.groups, self.wishes, self.upkeep = Groups(devices, maps.disks), Wishes(client), Upkeep(devices, leases)
         self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
         self.needs = Needs(client, devices, self.groups)
+        self.double_writes = DoubleWrites(client.me, devices, leases, self.wishes, WriteCounts(maps.disks.root))
 
     def reserved(self, resource: ResourceId) -> bool:
         """True if the settings want whoever leases this to reserve it at the storage, under any of its names."""

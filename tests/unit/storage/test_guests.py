@@ -11,10 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.model.errors import EnforcerError
+from enforcer.model.resource import DevNum
 from enforcer.storage import guest_managers
 from enforcer.storage.guest_managers import GuestManagers, confirm_job
 from enforcer.storage.guests import Process
 from enforcer.storage.incoming import Channel, channel
+from enforcer.storage.write_counts import WriteCounts
 
 UUID = "6b1c0a52-11f0-4c5e-9a34-5d0c7e1f2a90"
 JOB = "Job type: {}\n\noperation: {}\ntime_elapsed: 812\ndata_total: 0\ndata_processed: {}\ndata_remaining: 0\n\n"
@@ -143,3 +145,14 @@ def test_the_word_of_proxmox_is_a_running_task_of_root_for_this_guest(tmp_path, 
         (tmp_path / "proc/7" / name).write_text(text)
     with contextlib.nullcontext() if confirms else pytest.raises(EnforcerError):
         GuestManagers(tmp_path).confirm_migration("qemu:100")
+
+
+@given(st.lists(st.integers(0, 1 << 64), min_size=17, max_size=17), st.binary())
+def test_written_and_discarded_sectors_are_counted(tmp_path_factory, fields, junk):
+    root, dev = tmp_path_factory.mktemp("root"), DevNum(8, 0)
+    assert WriteCounts(root).of(dev) is None
+    (stat := root / "sys/dev/block/8:0/stat").parent.mkdir(parents=True)
+    stat.write_text("".join(f"{each:8} " for each in fields))
+    assert WriteCounts(root).of(dev) == fields[6] + fields[13]
+    stat.write_bytes(junk)
+    assert isinstance(WriteCounts(root).of(dev), int | None)

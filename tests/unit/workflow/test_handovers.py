@@ -14,6 +14,7 @@ from lab_node import A1, MAP, ME, OTHER, PART, PATH2, SECOND, A, B, multipath, r
 from lab_volumes import GUEST, Shared, X, resource
 from lab_waiting import LONG_S, until
 
+from enforcer.cluster.board import NoBoard
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Handover, NodeRecord
 from enforcer.model.resource import Mode, ResourceId
@@ -21,6 +22,7 @@ from enforcer.model.volumes import WISHES
 from enforcer.storage import guests
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.usage import Usage, Writer
+from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.requests import agreement, callers
 
 SOCKET, DEFER, FILE = "-incoming unix:/run/x", "-incoming defer", "-incoming file:/saved"
@@ -79,6 +81,7 @@ class Side(Shared):
         before = asyncio.all_tasks()
         stored = await self.store.leases()
         await self.volumes.handovers.hear(stored)
+        await self.volumes.double_writes.hear(stored)
         await asyncio.gather(*asyncio.all_tasks() - before)
 
     def offered(self, own):
@@ -273,3 +276,64 @@ def test_libvirts_own_open_of_a_lun_fails_as_on_a_read_only_disk(side, monkeypat
     side.other_holds(B)
     side.tries = 0
     assert refuses(run(side.open(SECOND)), errno.EROFS)
+
+
+# -- both write --------------------------------------------------------------------------------------------------------
+
+
+@DISKS
+def test_an_heir_says_that_it_has_written_while_the_source_has_its_lease(side, dev, own):
+    async def scenario():
+        side.other_holds(own, here("qemu:1"))
+        side.has_written(dev, 40)
+        token = (await side.starts(dev, DEFER)).token
+        side.has_written(dev, 41)
+        await side.volumes.double_writes.hear(await side.store.leases())
+        assert [(m.facts["for"], m.facts["wrote"]) for m in side.messages()] == [(str(own), str(token))]
+        del side.store.records[own, OTHER.node]
+        await side.volumes.double_writes.hear(await side.store.leases())
+        assert side.messages() == []
+
+    run(scenario())
+
+
+def test_an_heir_that_waits_says_nothing(side):
+    async def scenario():
+        side.other_holds(B, here("qemu:1"))
+        side.has_written(SECOND, 40)
+        assert (await side.starts(SECOND, DEFER)).token
+        await side.volumes.double_writes.hear(await side.store.leases())
+
+    run(scenario())
+    assert side.messages() == []
+
+
+@DISKS
+def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, own):
+    notices = []
+    conflicts = Conflicts(NoBoard(), side.node.devices, ME, lambda *notice: notices.append(notice))
+    conflicts.in_handovers = side.volumes.double_writes.found
+
+    async def after(*counts):
+        for sectors in counts:
+            side.has_written(dev, sectors)
+            await side.round()
+            conflicts.begin()
+            await conflicts.settle([own])
+        return [kind for kind, _ in notices]
+
+    async def scenario():
+        await side.use(dev)
+        await side.volumes.handovers.offer([own], THERE)
+        token = side.other_holds(own, THERE).token
+        side.other_says(own, {"wrote": str(token - 1)})  # left over from an earlier hand-over
+        assert await after(1, 2, 3) == []
+        side.other_says(own, {"wrote": str(token)})
+        assert await after(4, 4) == [], "its last write may have come just before the heir's first"
+        assert await after(5, 5) == ["conflict"]
+        assert notices[0][1].endswith("is written on node-2, but is still written on node-1")
+        assert "in use on two nodes" in (await side.starts(dev, "")).reason
+        del side.store.records[own, OTHER.node]
+        assert await after(6) == ["conflict", "conflict-over"]
+
+    run(scenario())
