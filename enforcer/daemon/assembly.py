@@ -426,6 +426,8 @@ def _make_reconciler(
     neighbours.old_maps = lambda: leasing.volumes.old_maps.names
     neighbours.kept, neighbours.former = leasing.leases.kept, base.former
     reconciler.told += [leasing.volumes.handovers.hear, NodeNews(base.news, base.store).hear, base.nodes.hear]
+    reconciler.told.append(leasing.volumes.double_writes.hear)
+    conflicts.in_handovers = leasing.volumes.double_writes.found
     reconciler.also(names.refresh)
     rebuild = StoreRebuild(leasing.client, devices, leasing.leases, names, base.recorder.notice)
     reconciler.report = rebuild.report
