@@ -31,11 +31,11 @@ from enum import StrEnum
 from pathlib import Path
 
 from tools import bpf
-from tools.mutants import chaos, cluster, cut, lint, model, modes, opens, paths, proofs, story, stress, volumes
+from tools.mutants import chaos, cluster, cut, guests, lint, model, modes, opens, paths, proofs, story, stress, volumes
 from tools.mutants.fit import MutantError, broken, check, misfits
 from tools.mutants.row import Mutant, Suite
 
-TABLES = (story, stress, opens, cut, modes, volumes, paths, proofs, model, cluster, chaos, lint)
+TABLES = (story, stress, opens, cut, modes, volumes, guests, paths, proofs, model, cluster, chaos, lint)
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = Path("/var/tmp")  # the guests have a /tmp of their own
