@@ -26,7 +26,7 @@ import sys
 import tempfile
 import tomllib
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tools.lab import images, initramfs, kernels, pace, prerequisites
@@ -250,10 +250,23 @@ def machine(release: str = "trixie", kernel: str = "6.12", disks: Sequence[Share
 @contextmanager
 def machine_in(lab: Lab, installed: Path, networks: tuple[Network, ...] = ()) -> Iterator[Debian]:
     """The same beside the nodes, disks and etcd of a lab, which starts and ends with it."""
-    disk, archive = lab.workdir / "root.qcow2", lab.workdir / "debian.initramfs"
+    with ExitStack() as stack:
+        stack.callback(lab.stop)
+        node = switched_off(lab, installed, "debian", networks)
+        stack.callback(node.kill)
+        lab.start()
+        node.start()
+        yield node
+
+
+def switched_off(lab: Lab, installed: Path, name: str, networks: tuple[Network, ...]) -> Debian:
+    """A machine that sees the disks of a lab, with a fresh copy of the image for its root. Raises ImageError."""
+    disk, archive = lab.workdir / f"{name}.qcow2", lab.workdir / f"{name}.initramfs"
+    _tool("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", str(installed), str(disk))
+    archive.write_bytes(initramfs.cpio(first_files(lab.kernel)))
     root = ("-drive", f"file={disk},if=none,id=root,format=qcow2,cache=unsafe")
-    node = Debian(
-        name="debian",
+    return Debian(
+        name=name,
         kernel=lab.kernel,
         initramfs=archive,
         workdir=lab.workdir,
@@ -262,17 +275,8 @@ def machine_in(lab: Lab, installed: Path, networks: tuple[Network, ...] = ()) ->
         images={"modules": images.modules(lab.kernel)},
         memory_mib=2048,
         cpus=2,
-        qemu=(*root, "-device", "virtio-blk-pci,drive=root,serial=root.debian"),
+        qemu=(*root, "-device", f"virtio-blk-pci,drive=root,serial=root.{name}"),
     )
-    try:
-        _tool("qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", str(installed), str(disk))
-        archive.write_bytes(initramfs.cpio(first_files(lab.kernel)))
-        lab.start()
-        node.start()
-        yield node
-    finally:
-        node.kill()
-        lab.stop()
 
 
 def packed_checkout() -> bytes:

@@ -67,7 +67,7 @@ def server(release: str = "trixie", kernel: str = "6.12") -> Iterator[Server]:
         node.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.2026-11.lab:node1\n")
         node.put("/etc/enforcer/enforcer.toml", SETTINGS.format(endpoints=json.dumps(lab.etcd_urls)))
         node.run(f"systemctl --no-reload disable {NOT_AT_BOOT}", 300, check=True)
-        _install(node)
+        install(node)
         node.run(f"iscsiadm -m discovery -t sendtargets -p {iscsi.PORTAL}", 120, check=True)
         yield Server(node, lab.etcd)
 
@@ -99,7 +99,8 @@ def bring_own_wheel(node: Debian) -> str:
         return bring_wheel(node, Path(place))
 
 
-def _install(node: Debian) -> None:
+def install(node: Debian) -> None:
+    """As ``make install`` does. The units are enabled, and not started. Raises CommandFailed."""
     wheel = bring_own_wheel(node)
     debian.clone(node)
     node.run(f"{debian.CLONE}/tools/install.sh {wheel}", 900, check=True, env=MAKE_INSTALL)
