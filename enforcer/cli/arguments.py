@@ -124,7 +124,7 @@ def _who(parser: Parser) -> None:
 
 
 def _handover(parser: Parser) -> None:
-    parser.add_argument("volume", metavar="GROUP/VOLUME", help="which one process has open here")
+    parser.add_argument("volume", metavar="DISK", help="GROUP/VOLUME, a LUN or a partition that one process has open")
     parser.add_argument("--to", required=True, metavar="NODE", help="where the same program may open it, too")
     parser.add_argument("--json", action="store_true", help="one object")
 
@@ -330,7 +330,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         _status,
     ),
     "handover": (
-        "let a running guest take a logical volume to another node",
+        "let a running guest take its disk to another node",
         "enforcer handover vg/vm-1 --to node-2",
         _handover,
     ),
