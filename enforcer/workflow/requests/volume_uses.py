@@ -21,7 +21,7 @@ from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_words import all_live, of_restore
-from enforcer.workflow.volumes.guest_wishes import is_for, wish
+from enforcer.workflow.volumes.guest_wishes import OwnWishes
 from enforcer.workflow.volumes.handovers import RESERVED, UNRESERVE
 from enforcer.workflow.volumes.parts import VolumeParts
 
@@ -56,6 +56,7 @@ class VolumeUses:
 
     def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement) -> None:
         self._me, self._parts, self._agreement = me, parts, agreement
+        self._wishes = OwnWishes(parts.wishes)
         self._heirs: dict[ResourceId, int] = {}  # the process that has taken a hand-over last
 
     async def judge(self, request: Request) -> Verdict | None:
@@ -107,9 +108,10 @@ class VolumeUses:
                 return True  # it has only read so far: such a QEMU writes after the other one has closed the disk
         request.want = replace(request.want, handover=None)
         if self._can_be_handed_over(device, refusal):
-            if lease.handover is not None and lease.handover.goes_to(self._me) and is_for(lease.handover, caller, pid):
-                return self._takes(request, device, caller, lease.handover)
-            await wish(self._parts.wishes, request.number, lease.resource, caller, pid)
+            offer = lease.handover
+            if offer is not None and offer.goes_to(self._me) and self._wishes.is_for(offer, caller, pid):
+                return self._takes(request, device, caller, offer)
+            await self._wishes.make(request.number, lease.resource, caller, pid)
         return caller.incoming or caller.unproven is Channel.DEFERRED or await is_leaving(request, refusal)
 
     def _can_be_handed_over(self, device: Device, refusal: Verdict) -> bool:

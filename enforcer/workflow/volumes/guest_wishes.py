@@ -4,7 +4,8 @@
 The wish names the process, and so does the offer. Otherwise a restore could take what a failed migration has left.
 
 Version 0.2.0 grants every wish that has the fact ``guest``. So only a QEMU that listens on a socket gets that fact.
-That version also writes the fact for a restore, so its own wishes prove nothing.
+That version also writes the fact for a restore, so its own wishes prove nothing. And its offer names no process, so it
+looks like one by hand.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
+from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Handover, Lease
 from enforcer.model.resource import ResourceId
 from enforcer.storage.guests import QEMU, Process
@@ -19,6 +21,7 @@ from enforcer.storage.incoming import Channel
 from enforcer.workflow.volumes.wishes import FOR, GUEST, Wishes
 
 HEIR = "heir"  # a fact: the guest, a slash, and the number of its new process
+PLAIN_NS = 45_000_000_000  # longer than version 0.2.0 keeps the offer for a wish
 _HEIR = re.compile(r"(.+)/[0-9]+")
 
 
@@ -48,15 +51,28 @@ class GuestWish:
         return self.handover.guest != self.guest
 
 
-async def wish(wishes: Wishes, request: int, resource: ResourceId, caller: Process, pid: int) -> None:
-    """Write the wish of a caller, if it may be the target of a migration."""
-    if caller.guest and (caller.incoming or caller.unproven is Channel.DEFERRED):
-        await wishes.make(request, str(resource), caller.guest if caller.incoming else "", {HEIR: _heir(caller, pid)})
+class OwnWishes:
+    """Those of the QEMUs on this node, and which offers are for them."""
 
+    def __init__(self, wishes: Wishes) -> None:
+        self._wishes = wishes
+        self._until_ns: dict[str, int] = {}  # by guest: so long an offer without a process may answer a wish
 
-def is_for(offer: Handover, caller: Process, pid: int) -> bool:
-    """True if the offer answers a wish of this process, or is for any process of its name."""
-    return offer.guest in (_heir(caller, pid), caller.heir_as)
+    async def make(self, request: int, resource: ResourceId, caller: Process, pid: int) -> None:
+        """Write the wish of a caller, if it may be the target of a migration."""
+        if not caller.guest or not (caller.incoming or caller.unproven is Channel.DEFERRED):
+            return
+        if caller.incoming:
+            self._until_ns = {guest: ns for guest, ns in self._until_ns.items() if ns > boot_ns()}
+            self._until_ns[caller.guest] = boot_ns() + PLAIN_NS
+        guest = caller.guest if caller.incoming else ""
+        await self._wishes.make(request, str(resource), guest, {HEIR: _heir(caller, pid)})
+
+    def is_for(self, offer: Handover, caller: Process, pid: int) -> bool:
+        """True if the offer names this process. Or only its name, if it listens or the offer must be one by hand."""
+        if offer.guest == caller.heir_as:
+            return caller.incoming or boot_ns() > self._until_ns.get(caller.guest, 0)
+        return offer.guest == _heir(caller, pid)
 
 
 def _heir(caller: Process, pid: int) -> str:

@@ -24,6 +24,7 @@ from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.usage import Usage, Writer
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.requests import agreement, callers
+from enforcer.workflow.volumes import guest_wishes
 
 SOCKET, DEFER, FILE = "-incoming unix:/run/x", "-incoming defer", "-incoming file:/saved"
 DISKS = pytest.mark.parametrize(("dev", "own"), [(X, resource("x")), (SECOND, B), (PART, A1)], ids=["lv", "lun", "p1"])
@@ -46,6 +47,8 @@ class Side(Shared):
         self.answers.set()
         self.volumes.handovers.managers = self
         self.store.during = self._note_wishes
+        stages = court.stages()
+        monkeypatch.setattr(court, "stages", lambda: stages)  # as in a daemon, they outlast a request
         monkeypatch.setattr(guests, "process", lambda _: guests.Process.of("kvm", f"-id 1 {self.options}".split()))
         monkeypatch.setattr(agreement, "SOON_POLL_S", 0.001)
         monkeypatch.setattr(agreement, "soon_ns", self._soon_ns)
@@ -67,9 +70,9 @@ class Side(Shared):
         if not self.migrates or guest != "qemu:1":
             raise EnforcerError("it is saved")
 
-    async def starts(self, dev, options):
+    async def starts(self, dev, options, pid=GUEST):
         self.options, self.tries = options, 0
-        return await self.open(dev, comm=b"kvm")
+        return await self.open(dev, comm=b"kvm", tgid=pid)
 
     def other_says(self, own, facts):
         self.store.hold(ResourceId(WISHES, ("1",)), mode=Mode.CW, facts={"for": str(own), **facts})
@@ -245,6 +248,23 @@ def test_only_a_qemu_that_listens_makes_a_wish_that_the_released_version_grants(
 def test_an_offer_is_for_the_process_that_wished_or_was_made_by_hand(side, dev, own, options, guest, takes):
     side.other_holds(own, here(guest))
     assert refuses(run(side.starts(dev, options))) is not takes
+
+
+@pytest.mark.parametrize(
+    ("options", "after_s", "takes"), [(FILE, 40, False), (DEFER, 40, False), (SOCKET, 0, True), (FILE, 46, True)]
+)
+def test_a_restore_does_not_take_what_the_released_version_offers_for_a_wish(
+    side, monkeypatch, options, after_s, takes
+):
+    async def scenario():
+        monkeypatch.setattr(guest_wishes, "boot_ns", lambda: 1, raising=False)
+        side.other_holds(resource("x"))
+        assert refuses(await side.starts(X, SOCKET))
+        side.other_holds(resource("x"), here("qemu:1"))
+        monkeypatch.setattr(guest_wishes, "boot_ns", lambda: 1 + after_s * 10**9)
+        assert refuses(await side.starts(X, options, GUEST + 1)) is not takes
+
+    run(scenario())
 
 
 def test_an_offer_by_hand_is_for_one_process_by_any_path(side):
