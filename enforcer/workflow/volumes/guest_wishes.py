@@ -45,11 +45,6 @@ class GuestWish:
         handover = Handover(wish.holder.node, wish.holder.boot_id, heir[0] if heir else guest)
         return cls(ResourceId.parse(facts.get(FOR, "")), guest, handover, bool(heir) and facts.get(GUEST) == guest)
 
-    @property
-    def for_process(self) -> bool:
-        """True if only the process that has wished can take the hand-over."""
-        return self.handover.guest != self.guest
-
 
 class OwnWishes:
     """Those of the QEMUs on this node, and which offers are for them."""

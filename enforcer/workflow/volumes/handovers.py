@@ -47,7 +47,7 @@ class Handovers:
         self.managers = GuestManagers(disks.root)
         self.reserved: Callable[[ResourceId], bool] = lambda _: False  # the storage lets only one node write to it
         self._until_ns: dict[ResourceId, int] = {}  # of offers; boot clock
-        self._wished: set[Handover] = set()  # offers that are for one process, which has wished for them
+        self._wished: set[ResourceId] = set()  # offered for a wish, and not by hand
         self._asking: dict[Handover, asyncio.Task[None]] = {}
 
     async def hear(self, stored: Sequence[HeldLease]) -> None:
@@ -79,7 +79,11 @@ class Handovers:
         return await asyncio.to_thread(guests.process, pids.pop())
 
     async def offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float = OFFER_S) -> None:
-        """Name the heir. Raises EnforcerError."""
+        """Name the heir by hand. Raises EnforcerError."""
+        self._wished.difference_update(resources)
+        await self._offer(resources, handover, for_s)
+
+    async def _offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float) -> None:
         self._not_reserved(resources)
         before = self._of(resources, self._leases.uses.writers())
 
@@ -115,8 +119,8 @@ class Handovers:
         qemu = self._of([wish.resource], writers)
         free = [lease for lease, _ in self._leases.held() if self._unoffered(lease) and not self._is_reserved(lease)]
         if resources := [lease.resource for lease in free if qemu and self._of([lease.resource], writers) == qemu]:
-            self._wished.update([wish.handover] if wish.for_process else [])
-            await self.offer(resources, wish.handover)
+            self._wished.update(resources)
+            await self._offer(resources, wish.handover, OFFER_S)
 
     def _unoffered(self, lease: Lease) -> bool:
         held = self._leases.of(lease.resource)
@@ -137,12 +141,12 @@ class Handovers:
         }
         others = partners(stored, self._me) if mine else {}
         alive = {*wished, *(lease.handover for lease in others.values())}
-        given_up = self._wished - alive  # such an offer would be in the way of the next try
-        self._wished &= {*wished, *mine.values()}
+        self._wished &= self._until_ns.keys()
         for resource, handover in mine.items():
+            given_up = resource in self._wished and handover not in alive  # a restore could take it
             if resource in others:
                 self._until_ns[resource] = 0  # it was taken, so it ends when the other lease does
-            elif handover.goes_to(self._me) or handover in given_up or boot_ns() > self._until_ns[resource]:
+            elif handover.goes_to(self._me) or given_up or boot_ns() > self._until_ns[resource]:
                 await self._leases.restate([resource], partial(_with, None))
 
     def _of(self, resources: Collection[ResourceId], writers: dict[DevNum, set[int]]) -> set[int]:

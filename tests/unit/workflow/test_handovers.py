@@ -159,6 +159,26 @@ def test_all_disks_of_a_guest_are_offered_and_stay_so_until_its_new_qemu_has_giv
     run(scenario())
 
 
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_an_offer_to_the_released_version_ends_with_its_wish_unless_it_is_made_by_hand_too(side, by_hand):
+    plain = replace(THERE, guest="qemu:1")
+
+    async def scenario():
+        await side.use(X)
+        await side.use(PART)
+        side.migrates = True
+        side.other_says(resource("x"), RELEASED)
+        await side.round()
+        assert side.offered(resource("x")) == side.offered(A1) == plain
+        if by_hand:
+            await side.volumes.handovers.offer([resource("x")], plain)
+        side.store.records.pop((ResourceId(WISHES, ("1",)), OTHER.node))
+        await side.round()
+
+    run(scenario())
+    assert (side.offered(resource("x")), side.offered(A1)) == (plain if by_hand else None, None)
+
+
 def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daemon(side):
     node = side.node
     multipath(node)
