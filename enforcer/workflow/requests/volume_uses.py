@@ -11,7 +11,7 @@ from functools import partial
 from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Source, Verdict
-from enforcer.model.lease import Denied, Handover, Holder
+from enforcer.model.lease import Denied, Holder, Lease
 from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume, lies_on_volumes
 from enforcer.storage import guests
@@ -57,7 +57,7 @@ class VolumeUses:
     def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement) -> None:
         self._me, self._parts, self._agreement = me, parts, agreement
         self._wishes = OwnWishes(parts.wishes)
-        self._heirs: dict[ResourceId, int] = {}  # the process that has taken a hand-over last
+        self._heirs: dict[ResourceId, tuple[int, int]] = {}  # who has taken an offer last, and that offer's token
 
     async def judge(self, request: Request) -> Verdict | None:
         """Other devices go on to the next stage, unless a program opens them: it may be an heir."""
@@ -110,7 +110,7 @@ class VolumeUses:
         if self._can_be_handed_over(device, refusal):
             offer = lease.handover
             if offer is not None and offer.goes_to(self._me) and self._wishes.is_for(offer, caller, pid):
-                return self._takes(request, device, caller, offer)
+                return self._takes(request, device, caller, lease)
             await self._wishes.make(request.number, lease.resource, caller, pid)
         return caller.incoming or caller.unproven is Channel.DEFERRED or await is_leaving(request, refusal)
 
@@ -119,14 +119,16 @@ class VolumeUses:
         same = all(held.lease.resource in device.resources for held in refusal.blocking)
         return same and not any(map(self._parts.reserved, device.resources))
 
-    def _takes(self, request: Request, device: Device, caller: guests.Process, offered: Handover) -> bool:
-        """False if another process has taken it, by whatever path to the disk."""
+    def _takes(self, request: Request, device: Device, caller: guests.Process, source: Lease) -> bool:
+        """False if another process has taken it, by whatever path. Only a QEMU that listens may follow a dead one."""
         resource, pid = device.resources[0], request.entry.tgid
-        first, paths = self._heirs.get(resource, pid), (device.dev, *self._parts.devices.counted_for(resource))
-        if any(map(self._parts.leases.uses.seems_used, paths)) or (first != pid and running(first) == caller.comm):
+        first, token = self._heirs.get(resource, (pid, 0))
+        if first != pid and ((token == source.token and not caller.incoming) or running(first) == caller.comm):
             return False
-        self._heirs[resource] = pid
-        request.want, request.for_process = replace(request.want, handover=offered), True
+        if any(map(self._parts.leases.uses.seems_used, (device.dev, *self._parts.devices.counted_for(resource)))):
+            return False
+        self._heirs[resource] = pid, source.token
+        request.want, request.for_process = replace(request.want, handover=source.handover), True
         return True
 
     async def _for_guest(self, request: Request, device: Device, verdict: Verdict) -> Verdict:

@@ -79,13 +79,22 @@ class Handovers:
         return await asyncio.to_thread(guests.process, pids.pop())
 
     async def offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float = OFFER_S) -> None:
-        """Name the heir by hand. Raises EnforcerError."""
-        self._wished.difference_update(resources)
-        await self._offer(resources, handover, for_s)
+        """Name the heir by hand. Raises EnforcerError.
 
-    async def _offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float) -> None:
-        self._not_reserved(resources)
+        The heir lets one process in for each token. So the same offer is taken back first, to get a new token.
+        """
         before = self._of(resources, self._leases.uses.writers())
+        again = [r for r in resources if (held := self._leases.of(r)) and held.lease.handover == handover]
+        if again and (denied := await self._leases.restate(again, partial(_with, None))):
+            raise EnforcerError(denied.reason, hint=denied.remedy or "wait until that has ended")
+        self._wished.difference_update(resources)
+        await self._offer(resources, handover, for_s, before)
+
+    async def _offer(
+        self, resources: Collection[ResourceId], handover: Handover, for_s: float, before: set[int]
+    ) -> None:
+        """``before``: the counted writers that the offer is meant for."""
+        self._not_reserved(resources)
 
         def terms(held: Held) -> Claim | None:
             """Nothing else runs between this and the guard's new entry, which makes every further writer ask."""
@@ -120,7 +129,7 @@ class Handovers:
         free = [lease for lease, _ in self._leases.held() if self._unoffered(lease) and not self._is_reserved(lease)]
         if resources := [lease.resource for lease in free if qemu and self._of([lease.resource], writers) == qemu]:
             self._wished.update(resources)
-            await self._offer(resources, wish.handover, OFFER_S)
+            await self._offer(resources, wish.handover, OFFER_S, self._of(resources, self._leases.uses.writers()))
 
     def _unoffered(self, lease: Lease) -> bool:
         held = self._leases.of(lease.resource)

@@ -206,6 +206,23 @@ def test_a_lun_is_handed_over_by_hand(side):
     assert side.offered(B) == replace(THERE, guest="qemu:1")
 
 
+def test_an_offer_by_hand_gets_a_new_token_each_time_but_not_beside_its_heir(side):
+    async def scenario():
+        await side.use(SECOND)
+        await side.volumes.handovers.offer([B], THERE)
+        first = side.store.ours()[B]
+        side.other_holds(B, THERE)
+        with pytest.raises(EnforcerError, match="node-2"):
+            await side.volumes.handovers.offer([B], THERE)
+        assert side.store.ours()[B] == first and side.node.leases.of(B).lease.handover == THERE
+        del side.store.records[B, OTHER.node]
+        await side.volumes.handovers.offer([B], THERE)
+        await side.round()
+        assert side.store.ours()[B] > first and side.offered(B) == THERE
+
+    run(scenario())
+
+
 def test_a_store_without_handovers_is_named(side, monkeypatch):
     acquire = side.store.acquire
 
@@ -295,6 +312,21 @@ def test_an_offer_by_hand_is_for_one_process_by_any_path(side):
         assert (await side.starts(MAP, DEFER)).token
         side.node.count(MAP, uses=1)
         assert "being handed over" in (await side.starts(PATH2, DEFER)).reason
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("options", "anew", "takes"),
+    [(FILE, False, False), (DEFER, False, False), (DEFER, True, True), (SOCKET, False, True)],
+)
+def test_an_offer_by_hand_is_used_up_by_a_process_that_has_ended(side, options, anew, takes):
+    async def scenario():
+        side.other_holds(B, here("qemu:1"))
+        assert (await side.starts(SECOND, DEFER)).token
+        if anew:
+            side.other_holds(B, here("qemu:1"))
+        assert refuses(await side.starts(SECOND, options, GUEST + 1)) is not takes
 
     run(scenario())
 
