@@ -56,21 +56,18 @@ class Handovers:
         wishes = list(filter(None, map(GuestWish.read, self._wishes.of_others(stored))))
         await self._end(stored, {wish.handover for wish in wishes})
         for wish in wishes:
-            if not self._leases.of(wish.resource) or wish.handover in self._asking:
-                continue
-            if wish.listens:
-                await self._answer(wish)
-            else:  # a manager may take long, and the caller of this has other work
+            if self._leases.of(wish.resource) and wish.handover not in self._asking:
+                # a manager or a look at all processes may take long, and the caller of this has other work
                 self._asking[wish.handover] = asyncio.create_task(self._answer(wish))
 
     def close(self) -> None:
-        """Offer nothing more to those whose manager is being asked."""
+        """Offer nothing more for the wishes that are being answered."""
         for task in self._asking.values():
             task.cancel()
 
     async def only_writer(self, resources: Collection[ResourceId]) -> guests.Process:
         """Raises EnforcerError unless one process, and nothing else, uses these; TimeoutError."""
-        pids = self._of(resources, await self._writers())
+        pids = self._of(resources, await self._writers(resources))
         if not pids or not all(map(self._leases.of, resources)):
             raise EnforcerError("it has no lease of its own here", hint="run this where it is in use; enforcer who")
         if len(pids) > 1 or KERNEL in pids:
@@ -118,16 +115,17 @@ class Handovers:
             self._asking.pop(wish.handover, None)
 
     async def _grant(self, wish: GuestWish) -> None:
-        """All disks of the guest at once, so that its new QEMU waits only at the first."""
+        """With it all counted disks of the guest, so that its new QEMU waits only at the first."""
         self._not_reserved([wish.resource])
         if not wish.listens:
             await self._disks.ask(MANAGER, wish.guest, partial(self.managers.confirm_migration, wish.guest))
         if (await self.only_writer([wish.resource])).guest != wish.guest:
             raise EnforcerError("another guest uses it")
-        writers = await self._writers()
+        writers = await self._writers([wish.resource])
         qemu = self._of([wish.resource], writers)
         free = [lease for lease, _ in self._leases.held() if self._unoffered(lease) and not self._is_reserved(lease)]
-        if resources := [lease.resource for lease in free if qemu and self._of([lease.resource], writers) == qemu]:
+        known = [lease.resource for lease in free if lease.resource == wish.resource or self._counted([lease.resource])]
+        if resources := [r for r in known if qemu and self._of([r], writers) == qemu]:
             self._wished.update(resources)
             await self._offer(resources, wish.handover, OFFER_S, self._of(resources, self._leases.uses.writers()))
 
@@ -161,11 +159,13 @@ class Handovers:
     def _of(self, resources: Collection[ResourceId], writers: dict[DevNum, set[int]]) -> set[int]:
         return {pid for r in resources for dev in self._devices.counted_for(r) for pid in writers.get(dev, ())}
 
-    async def _writers(self) -> dict[DevNum, set[int]]:
-        """Also those that began before the kernel counted. Raises TimeoutError."""
-        held = (lease.resource for lease, _ in self._leases.held())
-        early = self._devices.used_uncounted(dev for r in held for dev in self._devices.counted_for(r))
-        scanned = await self._disks.ask(PROCESSES, "/proc", self._disks.uses) if early else {}
+    def _counted(self, resources: Collection[ResourceId]) -> bool:
+        """False if a use of these may have begun before the kernel counted."""
+        return not self._devices.used_uncounted(dev for r in resources for dev in self._devices.counted_for(r))
+
+    async def _writers(self, resources: Collection[ResourceId]) -> dict[DevNum, set[int]]:
+        """Of these resources all; of others at least the counted ones. Raises TimeoutError."""
+        scanned = {} if self._counted(resources) else await self._disks.ask(PROCESSES, "/proc", self._disks.uses)
         found = self._leases.uses.writers()
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)

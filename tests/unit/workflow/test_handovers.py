@@ -126,6 +126,36 @@ def test_a_wish_is_granted_for_a_socket_or_on_the_word_of_the_manager(side, dev,
     assert side.offered(own) == (guest and replace(THERE, guest=guest))
 
 
+def test_a_disk_from_before_the_daemon_is_neither_looked_for_nor_offered_with_another(side, monkeypatch):
+    node, looks = side.node, []
+
+    async def scenario():
+        await side.use(X)
+        await side.use(PART)
+        node.devices.note_use(PART, "mounted at /srv")
+        monkeypatch.setattr(node.disks, "uses", lambda: looks.append(1) or {})
+        side.other_says(resource("x"), LISTENS)
+        await side.round()
+
+    run(scenario())
+    assert (looks, side.offered(resource("x")), side.offered(A1)) == ([], THERE, None)
+
+
+def test_a_slow_look_at_all_processes_holds_up_no_round(side, monkeypatch):
+    async def scenario():
+        await side.use(X)
+        side.node.devices.note_use(X, "open")
+        side.answers.clear()
+        monkeypatch.setattr(side.node.disks, "uses", lambda: side.answers.wait(LONG_S) and {})
+        side.other_says(resource("x"), LISTENS)
+        await side.volumes.handovers.hear(await side.store.leases())
+        assert side.offered(resource("x")) is None
+        side.answers.set()
+        await until(lambda: side.offered(resource("x")))
+
+    run(scenario())
+
+
 def test_a_slow_manager_holds_up_no_round(side):
     async def scenario():
         await side.use(X)
