@@ -54,6 +54,7 @@ class DoubleWrites:
         self._found = {r: use for r, use in self._found.items() if r in both}
         for resource in filter(self._has_written, warned):
             self._found[resource] = self._conflict(both[resource], others[resource].holder.node)
+        self._wishes.forget_lost(self._messages, stored)
         await self._tell([lease for r, lease in heirs.items() if r in both and self._has_written(r)])
 
     def _is_heir(self, lease: Lease) -> bool:

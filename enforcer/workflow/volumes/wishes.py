@@ -62,6 +62,11 @@ class Wishes:
             if resource.lun == WISHES and self._client.is_mine(held) and resource not in self._tokens:
                 await self._release(resource, held.lease.token)
 
+    def forget_lost(self, names: Iterable[str], leases: Iterable[HeldLease]) -> None:
+        """Let ``make`` write again those of them that the store has lost."""
+        there = {held.lease.resource for held in leases if self._client.is_mine(held)}
+        self._tokens.update(dict.fromkeys(set(map(_resource, names)) - there, 0))
+
     async def _release(self, resource: ResourceId, token: int) -> None:
         with contextlib.suppress(EnforcerError):
             await self._client.store.release(frozenset({resource}), token)

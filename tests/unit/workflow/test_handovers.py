@@ -399,6 +399,24 @@ def test_an_heir_says_that_it_has_written_while_the_source_has_its_lease(side, d
     run(scenario())
 
 
+def test_an_heir_says_again_what_the_store_has_lost(side):
+    async def scenario():
+        side.other_holds(B, here("qemu:1"))
+        side.has_written(SECOND, 40)
+        assert (await side.starts(SECOND, DEFER)).token
+        side.has_written(SECOND, 41)
+        await side.volumes.double_writes.hear(await side.store.leases())
+        (lost,) = side.messages()
+        del side.store.records[lost.resource, ME.node]
+        await side.volumes.double_writes.hear(await side.store.leases())
+        assert [message.facts for message in side.messages()] == [lost.facts]
+        asked = len(side.store.facts)
+        await side.volumes.double_writes.hear(await side.store.leases())
+        assert len(side.store.facts) == asked
+
+    run(scenario())
+
+
 def test_an_heir_that_waits_says_nothing(side):
     async def scenario():
         side.other_holds(B, here("qemu:1"))
