@@ -7,6 +7,9 @@ whose other readers learn by that what no lease tells; whoever holds the resourc
 what is new on it, the holder too: what it mounts may be destroyed already.
 
 It also happens if both nodes of a hand-over write. Both have a lease then, so the node that tells is among the holders.
+
+The board has one record for each name. One of another boot under this name may be that of a second machine. It counts
+like any other node's, and this node writes nothing while it stands.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class Conflicts:
         self.warnings: list[str] = []  # for status: the newest of what was shouted and is not over
         self._mine: dict[ResourceId, DoubleUse] = {}
         self._before: dict[ResourceId, DoubleUse] = {}
-        self._told: dict[tuple[str, ResourceId], str] = {}  # what was shouted, and is not over
+        self._told: dict[tuple[str, str, ResourceId], str] = {}  # what was shouted, and is not over
         self.known: tuple[DoubleUse, ...] = ()
         self.in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]] = dict
 
@@ -76,36 +79,44 @@ class Conflicts:
         found = {**self.in_handovers(), **self._mine}
         mine = tuple(found[resource] for resource in sorted(found))
         # nothing new from now on, even if the store is silent
-        self._refuse((*mine, *(use for use in self.known if use.node != self._me.node)))
+        self._refuse((*mine, *(use for use in self.known if not self._is_mine(use))))
         posted = now.uses() if isinstance(now, TellsUses) else await self._board.read()
-        if tuple(sorted((u for u in posted if u.node == self._me.node), key=lambda u: u.resource)) != mine:
+        record = tuple(sorted((u for u in posted if u.node == self._me.node), key=lambda u: u.resource))
+        if record != mine and all(map(self._is_mine, record)):
             await self._board.post(mine)
-        self._refuse((*mine, *(use for use in posted if use.node != self._me.node)))
+        self._refuse((*mine, *(use for use in posted if not self._is_mine(use))))
         for use in mine:
             self._shout(use, _both_write(use) or f"{use.says} here, and leased to {' and '.join(use.holders)}")
         for use in self.known:
-            if use.node != self._me.node and any(use.resource.meets(own) for own in held):
-                without = f"{use.says} on {use.node}, which has no lease of it, and leased here"
+            if not self._is_mine(use) and any(use.resource.meets(own) for own in held):
+                without = f"{use.says} {self._where(use)}, which has no lease of it, and leased here"
                 self._shout(use, _both_write(use) or without)
         self._over()
+
+    def _is_mine(self, use: DoubleUse) -> bool:
+        return (use.node, use.boot_id) == (self._me.node, self._me.boot_id)
+
+    def _where(self, use: DoubleUse) -> str:
+        if use.node != self._me.node:
+            return f"on {use.node}"
+        return "here" if self._is_mine(use) else f"on another {use.node} (boot id {use.boot_id})"
 
     def _refuse(self, known: tuple[DoubleUse, ...]) -> None:
         self.known = known
         self._devices.set_double({use.resource: self._sentence(use) for use in known})
 
     def _sentence(self, use: DoubleUse) -> str:
-        where = "here" if use.node == self._me.node else f"on {use.node}"
-        without = f"{use.says} {where} without a lease, which {' and '.join(use.holders)} has"
+        without = f"{use.says} {self._where(use)} without a lease, which {' and '.join(use.holders)} has"
         return f"in use on two nodes: {_both_write(use) or without}"
 
     def _shout(self, use: DoubleUse, what: str) -> None:
         sentence = f"IN USE ON TWO NODES: {use.resource}: {what}"
-        before = self._told.get((use.node, use.resource))
+        before = self._told.get((use.node, use.boot_id, use.resource))
         if before == sentence:
             return
         if before in self.warnings:
             self.warnings.remove(before)
-        self._told[use.node, use.resource] = sentence
+        self._told[use.node, use.boot_id, use.resource] = sentence
         log.critical("%s; nothing new on it is permitted. End one of the two uses, then check the filesystem", sentence)
         self._warn(sentence)
 
@@ -115,7 +126,7 @@ class Conflicts:
         self._notice("conflict", sentence)
 
     def _over(self) -> None:
-        still = {(use.node, use.resource) for use in self.known}
+        still = {(use.node, use.boot_id, use.resource) for use in self.known}
         for key in self._told.keys() - still:
             sentence = self._told.pop(key)
             if sentence in self.warnings:

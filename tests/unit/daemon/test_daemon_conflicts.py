@@ -227,6 +227,6 @@ def test_an_acquire_without_an_answer_ends_no_conflict(turn: Turn) -> None:
 
 
 def test_what_an_earlier_daemon_posted_is_taken_back(turn: Turn) -> None:
-    turn.wall.mine = (DoubleUse("node-1", "boot-0", B, "sdb is in use", ("node-2",)),)
+    turn.wall.mine = (DoubleUse("node-1", "boot-1", B, "sdb is in use", ("node-2",)),)
     run(turn.go())
     assert not turn.wall.mine and turn.kinds == []

@@ -14,7 +14,7 @@ from lab_node import A1, MAP, ME, OTHER, PART, PATH2, SECOND, A, B, multipath, r
 from lab_volumes import GUEST, Shared, X, resource
 from lab_waiting import LONG_S, until
 
-from enforcer.cluster.board import NoBoard
+from enforcer.cluster.board import DoubleUse, NoBoard
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Handover, NodeRecord
 from enforcer.model.resource import Mode, ResourceId
@@ -455,5 +455,27 @@ def test_a_write_of_the_source_after_one_of_the_heir_is_a_conflict(side, dev, ow
         assert "in use on two nodes" in (await side.starts(dev, "")).reason
         del side.store.records[own, OTHER.node]
         assert await after(6) == ["conflict", "conflict-over"]
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("own", [(), (B,)], ids=["none", "one"])
+def test_the_record_of_another_boot_with_this_name_counts_and_is_left_alone(side, own):
+    board, notices = NoBoard(), []
+    twin = DoubleUse(ME.node, "boot-0", B, "sdb is mounted at /srv", (OTHER.node,))
+    mine = {r: replace(twin, boot_id=ME.boot_id, resource=r) for r in own}
+    conflicts = Conflicts(board, side.node.devices, ME, lambda *notice: notices.append(notice))
+    conflicts.in_handovers = lambda: mine
+
+    async def scenario():
+        await board.post([twin])
+        for _ in range(3):
+            await conflicts.settle([B])
+            assert await board.read() == (twin,)
+        assert len(notices) == len(own) + 1
+        assert "on another node-1 (boot id boot-0)" in (await side.starts(SECOND, "")).reason
+        await board.post([])
+        await conflicts.settle([B])
+        assert await board.read() == conflicts.known == tuple(mine.values())
 
     run(scenario())
