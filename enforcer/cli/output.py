@@ -43,15 +43,16 @@ class Output:
             self._stream.flush()
 
     def draw(self, *things: RenderableType, crop: bool = True) -> None:
-        """Tables and styled text. ``crop``: what goes beyond the terminal's width is cut off."""
-        warned = False
+        """Tables and styled text. ``crop``: what goes beyond the terminal's width is cut off.
+
+        A text that offers ``fence confirm`` gets its warning, unless it is indented below one.
+        """
         for thing in things:
             said = getattr(thing, "plain", "")  # of a text; a table has none
             if advice.offers_confirm(said):
-                self.advise(said, warned=warned, style=str(getattr(thing, "style", "")))
+                self.advise(said, warned=said.startswith(" "), style=str(getattr(thing, "style", "")))
             else:
                 self.console.print(thing, crop=crop)
-            warned = advice.is_warning(said)
         self._stream.flush()
 
     def advise(self, text: str, *, warned: bool = False, style: str = "") -> None:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
 
 from rich.table import Table
 from rich.text import Text
@@ -32,12 +33,11 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
     grid.add_column(overflow="fold")
     for label, said in found.rows:
         grid.add_row(Text("  " + label), cell(said))
-    apart = any(map(advice.offers_confirm, found.next_steps))  # a table would fold the command
-    for index, step in enumerate(() if apart else found.next_steps):
+    inside = [*takewhile(lambda step: not advice.offers_confirm(step), found.next_steps)]  # a table would fold it
+    for index, step in enumerate(inside):
         grid.add_row(Text("" if index else "  next", style="bold"), cell(step, "bold"))
     width = 4 + max(len(label) for label in ("next", *(label for label, _ in found.rows)))
-    steps = enumerate(found.next_steps if apart else ())
-    below = [cell(("" if index else "  next").ljust(width) + step, "bold") for index, step in steps]
+    below = [cell(" " * width + step, "bold") for step in found.next_steps[len(inside) :]]
     return [cell(found.headline, STYLES.get(effect, "bold")), grid, *below]
 
 
