@@ -10,6 +10,14 @@ LOOPS = "tests/vm/gate/test_loop_devices.py"
 
 MUTANTS = (
     Mutant(
+        "io-uring-ends-an-open",
+        "An open that waits is restarted after a completion of the caller's io_uring.",
+        "bpf/ask.h",
+        " || BPF_CORE_READ(me, task_works)",
+        "",
+        "tests/vm/gate/test_signals.py::test_a_completion_of_the_callers_io_uring_does_not_end_its_open",
+    ),
+    Mutant(
         "workers-unjudged",
         "An open by the kernel is judged in whichever task it happens.",
         "bpf/guard.h",
