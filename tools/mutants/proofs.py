@@ -62,7 +62,7 @@ MUTANTS = (
         "An ext4 that was mounted since its last clean release is refused.",
         "enforcer/storage/vetoes/recovery.py",
         "or not now.needs_recovery or",
-        "or now.needs_recovery or",
+        "or True or",
         "tests/vm/disks/test_strangers.py::test_the_other_node_is_refused_and_told_why",
     ),
 )
