@@ -76,6 +76,7 @@ def loops(root: Path, may_ask: Callable[[bytes], bool]) -> tuple[Loop, ...]:
         if may_ask(file):
             with contextlib.suppress(OSError, TimeoutError):
                 # mypy cannot infer a lambda that has a default argument
+                # mypy infers no type for a lambda with a default
                 filesystem, device = in_time.ask(dev, lambda dev=dev: _backing(root, dev))  # type: ignore[misc]
         found.append(Loop(name, dev, file, filesystem, device))
     return tuple(found)

@@ -77,11 +77,12 @@ class World(NamedTuple):
     lying: bool = False  # the store was restored, and is not stopped yet
 
     def having(self, n: int, **changes: object) -> World:
-        changed = self.machines[n]._replace(**changes)  # type: ignore[arg-type]
+        changed = self.machines[n]._replace(**changes)  # type: ignore[arg-type]  # each field has its own type
         return self._replace(machines=(*self.machines[:n], changed, *self.machines[n + 1 :]))
 
     def writing(self, **changes: object) -> World:
         """The world after one write to the store."""
+        # each field has its own type, which **changes cannot say
         return self._replace(store=self.store._replace(revision=self.store.revision + 1, **changes))  # type: ignore[arg-type]
 
     def spending(self, event: str) -> World:

@@ -53,7 +53,7 @@ def test_a_read_takes_the_first_answer_even_of_a_member_that_was_late() -> None:
         first, second = Member({}), Member({})
         async with client_of(first, second) as client:
             reading = asyncio.create_task(client.call("/kv/txn", {}, budget_s=HANG_S))
-            while not second.asked:  # noqa: ASYNC110
+            while not second.asked:  # noqa: ASYNC110, there is no event to wait for
                 await asyncio.sleep(0.01)
             first.go.set()
             assert await reading == WELL
