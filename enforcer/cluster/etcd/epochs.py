@@ -49,7 +49,7 @@ def read_epoch(pairs: tuple[KeyValue, ...]) -> Epoch:
 
 @dataclass(frozen=True, slots=True)
 class KnownCluster:
-    """What was seen of one etcd cluster."""
+    """The past of one etcd cluster, as this node has seen it."""
 
     id: str = ""
     revision: int = 0

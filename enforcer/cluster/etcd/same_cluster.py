@@ -36,7 +36,7 @@ from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
 from enforcer.cluster.etcd.records import Layout
 from enforcer.model.errors import EnforcerError, StoreStopped, StoreUnavailable
 
-FILE = "etcd-cluster.json"  # in state_dir: name of our cluster -> its Known
+FILE = "etcd-cluster.json"  # in state_dir: name of our cluster -> its KnownCluster
 SAVE_S = 5.0
 STOP_S = 3.0  # for the write that stops the store
 LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind

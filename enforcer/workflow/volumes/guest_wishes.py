@@ -3,7 +3,7 @@
 
 The wish names the process, and so does the offer. Otherwise a restore could take what a failed migration has left.
 
-Version 0.2.0 grants every wish that has the fact ``guest``. So only a QEMU that listens on a socket gets that fact.
+An older version grants every wish that has the fact ``guest``. So only a QEMU that listens on a socket gets that fact.
 That version also writes the fact for a restore, so its own wishes prove nothing. And its offer names no process, so it
 looks like one by hand.
 """
@@ -21,7 +21,7 @@ from enforcer.storage.incoming import Channel
 from enforcer.workflow.volumes.wishes import FOR, GUEST, Wishes
 
 HEIR = "heir"  # a fact: the guest, a slash, and the number of its new process
-PLAIN_NS = 45_000_000_000  # longer than version 0.2.0 keeps the offer for a wish
+PLAIN_NS = 45_000_000_000  # longer than an older version keeps the offer for a wish
 _HEIR = re.compile(r"(.+)/[0-9]+")
 
 
