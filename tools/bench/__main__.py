@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``make bench``: what a verdict costs, in two tables for people and one line of JSON.
+"""``make bench``: what a verdict costs, in tables for people and one line of JSON.
 
 First the parts of a verdict that need no kernel, on this machine: they say which part could ever be the slow one, and
 no more, for what a caller waits for is more than these. Then how the cost of each part grows with a site
-(:mod:`tools.scaling`). Then the whole (:mod:`tools.bench.figures`), in two virtual machines with Debian's kernel: it
+(:mod:`tools.scaling`). Then the whole (:mod:`tools.bench.machines`), in virtual machines with Debian's kernel: it
 takes a gate in force and a second node, so this machine's own kernel would not do.
 """
 
@@ -31,11 +31,13 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.scaling import audit, daemon, first_lease, fleet, policy, views
+from tools.bench import figures, machines
+from tools.scaling import audit, daemon, first_lease, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
 ROOT = Path(__file__).resolve().parents[2]
 MANY_RULES = 200
+PARTS = ("pieces", "curves", "lease", *machines.PARTS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,40 +121,73 @@ def measure(seconds: float = 1.0) -> list[Result]:
     return [*_decisions(seconds), _upcall(seconds), *_leases(seconds)]
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code."""
-    parser = argparse.ArgumentParser(
+def _at_least(least: int) -> Callable[[str], int]:
+    def number(text: str) -> int:
+        if int(text) < least:
+            raise argparse.ArgumentTypeError(f"it must be {least} or more")
+        return int(text)
+
+    return number
+
+
+def parser() -> argparse.ArgumentParser:
+    """The command line."""
+    made = argparse.ArgumentParser(
         prog="python -m tools.bench",
         description="Measure what a verdict costs.",
-        epilog="example: python -m tools.bench --kernel 6.18 --json /tmp/figures.json",
+        epilog="example: python -m tools.bench --only verdict volumes --volumes 20 --json /tmp/figures.json",
     )
-    parser.add_argument("--kernel", default="6.12", metavar="SERIES", help="kernel of the virtual machines")
-    parser.add_argument("--no-machines", action="store_true", help="only what needs no kernel")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the line of JSON there too")
-    parser.add_argument("--no-curves", action="store_true", help="not how the cost grows with a site")
-    options = parser.parse_args(arguments)
-    results = measure()
-    print(f"{'':<44}{'per second':>12}{'us each':>12}")
-    for result in results:
-        print(f"{result.what:<44}{result.per_second:>12,.0f}{result.microseconds:>12,.1f}", flush=True)
+    made.add_argument("--kernel", default="6.12", metavar="SERIES", help="kernel of the virtual machines")
+    made.add_argument("--no-machines", action="store_true", help="only what needs no kernel")
+    made.add_argument("--json", type=Path, metavar="FILE", help="write the line of JSON there too")
+    made.add_argument("--no-curves", action="store_true", help="not how the cost grows with a site")
+    made.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help=f"of these: {', '.join(PARTS)}")
+    sizes = f"in each group, instead of {machines.MANY} for the part volumes and {machines.SOME} for others"
+    made.add_argument("--volumes", type=_at_least(2), metavar="N", help=f"so many volumes {sizes}")
+    rounds = f"repeat each command on volumes so often, instead of {volumes.ROUNDS} times"
+    made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
+    return made
+
+
+def chosen(options: argparse.Namespace) -> list[str]:
+    """The parts that the options ask for."""
+    left_out = [*(machines.PARTS if options.no_machines else ()), *(("curves",) if options.no_curves else ())]
+    return [part for part in PARTS if part in (options.only or PARTS) and part not in left_out]
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Returns the exit code."""
+    options = parser().parse_args(arguments)
+    parts = chosen(options)
     found: dict[str, object] = {
         "schema": 2,
         "cpus": os.cpu_count(),
         "machine": platform.machine(),
         "python": platform.python_version(),
-        "results": [asdict(result) for result in results],
     }
-    if not options.no_curves:
+    if "pieces" in parts:
+        found["results"] = _pieces()
+    if "curves" in parts:
         found["curves"] = [asdict(curve) | {"tenfold": curve.tenfold} for curve in _curves()]
         views.main()
-    found["lease"] = _first_lease()
-    if not options.no_machines:
-        found |= _in_machines(options.kernel)
+    if "lease" in parts:
+        found["lease"] = _first_lease()
+    if set(parts) & set(machines.PARTS):
+        found |= machines.Run(options.kernel, parts, options.volumes, options.rounds).measure()
     line = json.dumps(found)
     print(line)
     if options.json:
         options.json.write_text(line + "\n")
     return 0
+
+
+def _pieces() -> object:
+    """Measure and draw what needs no kernel; for the line of JSON."""
+    results = measure()
+    print(f"{'':<44}{'per second':>12}{'us each':>12}")
+    for result in results:
+        print(f"{result.what:<44}{result.per_second:>12,.0f}{result.microseconds:>12,.1f}", flush=True)
+    return [asdict(result) for result in results]
 
 
 def _curves() -> Iterator[Curve]:
@@ -169,30 +204,10 @@ def _first_lease() -> object:
     """Measure and draw it; for the line of JSON. Raises OSError, EtcdError."""
     from rich.console import Console
 
-    from tools.bench import figures
-
     taken = [first_lease.figure()]
     print()
     Console().print(figures.table(taken, "a lease on etcd"))
     return figures.as_json(taken)
-
-
-def _in_machines(series: str) -> dict[str, object]:
-    """Boot a lab, measure, draw; what there is for the line of JSON. Raises LostVM, CommandFailed."""
-    from rich.console import Console
-
-    from tools.bench import figures, path_length
-    from tools.lab.cluster import Cluster
-
-    print(f"\ntwo virtual machines with Debian's kernel {series} boot", flush=True)
-    with Cluster(series) as cluster:
-        kernel, accel = cluster.lab.kernel.version, cluster.nodes[0].accel
-        taken = figures.measure(cluster, lambda what: print(f"  {what}", flush=True))
-    taken += path_length.measure(series).figures()
-    emulated = ", CPUs emulated: only the ratios mean something" if accel.startswith("tcg") else ""
-    print()
-    Console().print(figures.table(taken, f"Linux {kernel}{emulated}"))
-    return {"kernel": kernel, "accel": accel, "figures": figures.as_json(taken)}
 
 
 if __name__ == "__main__":

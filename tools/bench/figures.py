@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from errno import EBUSY
@@ -33,11 +33,14 @@ TURNS = 40  # in which they are done
 CROWD = 32  # mounts at once, so that the daemon's memory is that of a busy one
 VERDICTS, ROUNDS = 100, 3  # both sides take turns: a slow second of the machine hits both
 FIRST_MOUNTS, REFUSALS, READS = 5, 10, 50
+STARTS = 3
+IDLE_S = 30  # three of the daemon's longest rounds
 FS_MIB = 24  # the same filesystem on the LUN and on its unguarded counterpart
 ANCHOR = "/run/enforcer/upcall/anchor"
 PINS = "/sys/fs/bpf/enforcer"
 RSS_LIMIT_MB = {"enforcerd": 60, "enforcer-keeper": 30}
-
+PIDS = {"enforcerd": "cat /run/enforcer/enforcerd.lock", "enforcer-keeper": KEEPER}
+BARE_START = "bare interpreter, to its first statement"
 
 _SPAWN = """
 import os, time
@@ -78,6 +81,39 @@ while renewed <= began and boot_ns() < began + 60_000_000_000:
     time.sleep(0.002)
     renewed = table.get(0).renewed_ns
 result = renewed - began
+"""
+_BOTH = """
+import socket, sys
+from pathlib import Path
+sys.path.insert(0, checkout)
+from enforcer.kernel.tables import open_pinned
+with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready:
+    ready.bind("/run/lab/ready")
+    ready.settimeout(60)
+    began = boot_ns()
+    spawn("/run/start-keeper")
+    spawn("/run/start-enforcerd", NOTIFY_SOCKET="/run/lab/ready")
+    while b"READY=1" not in ready.recv(4096):
+        pass
+    ready_ns = boot_ns()
+os.unlink("/run/lab/ready")
+tables = open_pinned(Path(pins))
+while (deadline := tables.deadline.get(0)).deadline_ns <= began:
+    if boot_ns() > began + 60_000_000_000:
+        raise TimeoutError("the keeper has written no deadline")
+    time.sleep(0.01)
+result = max(ready_ns, deadline.renewed_ns) - began
+"""
+# the first number of schedstat is the time on a CPU, in nanoseconds
+_IDLE = """
+import glob, time
+
+def used_ns(pid):
+    return sum(int(open(path).read().split()[0]) for path in glob.glob(f"/proc/{pid}/task/*/schedstat"))
+
+before = [used_ns(pid) for pid in pids]
+time.sleep(seconds)
+result = [used_ns(pid) - ns for pid, ns in zip(pids, before)]
 """
 # an interpreter that imports nothing says that it runs, and how big it is
 _BARE = """
@@ -142,6 +178,11 @@ class Figure:
     def ratio(self) -> float:
         """The value as a multiple of its counterpart."""
         return self.value / self.beside
+
+    def turned(self) -> Figure:
+        """The counterpart beside the value, for a ratio that reads better above 1."""
+        within = (1 / self.within[1], 1 / self.within[0]) if self.within else None
+        return Figure(self.counterpart, self.beside, self.unit, self.what, self.value, self.source, within)
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,9 +333,8 @@ def memory(cluster: Cluster) -> list[Figure]:
     if set(ends) != {1}:
         raise CommandFailed(f"{two.name}: {CROWD} mounts at once were to be refused with EBUSY: {ends}")
     _, bare_kib = bare_interpreter(two)
-    pids = {"enforcerd": "cat /run/enforcer/enforcerd.lock", "enforcer-keeper": KEEPER}
     found = []
-    for name, pid in pids.items():
+    for name, pid in PIDS.items():
         said = two.run(f"grep VmRSS /proc/$({pid})/status", check=True).out.split()
         source = f"VmRSS after {CROWD} mounts at once"
         found.append(
@@ -311,16 +351,48 @@ def bare_interpreter(node: Node) -> tuple[int, int]:
     return int(ns), int(kib)
 
 
+def _bare_start_ns(node: Node) -> float:
+    return median(bare_interpreter(node)[0] for _ in range(7))
+
+
+def all_down(node: Node) -> None:
+    """Take the gate out of force, and end the keeper too, so that nothing of ours takes the CPU."""
+    node.run(GATE_DOWN, check=True)
+    node.run(KEEPER_KILLED, check=True)
+
+
+def start_together(cluster: Cluster, node: Node) -> Figure:
+    """Start keeper and daemon at once, as a boot does."""
+    bare_ns, took = _bare_start_ns(node), []
+    for _ in range(STARTS):
+        all_down(node)
+        took.append(node.py(_SPAWN + _BOTH, 150, checkout=str(CHECKOUT), pins=PINS))
+        cluster.ready(node)
+    source = f"median of {STARTS}, spawn to READY=1 and a deadline in the kernel's table, gate not in force before"
+    return Figure("start of enforcerd and keeper, to READY", median(took) / 1e9, "s", BARE_START, bare_ns / 1e9, source)
+
+
+def idle(node: Node, state: str) -> list[Figure]:
+    """The CPU time of both processes while nobody asks. ``state`` says what the node has meanwhile."""
+    pids = [int(node.run(command, check=True).out) for command in PIDS.values()]
+    used = node.py(_IDLE, IDLE_S + 60, pids=pids, seconds=IDLE_S)
+    bare_ms, source = _bare_start_ns(node) / 1e6, "sum of /proc/PID/task/*/schedstat; median of 7 starts"
+    return [
+        Figure(f"CPU of {name} in {IDLE_S} idle seconds, {state}", ns / 1e6, "ms", BARE_START, bare_ms, source)
+        for name, ns in zip(PIDS, used, strict=True)
+    ]
+
+
 def start_times(cluster: Cluster, node: Node) -> list[Figure]:
     """From spawn to usefulness: enforcerd with its programs loaded and tested, the keeper with a deadline written."""
-    bare = median([bare_interpreter(node)[0] for _ in range(3)])
+    bare = _bare_start_ns(node)
     node.run(GATE_DOWN, check=True)
     daemon = node.py(_SPAWN + _DAEMON, 90)
     cluster.ready(node)
     node.run(KEEPER_KILLED, check=True)
     keeper = node.py(_SPAWN + _KEEPER, 90, checkout=str(CHECKOUT), pins=PINS)
     cluster.ready(node)
-    beside = "bare interpreter, to its first statement"
+    beside = BARE_START
     return [
         Figure(
             "start of enforcerd, to READY",
@@ -370,25 +442,6 @@ def tmpfs(cluster: Cluster) -> Storm:
     source = f"{STORM} mount(2) on each side, in turns"
     within = interval([gated / free for gated, free in sides])
     return Storm(STORM, asks, passed, Figure("mount of a tmpfs", ours, "us", "without the gate", bare, source, within))
-
-
-def measure(cluster: Cluster, say: Callable[[str], None] = lambda _: None) -> list[Figure]:
-    """All figures, about a minute and a half with emulated CPUs. ``say`` is told what is being measured."""
-    two = cluster.nodes[1]
-    steps: dict[str, Callable[[], Sequence[Figure]]] = {
-        "verdicts": lambda: verdict(two),
-        "first mounts": lambda: first_mount(cluster, two),
-        "refusals": lambda: [refusal(cluster)],
-        "memory": lambda: memory(cluster),
-        "tmpfs mounts": lambda: [tmpfs(cluster).cost],
-        "start times": lambda: start_times(cluster, two),
-    }
-    bring(cluster)
-    found: list[Figure] = []
-    for name, step in steps.items():
-        say(name)
-        found += step()
-    return found
 
 
 def as_json(figures: Iterable[Figure]) -> list[dict[str, object]]:

@@ -10,8 +10,9 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
+from tools.bench import figures
+from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
-from tools.lab.ends import GATE_DOWN
 from tools.lab.vm import Node
 from tools.lab.volumes import Group
 
@@ -40,30 +41,78 @@ def seconds(group: Group, node: Node, command: str, then: str = "true") -> float
     return ended - began
 
 
-def measure(group: Group, count: int) -> dict[str, float]:
-    """Seconds."""
-    nodes = group.cluster.nodes
-    fill(group, nodes[0], count)
-    with ThreadPoolExecutor(len(nodes)) as pool:
-        found = {"all activated": max(pool.map(lambda n: seconds(group, n, "vgchange -ay vg", "sleep 15"), nodes))}
-        for what, command, then in (
-            ("first mount", "mount -t ext4 /dev/vg/x /run/m", "umount /run/m; sleep 2"),
-            ("lvcreate", "lvcreate -qy -l 1 -n new vg", "lvremove -qy vg/new; sleep 2"),
-        ):
-            found[what] = median(seconds(group, nodes[0], command, then) for _ in range(ROUNDS))
-        list(pool.map(lambda node: group.works(node, _REMOVE_MAPS, 1800), nodes))
+def settle(count: int) -> str:
+    """A command that waits until a daemon has taken in so many new maps."""
+    return f"sleep {min(15, 3 + count // 10)}"
+
+
+def remove_maps(group: Group) -> None:
+    """On all nodes."""
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: group.works(node, _REMOVE_MAPS, 1800), group.cluster.nodes))
+
+
+def activate(group: Group, count: int) -> float:
+    """Seconds until all nodes, which begin at once, have activated the group."""
+    with ThreadPoolExecutor() as pool:
+        return max(pool.map(lambda n: seconds(group, n, "vgchange -ay vg", settle(count)), group.cluster.nodes))
+
+
+def lvcreate(group: Group, rounds: int) -> float:
+    """The median, in seconds. The pause lets the leases of a round go back before the next."""
+    node, create, remove = group.cluster.nodes[0], "lvcreate -qy -l 1 -n new vg", "lvremove -qy vg/new; sleep 2"
+    return median(seconds(group, node, create, remove) for _ in range(rounds))
+
+
+def measure(group: Group, count: int, rounds: int = ROUNDS) -> dict[str, float]:
+    """Seconds, by what was measured."""
+    node, mount = group.cluster.nodes[0], "mount -t ext4 /dev/vg/x /run/m"
+    fill(group, node, count)
+    found = {
+        "all activated": activate(group, count),
+        "first mount": median(seconds(group, node, mount, "umount /run/m; sleep 2") for _ in range(rounds)),
+        "lvcreate": lvcreate(group, rounds),
+    }
+    remove_maps(group)
+    return found
+
+
+def furnished(cluster: Cluster) -> Group:
+    """A group that is not made yet, on nodes that are ready for it."""
+    group = Group(cluster)
+    for node in cluster.nodes:
+        group.furnish(node)
+    return group
+
+
+def beside(ours: dict[str, float], count: int, rounds: int, counterpart: str, theirs: dict[str, float]) -> list[Figure]:
+    """Two results of :func:`measure` as figures."""
+    source = f"median of {rounds} commands in a group of {count} volumes, the leases free before each"
+    rows = {
+        "all activated": (f"activating {count} volumes", "one vgchange -ay on all nodes at once, the slowest"),
+        "first mount": ("first mount of a volume", source),
+        "lvcreate": ("lvcreate", source),
+    }
+    return [Figure(what, ours[key], "s", counterpart, theirs[key], how) for key, (what, how) in rows.items()]
+
+
+def idle(cluster: Cluster, count: int) -> list[Figure]:
+    """What the processes of the last node use while all nodes have so many volumes active, and none in use."""
+    group = furnished(cluster)
+    fill(group, cluster.nodes[0], count)
+    activate(group, count)
+    found = figures.idle(cluster.nodes[-1], f"{count} volumes active")
+    remove_maps(group)
     return found
 
 
 def main() -> None:
     sizes = [int(word) for word in sys.argv[1:]] or SIZES
     with Cluster(nodes=3, members=1) as cluster:
-        group = Group(cluster)
-        for node in cluster.nodes:
-            group.furnish(node)
+        group = furnished(cluster)
         gated = {count: measure(group, count) for count in sizes}
         for node in cluster.nodes:
-            group.works(node, GATE_DOWN)
+            figures.all_down(node)
         print("| volumes | what | with the gate | without | ratio |\n|---|---|---|---|---|")
         for count in sizes:
             for what, bare_s in measure(group, count).items():

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What ``make bench`` does without a virtual machine: its choice of parts, and its arithmetic."""
+
+from __future__ import annotations
+
+import pytest
+
+from tools.bench import __main__ as bench
+from tools.bench.figures import Figure
+from tools.scaling import volumes
+
+
+@pytest.mark.parametrize(
+    ("words", "parts"),
+    [
+        ("", list(bench.PARTS)),
+        ("--no-machines", ["pieces", "curves", "lease"]),
+        ("--no-machines --no-curves", ["pieces", "lease"]),
+        ("--only volumes verdict", ["verdict", "volumes"]),
+        ("--only lease idle --no-machines", ["lease"]),
+    ],
+)
+def test_the_options_choose_the_parts(words: str, parts: list[str]) -> None:
+    assert bench.chosen(bench.parser().parse_args(words.split())) == parts
+
+
+@pytest.mark.parametrize("words", ["--only everything", "--volumes 1", "--volumes many", "--rounds 0"])
+def test_a_wrong_option_ends_before_anything_is_measured(words: str) -> None:
+    with pytest.raises(SystemExit) as ended:
+        bench.main(words.split())
+    assert ended.value.code == 2
+
+
+def test_a_turned_figure_has_the_inverse_ratio() -> None:
+    turned = Figure("ours", 1, "s", "theirs", 4, "once", (0.2, 0.5)).turned()
+    assert (turned.what, turned.counterpart, turned.ratio, turned.within) == ("theirs", "ours", 4, (2, 5))
+
+
+def test_each_row_about_volumes_stands_beside_the_same_work() -> None:
+    ours = {"all activated": 30.0, "first mount": 4.0, "lvcreate": 10.0}
+    theirs = {"lvcreate": 2.0, "first mount": 1.0, "all activated": 10.0}
+    assert {figure.what: figure.ratio for figure in volumes.beside(ours, 20, 3, "without", theirs)} == {
+        "activating 20 volumes": 3,
+        "first mount of a volume": 4,
+        "lvcreate": 5,
+    }

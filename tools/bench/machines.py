@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The parts of ``make bench`` that need virtual machines: which lab each gets, and in which order they run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+
+from tools.bench import figures, path_length
+from tools.bench.figures import Figure
+from tools.lab.cluster import Cluster
+from tools.scaling import volumes
+
+ON_PAIR = ("verdict", "mount", "refusal", "memory", "tmpfs", "start", "idle")
+PARTS = (*ON_PAIR, "instructions", "volumes")
+MANY, SOME = 500, 100  # volumes in a group
+
+
+def _say(text: str) -> None:
+    print(f"  {text}", flush=True)
+
+
+class Run:
+    """One lab after the other. ``count``: volumes in each group, if not the usual numbers."""
+
+    def __init__(self, series: str, parts: Collection[str], count: int | None, rounds: int) -> None:
+        self._series, self._parts, self._count, self._rounds = series, parts, count, rounds
+        self._machine: dict[str, str] = {}
+
+    def measure(self) -> dict[str, object]:
+        """Measure, and draw a table after each lab; for the line of JSON. Raises LostVM, CommandFailed, NotAsTold."""
+        from rich.console import Console
+
+        labs: list[tuple[Sequence[str], Callable[[], list[Figure]]]] = [
+            (ON_PAIR, self._on_pair),
+            (["instructions"], lambda: path_length.measure(self._series).figures()),
+            (["volumes"], self._volumes),
+        ]
+        found: list[Figure] = []
+        for parts, take in labs:
+            if any(part in self._parts for part in parts):
+                taken = take()
+                print()
+                Console().print(figures.table(taken, self._title()))
+                found += taken
+        return {**self._machine, "figures": figures.as_json(found)}
+
+    def _title(self) -> str:
+        emulated = self._machine.get("accel", "tcg").startswith("tcg")
+        caution = ", CPUs emulated: only the ratios mean something" if emulated else ""
+        return f"Linux {self._machine.get('kernel', self._series)}{caution}"
+
+    @contextmanager
+    def _lab(self, cluster: Cluster) -> Iterator[Cluster]:
+        print(f"\n{len(cluster.nodes)} virtual machines with Debian's kernel {self._series} boot", flush=True)
+        with cluster:
+            self._machine = {"kernel": cluster.lab.kernel.version, "accel": cluster.nodes[0].accel}
+            yield cluster
+
+    def _on_pair(self) -> list[Figure]:
+        with self._lab(Cluster(self._series)) as cluster:
+            two = cluster.nodes[1]
+            steps: dict[str, Callable[[], list[Figure]]] = {
+                "verdict": lambda: figures.verdict(two),
+                "mount": lambda: figures.first_mount(cluster, two),
+                "refusal": lambda: [refusal := figures.refusal(cluster), refusal.turned()],
+                "memory": lambda: figures.memory(cluster),
+                "tmpfs": lambda: [figures.tmpfs(cluster).cost],
+                "start": lambda: [*figures.start_times(cluster, two), figures.start_together(cluster, two)],
+                "idle": lambda: volumes.idle(cluster, self._count or SOME),  # the last: it changes the policy
+            }
+            figures.bring(cluster)
+            taken: dict[str, list[Figure]] = {}
+            for part in ON_PAIR:
+                if part in self._parts:
+                    _say(part)
+                    taken[part] = steps[part]()
+        return [figure for found in taken.values() for figure in found]
+
+    def _volumes(self) -> list[Figure]:
+        count, rounds = self._count or MANY, self._rounds
+        with self._lab(Cluster(self._series, nodes=3, members=1, save=False)) as cluster:
+            group = volumes.furnished(cluster)
+            _say(f"{count} volumes with the gate")
+            ours = volumes.measure(group, count, rounds)
+            _say("without it")
+            for node in cluster.nodes:
+                figures.all_down(node)
+            return volumes.beside(ours, count, rounds, "without the gate", volumes.measure(group, count, rounds))
