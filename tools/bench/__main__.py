@@ -14,6 +14,7 @@ import asyncio
 import json
 import os
 import platform
+import shutil
 import struct
 import sys
 import tempfile
@@ -159,6 +160,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code."""
     options = parser().parse_args(arguments)
     parts = chosen(options)
+    if "peer" in parts and not shutil.which("lvmlockd", path="/usr/sbin:/sbin"):
+        print("bench: the part peer needs lvmlockd: python3 -m tools.lab.prerequisites bench", file=sys.stderr)
+        return 1
     found: dict[str, object] = {
         "schema": 2,
         "cpus": os.cpu_count(),

@@ -6,13 +6,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from tools.bench import figures, path_length
+from tools.bench import figures, path_length, peer
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
 from tools.scaling import volumes
 
 ON_PAIR = ("verdict", "mount", "refusal", "memory", "tmpfs", "start", "idle")
-PARTS = (*ON_PAIR, "instructions", "volumes")
+PARTS = (*ON_PAIR, "instructions", "volumes", "peer")
 MANY, SOME = 500, 100  # volumes in a group
 
 
@@ -35,6 +35,7 @@ class Run:
             (ON_PAIR, self._on_pair),
             (["instructions"], lambda: path_length.measure(self._series).figures()),
             (["volumes"], self._volumes),
+            (["peer"], self._peer),
         ]
         found: list[Figure] = []
         for parts, take in labs:
@@ -87,3 +88,9 @@ class Run:
             for node in cluster.nodes:
                 figures.all_down(node)
             return volumes.beside(ours, count, rounds, "without the gate", volumes.measure(group, count, rounds))
+
+    def _peer(self) -> list[Figure]:
+        count, shared = self._count or SOME, peer.disk()
+        with self._lab(Cluster(self._series, disks=[shared], save=False)) as cluster:
+            _say(f"{count} volumes with the gate, and with {peer.NAME}")
+            return peer.measure(cluster, shared, count, self._rounds)

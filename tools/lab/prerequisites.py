@@ -97,6 +97,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
 SAN = ("cryptsetup-bin", "dmsetup", "kpartx", "lvm2", "multipath-tools", "nvme-cli", "open-iscsi", "sg3-utils", "udev")
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
 PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
+BENCH = ("lvm2", "lvm2-lockd", "sanlock")  # the peer that make bench compares with
 SETS = {
     "build": BUILD,
     "story": STORY,
@@ -105,6 +106,7 @@ SETS = {
     "san": SAN,
     "screens": SCREENS,
     "packaging": PACKAGING,
+    "bench": BENCH,
     "rpm": ("rpm",),
 }
 PACKAGES = tuple(sorted({name for packages in SETS.values() for name in packages}))

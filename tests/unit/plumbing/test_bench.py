@@ -7,6 +7,7 @@ import pytest
 
 from tools.bench import __main__ as bench
 from tools.bench.figures import Figure
+from tools.lab import prerequisites
 from tools.scaling import volumes
 
 
@@ -29,6 +30,16 @@ def test_a_wrong_option_ends_before_anything_is_measured(words: str) -> None:
     with pytest.raises(SystemExit) as ended:
         bench.main(words.split())
     assert ended.value.code == 2
+
+
+def test_a_missing_peer_is_named_before_anything_is_measured(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    assert bench.main([]) == 1
+    out, err = capsys.readouterr()
+    assert not out and "prerequisites bench" in err
+    assert "lvm2-lockd" in prerequisites.SETS["bench"]
 
 
 def test_a_turned_figure_has_the_inverse_ratio() -> None:
