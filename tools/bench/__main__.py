@@ -143,6 +143,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--json", type=Path, metavar="FILE", help="write the line of JSON there too")
     made.add_argument("--no-curves", action="store_true", help="not how the cost grows with a site")
     made.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help=f"of these: {', '.join(PARTS)}")
+    made.add_argument("--no-floor", action="store_true", help="not beside a daemon that does only what is required")
     sizes = f"in each group, instead of {machines.MANY} for the part volumes and {machines.SOME} for others"
     made.add_argument("--volumes", type=_at_least(2), metavar="N", help=f"so many volumes {sizes}")
     rounds = f"repeat each command on volumes so often, instead of {volumes.ROUNDS} times"
@@ -177,7 +178,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if "lease" in parts:
         found["lease"] = _first_lease()
     if set(parts) & set(machines.PARTS):
-        found |= machines.Run(options.kernel, parts, options.volumes, options.rounds).measure()
+        run = machines.Run(options.kernel, parts, options.volumes, options.rounds, with_floor=not options.no_floor)
+        found |= run.measure()
     line = json.dumps(found)
     print(line)
     if options.json:

@@ -6,12 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from tools.bench import figures, path_length, peer
+from tools.bench import figures, floor, path_length, peer
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
 from tools.scaling import volumes
 
-ON_PAIR = ("verdict", "mount", "refusal", "memory", "tmpfs", "start", "idle")
+ON_PAIR = (*floor.PARTS, "memory", "tmpfs", "start", "idle")
 PARTS = (*ON_PAIR, "instructions", "volumes", "peer")
 MANY, SOME = 500, 100  # volumes in a group
 
@@ -23,8 +23,11 @@ def _say(text: str) -> None:
 class Run:
     """One lab after the other. ``count``: volumes in each group, if not the usual numbers."""
 
-    def __init__(self, series: str, parts: Collection[str], count: int | None, rounds: int) -> None:
+    def __init__(
+        self, series: str, parts: Collection[str], count: int | None, rounds: int, *, with_floor: bool
+    ) -> None:
         self._series, self._parts, self._count, self._rounds = series, parts, count, rounds
+        self._with_floor = with_floor
         self._machine: dict[str, str] = {}
 
     def measure(self) -> dict[str, object]:
@@ -71,11 +74,19 @@ class Run:
                 "idle": lambda: volumes.idle(cluster, self._count or SOME),  # the last: it changes the policy
             }
             figures.bring(cluster)
-            taken: dict[str, list[Figure]] = {}
-            for part in ON_PAIR:
-                if part in self._parts:
+
+            def take(parts: Sequence[str]) -> dict[str, list[Figure]]:
+                taken = {}
+                for part in (part for part in parts if part in self._parts):
                     _say(part)
                     taken[part] = steps[part]()
+                return taken
+
+            taken = take(floor.PARTS)
+            if self._with_floor and taken:  # at once, while the host is as busy as it was
+                _say(floor.NAME)
+                taken[floor.NAME] = floor.beside(cluster, {part: found[0] for part, found in taken.items()})
+            taken |= take(ON_PAIR[len(floor.PARTS) :])
         return [figure for found in taken.values() for figure in found]
 
     def _volumes(self) -> list[Figure]:
@@ -84,10 +95,16 @@ class Run:
             group = volumes.furnished(cluster)
             _say(f"{count} volumes with the gate")
             ours = volumes.measure(group, count, rounds)
-            _say("without it")
+            floors: list[Figure] = []
+            if self._with_floor:
+                _say(f"with {floor.NAME}")
+                with floor.in_place(cluster):
+                    floors = volumes.beside(ours, count, rounds, floor.NAME, volumes.measure(group, count, rounds))
+            _say("without the gate")
             for node in cluster.nodes:
                 figures.all_down(node)
-            return volumes.beside(ours, count, rounds, "without the gate", volumes.measure(group, count, rounds))
+            bare = volumes.measure(group, count, rounds)
+        return [*volumes.beside(ours, count, rounds, "without the gate", bare), *floors]
 
     def _peer(self) -> list[Figure]:
         count, shared = self._count or SOME, peer.disk()

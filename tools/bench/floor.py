@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Puts the floor (:mod:`tools.bench.floor_daemon`) in the place of enforcerd, and repeats a measurement with it."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from errno import EBUSY
+from statistics import median
+
+from tools.bench import figures
+from tools.bench.figures import Figure
+from tools.lab import pace, ways
+from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.vm import CommandFailed, Spawned
+
+NAME = "the floor"
+PARTS = ("verdict", "mount", "refusal")
+FREE_S = 1.5  # by then the floor has given a lease back
+
+
+@contextmanager
+def in_place(cluster: Cluster) -> Iterator[None]:
+    """The floor answers on all nodes meanwhile. Nothing may be in use. Raises CommandFailed if it has complained."""
+    floors: list[Spawned] = []
+    for node in cluster.nodes:
+        cluster.stop_daemon(node)
+        command = f"{sys.executable} -m tools.bench.floor_daemon {node.name} {' '.join(cluster.lab.etcd_urls)}"
+        floors.append(node.spawn(f"cd {CHECKOUT}; exec {command}"))
+    try:
+        pace.until(60, lambda: all(floor.output() for floor in floors), "the floor does not start")
+        _check(floors)
+        yield
+    finally:
+        _check(floors)  # what it says explains a command that has failed
+    for floor in floors:
+        floor.node.run(f"kill {floor.pid}", check=True)
+        floor.wait()
+        cluster.start_daemon(floor.node)
+    for node in cluster.nodes:
+        cluster.ready(node)
+
+
+def _check(floors: Sequence[Spawned]) -> None:
+    for floor in floors:
+        if (said := floor.output()).strip() != "ready":
+            raise CommandFailed(f"{floor.node.name}: the floor says: {said}")
+
+
+def _first_mount_ms(cluster: Cluster) -> float:
+    """Of the filesystem that ``figures.first_mount`` has made."""
+    two, took = cluster.nodes[1], []
+    for _ in range(figures.FIRST_MOUNTS):
+        took += figures.timed(two, "mount", 1, f"{two.device(cluster.disk)}2", ways.MOUNT_POINT, "ext4")
+        time.sleep(FREE_S)
+    return median(took) / 1e6
+
+
+def _refusal_s(cluster: Cluster) -> float:
+    """Of the filesystem that ``figures.refusal`` has made."""
+    one, two = cluster.nodes[:2]
+    one.run(f"mount -t ext4 {one.device(cluster.disk)}2 {ways.MOUNT_POINT}", check=True)
+    dev = f"{two.device(cluster.disk)}2"
+    took = figures.timed(two, "mount", figures.REFUSALS, dev, ways.MOUNT_POINT, "ext4", errno=EBUSY)
+    one.run(f"umount {ways.MOUNT_POINT}; sleep {FREE_S}", check=True)
+    return median(took) / 1e9
+
+
+def beside(cluster: Cluster, ours: Mapping[str, Figure]) -> list[Figure]:
+    """Our figures of some ``PARTS``, each beside the same with the floor."""
+    again = {
+        "verdict": lambda: figures.verdict(cluster.nodes[1])[0].value,
+        "mount": lambda: _first_mount_ms(cluster),
+        "refusal": lambda: _refusal_s(cluster),
+    }
+    with in_place(cluster):
+        return [
+            replace(figure, counterpart=NAME, beside=again[part](), source="the same calls with both daemons")
+            for part, figure in ours.items()
+        ]
