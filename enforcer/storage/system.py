@@ -12,23 +12,27 @@ as usual. Likewise a PV below the root LV is system, the other LVs on it are not
 Swap that was switched on on a guarded device is a use like any other, under a lease: it makes nothing of the system's,
 or the whole disk would be unguarded by it, with the partitions that other nodes have mounted.
 
-Computed at start and after each change (uevent, mount, swapon); cheap enough to be computed anew each time.
+The daemon searches at its start, and again when something that the last search has read is no longer so.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar, cast
 
 from enforcer.model.files import cached_stat
 from enforcer.model.places import SYSTEM_PATHS as SYSTEM_PATHS
 from enforcer.model.resource import DevNum
-from enforcer.storage import mounts
+from enforcer.storage import mounts, nodes
 from enforcer.storage.identity import Identities
 from enforcer.storage.nodes import below_root, filesystem_of
 from enforcer.storage.sysfs import Unreadable
+
+T = TypeVar("T")
 
 SWAP = "holds active swap"
 _LAYERS = frozenset({b"lowerdir", b"lowerdir+", b"upperdir", b"workdir", b"datadir+"})
@@ -63,6 +67,45 @@ def system_devices(
     return _Search(identities, device_of, guarded).run([*SYSTEM_PATHS, *map(str, keep)])
 
 
+class SystemSearch:
+    """Calls :func:`system_devices`, but only if its result may have changed. One thread at a time may call it.
+
+    No event tells of a link that leads elsewhere, or of a new member of an array. So each call repeats the few readings
+    of the last search, and compares them.
+    """
+
+    def __init__(self, identities: Identities, keep: Iterable[Path | str] = ()) -> None:
+        self._identities, self._paths = identities, [*SYSTEM_PATHS, *map(str, keep)]
+        self._last: tuple[_Readings, SystemDevices] | None = None
+
+    def __call__(self, *, guarded: Callable[[DevNum], bool]) -> SystemDevices:
+        """Like a search, it asks ``guarded`` about all active swap, and about no other device."""
+        if self._last is not None and not self._last[1].unresolved and self._last[0].still_true():
+            return self._last[1]
+        search = _Search(self._identities, None, guarded)
+        self._last = search.read, search.run(self._paths)
+        return self._last[1]
+
+
+class _Readings:
+    """Makes each reading of a search once, and keeps its result."""
+
+    def __init__(self) -> None:
+        self._results: dict[tuple[Callable[..., object], tuple[object, ...]], object] = {}
+
+    def __call__(self, read: Callable[..., T], *arguments: object) -> T:
+        if (read, arguments) not in self._results:
+            self._results[read, arguments] = read(*arguments)
+        return cast(T, self._results[read, arguments])
+
+    def still_true(self) -> bool:
+        """Repeat them in their order, up to the first difference: a later one may depend on an earlier one."""
+        try:
+            return all(read(*arguments) == result for (read, arguments), result in self._results.items())
+        except (OSError, ValueError, Unreadable):
+            return False
+
+
 class _Search:
     def __init__(
         self,
@@ -73,31 +116,42 @@ class _Search:
         self._identities, self._guarded = identities, guarded
         self._root = identities.root
         self._device_of = device_of or self._stat_dev
-        self._mounts = mounts.read(self._root / "proc/self/mountinfo")
+        self.read = _Readings()
+        self._mounts = mounts.parse(self.read(_content, self._root / "proc/self/mountinfo"))
         self._reasons: dict[DevNum, str] = {}
         self._unresolved: list[str] = []
 
     def run(self, paths: list[str]) -> SystemDevices:
         for path in paths:
-            if found := mounts.node(self._root, os.fsencode(path)):
+            if found := self._node(os.fsencode(path)):
                 self._add(found, f"is {path}")
             else:
                 self._hold(os.fsencode(path), f"holds {path}", 0)
         try:
-            swaps = mounts.swaps(self._root)
+            swaps = self.read(mounts.swaps, self._root)
         except Unreadable as error:
             self._unresolved.append(str(error))
             swaps = ()
         for path_ in swaps:
-            found = mounts.node(self._root, path_)
+            found = self._node(path_)
             if found:
                 self._add(found, SWAP)
             else:
                 self._hold(path_, SWAP, 0)  # a swap file
         return SystemDevices(self._reasons, tuple(dict.fromkeys(self._unresolved)))
 
+    def _node(self, path: bytes) -> list[DevNum]:
+        """The device behind a path, as a list of one or none."""
+        with contextlib.suppress(OSError, ValueError):
+            if path.startswith(b"/") and (found := self.read(_numbers, below_root(self._root, path))):
+                return [found[1]] if found[1] else []
+        return []
+
     def _stat_dev(self, path: bytes) -> DevNum:
-        return filesystem_of(cached_stat(below_root(self._root, path)))
+        found = self.read(_numbers, below_root(self._root, path))
+        if found is None:
+            raise FileNotFoundError(path)
+        return found[0]
 
     def _hold(self, path: bytes, reason: str, nesting: int) -> None:
         try:
@@ -116,7 +170,7 @@ class _Search:
         devices = [dev] if dev.major else []
         if mount is not None:
             try:
-                devices += mounts.block_devices(self._root, mount)
+                devices += self.read(mounts.block_devices, self._root, mount)
             except Unreadable as error:
                 self._unresolved.append(f"{reason}: {error}")
         if devices:
@@ -132,10 +186,27 @@ class _Search:
 
     def _add(self, devices: Iterable[DevNum], reason: str) -> None:
         for dev in devices:
-            if reason == SWAP and self._guarded(dev):
+            if reason == SWAP and self.read(self._guarded, dev):
                 continue
-            for each in (dev, *self._identities.below(dev)):
+            for each in (dev, *self.read(self._identities.below, dev)):
                 self._reasons.setdefault(each, reason)
+
+
+def _content(file: Path) -> bytes:
+    try:
+        with file.open("rb", buffering=0) as opened:
+            return opened.read()
+    except OSError:
+        return b""
+
+
+def _numbers(path: Path) -> tuple[DevNum, DevNum | None] | None:
+    """The filesystem of a path, and the device if it is a node. None if there is no such path. Raises OSError."""
+    try:
+        info = cached_stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return filesystem_of(info), nodes.number_of(info)
 
 
 def _split_layers(value: bytes) -> tuple[bytes, ...]:

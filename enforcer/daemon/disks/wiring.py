@@ -7,7 +7,6 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from functools import partial
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.disks.disk_naming import DiskNaming
@@ -23,7 +22,7 @@ from enforcer.settings import StoreKind
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
-from enforcer.storage.system import system_devices
+from enforcer.storage.system import SystemSearch
 from enforcer.workflow.disks.cut_recovery import WayBack
 from enforcer.workflow.disks.devices import Devices
 
@@ -46,7 +45,7 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
         kernel.tables,
         identities,
         policy=base.policy,
-        system=partial(system_devices, identities, own),
+        system=SystemSearch(identities, own),
         deadline=store.renews,
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,
