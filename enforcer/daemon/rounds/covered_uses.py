@@ -40,14 +40,16 @@ class CoveredUses:
             self._notice("adopt", sentence, {})
 
     async def cover(self, unconfirmed: Container[DevNum] = ()) -> bool:
-        """Look at every device once. False if one stays in use without a lease.
+        """Look once at every device that may be in use. False if one stays in use without a lease.
 
         An ``unconfirmed`` use keeps a lease that is held. It takes none and is no conflict, because it may be over.
         """
         self._conflicts.begin()
         suspects, covered = set[DevNum](), True
         uses, readers = self._leases.uses, self._leases.readers.all()
-        async for dev in in_portions(self._devices.known):
+        counted = uses.counted()
+        perhaps_used = [dev for dev, known in self._devices.known.items() if known.device.in_use or dev in counted]
+        async for dev in in_portions(perhaps_used):
             known = self._devices.known.get(dev)
             if known is None or not known.guarding.guarded or not known.device.resources:
                 continue

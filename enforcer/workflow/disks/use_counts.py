@@ -51,6 +51,10 @@ class Uses:
         counts = self._tables.ledger.get(dev.to_kernel())
         return (counts.uses, counts.inflight) if counts is not None else (0, 0)
 
+    def counted(self) -> set[DevNum]:
+        """The devices that the kernel has counts of. No other one has a counted use."""
+        return {DevNum.from_kernel(int.from_bytes(key, "little")) for key in self._tables.ledger.each_key()}
+
     def busy(self, dev: DevNum) -> bool:
         """True unless nothing has the device open, or is about to."""
         return self.of(dev)[0] > 0 or self._opened_by_kernel(dev)
