@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import operator
 from collections.abc import Callable, Iterable
 
 from enforcer.model.errors import EnforcerError
@@ -21,6 +22,7 @@ from enforcer.storage.lvm import tables
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.volumes.groups import Groups, Seen
@@ -39,6 +41,9 @@ class OldMaps:
     ) -> None:
         self._devices, self._maps, self._groups, self._uses, self._notice = devices, maps, groups, uses, notice
         self._tables: dict[DevNum, tuple[Device | None, VolumeTable | None]] = {}  # and at which look it was so
+        self._known: tuple[Known, ...] | None = None  # the devices, when all tables were last read
+        self._on: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
+        self._compared: dict[tuple[DevNum, ...], tuple[Seen, dict[DevNum, str]]] = {}  # with what, and the old maps
         self._told = set[str]()
         self.names = frozenset[str]()
 
@@ -83,25 +88,19 @@ class OldMaps:
 
     async def look(self) -> None:
         """Compare all guarded maps. Say it if one is in use: only the lease protects its data now."""
-        found = {
-            dev: known.found
-            for dev, known in self._devices.known.items()
-            if known.guarding.guarded and lies_on_volumes(known.device)
-        }
-        self._tables = await asyncio.to_thread(self._read_tables, found) if found else {}
+        await self._follow_maps()
         seen, old, used = dict[DevNum, Seen](), set[str](), set[str]()
-        async for dev, (_, table) in in_portions(self._tables.items()):
-            if table is None:
-                continue
-            if not seen.keys() >= set(table.disks):
+        async for disks in in_portions(self._on):
+            if not seen.keys() >= set(disks):
                 try:
-                    now = await self._groups.on(table.disks)
+                    now = await self._groups.on(disks)  # each time, because another node may have changed the group
                 except (OSError, EnforcerError):
                     now = Seen((), {})
-                seen.update(dict.fromkeys((*table.disks, *now.disks), now))
-            if (now := seen[table.disks[0]]).disks and not _fits(table, now):
-                old.add(_name(table))
-                used.update([_name(table)] if self._uses.permitted(dev) else [])
+                seen.update(dict.fromkeys((*disks, *now.disks), now))
+            if (now := seen[disks[0]]).disks:
+                found = await self._old_on(disks, now)
+                old.update(found.values())
+                used.update([found[dev] async for dev in in_portions(found) if self._uses.permitted(dev)])
         used &= self.names  # for a moment it is so while LVM changes a volume here
         for name in sorted(used - self._told):
             way = f"vgcfgrestore --file FILE {name.partition('/')[0]}, or copy its data before the use ends"
@@ -109,6 +108,26 @@ class OldMaps:
             log.critical("%s", said)
             self._notice("alarm", said)
         self.names, self._told = frozenset(old), used
+
+    async def _old_on(self, disks: tuple[DevNum, ...], seen: Seen) -> dict[DevNum, str]:
+        """Name the old maps on these disks. They are compared again only if a map or the group has changed."""
+        if disks not in self._compared or self._compared[disks][0] != seen:
+            maps = in_portions(self._on[disks].items())
+            self._compared[disks] = seen, {dev: _name(table) async for dev, table in maps if not _fits(table, seen)}
+        return self._compared[disks][1]
+
+    async def _follow_maps(self) -> None:
+        """Read the table of each map that was looked at since. Every uevent of a map leads to such a look."""
+        known = tuple(self._devices.known.values())
+        if self._known is not None and len(known) == len(self._known) and all(map(operator.is_, known, self._known)):
+            return
+        found = {k.device.dev: k.found for k in known if k.guarding.guarded and lies_on_volumes(k.device)}
+        self._tables = await asyncio.to_thread(self._read_tables, found) if found else {}
+        self._known = known if len(self._tables) == len(found) else None  # what could not be read is tried again
+        self._on, self._compared = {}, {}
+        for dev, (_, table) in self._tables.items():
+            if table is not None:
+                self._on.setdefault(table.disks, {})[dev] = table
 
     def _read_tables(
         self, found: dict[DevNum, Device | None]
