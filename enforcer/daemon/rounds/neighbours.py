@@ -65,7 +65,7 @@ class Neighbours:
 
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
-        mine, digest = await asyncio.to_thread(self._devices.published), self._policy.now.digest
+        mine, digest = await self._devices.publication.now(), self._policy.now.digest
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
@@ -80,7 +80,7 @@ class Neighbours:
 
     async def learn(self, now: Telling) -> bool:
         """What the others see. True if that has changed. Raises StoreUnavailable."""
-        mine, nodes = await asyncio.to_thread(self._devices.published), await now.nodes()
+        mine, nodes = await self._devices.publication.now(), await now.nodes()
         records: Sequence[NodeRecord] = [each for each in nodes if each.holder.node != self._here]
         if self._former is not None:
             records = await self._former.others(records, now)

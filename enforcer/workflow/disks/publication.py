@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from enforcer.model.disk_facts import Published
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.disks.catalogue import Catalogue
@@ -28,6 +30,12 @@ class Publication:
             disks = {lun: disk for lun, disk in described(shown).items() if lun in luns}
             self._published = changes, Published(luns, former - luns, disks)
         return self._published[1]
+
+    async def now(self) -> Published:
+        """The same for the loop. Only a new description needs a thread."""
+        if self._published is not None and self._published[0] == self._catalogue.changes:
+            return self._published[1]
+        return await asyncio.to_thread(self.published)
 
     def luns(self) -> frozenset[str]:
         """All LUNs that this node sees and that could be seen by another."""
