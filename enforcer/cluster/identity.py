@@ -86,7 +86,8 @@ def read_tiers(run_dir: Path) -> Tiers | None:
 def read_session(run_dir: Path) -> tuple[SessionFacts | None, str]:
     """The session, or None and why there is none. Never raises."""
     try:
-        body = json.loads((run_dir / "session.json").read_text())
+        with open(f"{run_dir}/session.json", "rb", buffering=0) as file:  # a Path takes as long again, each request
+            body = json.loads(file.read())
         if "lease_id" not in body:
             return None, str(body.get("trouble", ""))
         return SessionFacts(int(body["lease_id"]), int(body["create_revision"]), int(body["ttl_s"])), ""

@@ -147,7 +147,8 @@ def write_beat(run_dir: Path, beat: Beat) -> None:
 def read_beat(run_dir: Path) -> Beat | None:
     """The revoker's last word; None if there is none, or none that can be read."""
     try:
-        body = json.loads((run_dir / REVOKER).read_text())
+        with open(f"{run_dir}/{REVOKER}", "rb", buffering=0) as file:  # a Path takes as long again, each second
+            body = json.loads(file.read())
         cut, at, failed = tuple(map(str, body["cut"])), int(body["cut_ns"]), str(body["failed"])
         unable, ends_groups = str(body.get("unable", "")), body.get("ends_groups") is True
         return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups)
