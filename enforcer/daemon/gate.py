@@ -27,6 +27,7 @@ from enforcer.lost.files import read_beat
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.policy.rules import Implicit, Policy
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 WATCH_S = 1.0
@@ -127,13 +128,13 @@ class Gate:
         """For ever: start the anchor anew if it is gone."""
         pins = self._attached.pinned
         while True:
-            await asyncio.sleep(WATCH_S)
+            await tick(WATCH_S)
             self._introduce_revoker()
-            if pins is not None and not pins.exists():
+            if pins is not None and not os.access(pins, os.F_OK):
                 log.critical("%s is gone; mount bpffs again, and restart enforcerd", pins)
                 pins = None
             try:  # not stat(2): it may ask the server of that file, which is this very loop
-                Path(f"/proc/{self._upcall.anchor_pid}/exe").readlink()
+                os.readlink(f"/proc/{self._upcall.anchor_pid}/exe")  # noqa: PTH115, a Path costs more
             except OSError:
                 log.error("the upcall anchor is gone; starting another")
                 with contextlib.suppress(EnforcerError, OSError):

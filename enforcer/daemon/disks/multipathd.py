@@ -18,6 +18,7 @@ from enforcer.linux import run_async
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.programs import untrusted
 from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 PROGRAMS = ("/usr/sbin/multipathd", "/sbin/multipathd")
@@ -37,6 +38,7 @@ class Multipathd:
         self._file, self._store, self._notice, self._programs = run_dir / DUE, store, notice, programs
         self._due = self._file.exists()
         self._pause_s, self._next_s = 0.0, 0.0
+        self._refused = asyncio.Event()
 
     def hear(self, intent: Intent, verdict: Verdict) -> None:
         """Hear of a verdict. The kernel tells of those that it gave while no daemon ran."""
@@ -46,6 +48,7 @@ class Multipathd:
     def may_be_refused(self) -> None:
         """Have it try again soon."""
         self._due = True
+        self._refused.set()
         with contextlib.suppress(OSError):
             self._file.touch()
 
@@ -53,7 +56,10 @@ class Multipathd:
         """For ever."""
         while True:
             await self.once()
-            await asyncio.sleep(EVERY_S)
+            if not (self._due or self._pause_s):
+                self._refused.clear()
+                await self._refused.wait()
+            await tick(EVERY_S)
 
     async def once(self) -> None:
         """Tell multipathd, if it is time. A map in use needs the store, so only the first try does without it."""

@@ -7,7 +7,6 @@ kernel trusts no lease then. If the session goes on before another node has take
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime
 
@@ -21,6 +20,7 @@ from enforcer.model.lease_names import resource_of
 from enforcer.model.lifecycle import Phase
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.workflow.leasing.holdings import Held
+from enforcer.workflow.ticks import tick
 
 EVERY_S = 1.0  # how often to look whether the session lives
 GIVEN_BACK, LOST = "given back", "lost"  # why a lease is gone
@@ -39,7 +39,7 @@ class LeaseNews:
         """For ever. ``live()``: whether the kernel trusts this node's leases."""
         while True:
             self.session(live=live())
-            await asyncio.sleep(EVERY_S)
+            await tick(EVERY_S)
 
     def session(self, *, live: bool) -> None:
         """The session of this node has ended, or goes on."""

@@ -23,6 +23,7 @@ from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.mounted import NOBODY, GuardedMount, MountedBy
 from enforcer.model.resource import UseKind
 from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 3.0  # at most so often is anything written
@@ -45,7 +46,7 @@ class ClusterMounts:
             try:
                 while True:
                     await self.tell()
-                    await asyncio.sleep(EVERY_S)
+                    await tick(EVERY_S)
             finally:  # after a planned end, the others do not see mounts that were over before
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(LAST_S):

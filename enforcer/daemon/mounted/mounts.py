@@ -8,7 +8,6 @@ a moment later, and in one go for all that were mounted meanwhile.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -37,6 +36,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.requests import callers
+from enforcer.workflow.ticks import next_tick, wait_until
 
 log = logging.getLogger(__name__)
 EVERY_S = 3.0  # how often to ask for changes of which no event tells
@@ -127,14 +127,15 @@ class Mounts:
         """For ever: tell what has changed."""
         try:
             while True:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(EVERY_S):
-                        await self._wake.wait()
-                await asyncio.sleep(SOON_S)
+                until = self._keep_at if self._keep_at > time.monotonic() else next_tick(EVERY_S)
+                await wait_until(until, self._wake)
+                if time.monotonic() < until:  # an event has come
+                    await asyncio.sleep(SOON_S)
                 self._wake.clear()
                 try:
                     await self.look()
-                    await asyncio.to_thread(self._keep)
+                    if tuple(self._told.values()) != self._kept:
+                        await asyncio.to_thread(self._keep)
                 except Exception:
                     log.exception("what is mounted could not be told; it is tried again")
         finally:

@@ -6,7 +6,7 @@ There may be thousands of devices. So those of one LUN are found without a look 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Protocol
 
 from enforcer.model.index import Index
@@ -42,6 +42,7 @@ class Catalogue:
         self.changes = 0  # of devices
         self.last_look: dict[DevNum, int] = {}  # the number of the look that says what is known of a device
         self.unsettled: set[DevNum] = set()  # may lie elsewhere now, and no event tells
+        self.on_change: Callable[[], None] = lambda: None  # is called when ``changes`` or ``unsettled`` may have grown
         self._on_lun = Index[str, DevNum]()  # also by names that only other nodes have for a LUN
         self._above = Index[DevNum, DevNum]()  # a device -> what stands on it
         self._inside = Index[ResourceId, DevNum]()  # a resource -> what lies in it, or is all of it
@@ -55,6 +56,7 @@ class Catalogue:
         self.known[device.dev] = known
         if before is None or (before.device, before.also) != (device, known.also):
             self.changes += 1
+            self.on_change()
             self._on_lun.put(device.dev, (r.lun for r in (*device.resources, *device.former)))
             self._above.put(device.dev, device.below)
             self._exactly.put(device.dev, (*device.resources, *device.former))
@@ -64,9 +66,15 @@ class Catalogue:
         (self._perhaps_lost.add if known.may_be_lost else self._perhaps_lost.discard)(device.dev)
         (self._of_system.add if device.system else self._of_system.discard)(device.dev)
 
+    def unsettle(self, devices: Iterable[DevNum]) -> None:
+        """Have these devices looked at again soon."""
+        self.unsettled.update(devices)
+        self.on_change()
+
     def drop(self, dev: DevNum) -> None:
         """Remove a device from the catalogue and from every index."""
         self.changes += self.known.pop(dev, None) is not None
+        self.on_change()
         self.last_look.pop(dev, None)
         for index in (self._on_lun, self._above, self._inside, self._exactly):
             index.drop(dev)

@@ -21,6 +21,7 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.unused import claimed
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
@@ -46,7 +47,7 @@ class WayBack:
     async def run(self) -> None:
         """For ever."""
         while True:
-            await asyncio.sleep(EVERY_S)
+            await tick(EVERY_S)
             try:
                 await self.once()
             except Exception:

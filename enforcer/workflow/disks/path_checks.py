@@ -24,6 +24,7 @@ from enforcer.storage import inquiry
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.inquiry import DiskPath
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 IDENTITY = "identity"  # as the veto in the audit log
@@ -65,6 +66,7 @@ class PathChecks:
         self._due: dict[DiskPath, float] = {}  # to be asked when they run -> since when
         self._changed: set[str] = set()  # LUNs whose paths become due, if they are held
         self._wrong: dict[DiskPath, str] = {}  # until they confirm their LUN, or are gone -> the sentence
+        self._work = asyncio.Event()  # set whenever one of these three may have grown
         self._notice = notice
         self._killed = killed
 
@@ -81,6 +83,7 @@ class PathChecks:
                 return Denied(Standing.UNKNOWN, self._wrong[wrong[0]], (), inquiry.rescan_command(wrong), IDENTITY)
             silent = {path: why for path, question in questions.items() if (why := _silence(question))}
             self._due.update(dict.fromkeys(silent, time.monotonic()))
+            self._work.set()
             if silent and len(silent) == len(questions):
                 why = "; ".join(f"{path.name}: {why}" for path, why in islice(silent.items(), 4))
                 return Denied(Standing.UNKNOWN, f"no path confirms {lun} ({why})", (), "repair a path", IDENTITY)
@@ -90,6 +93,7 @@ class PathChecks:
         """Have all paths of these devices asked soon, if something of their LUNs is held."""
         known = filter(None, map(self._devices.known.get, devices))
         self._changed.update(r.lun for each in known for r in each.device.resources)
+        self._work.set()
 
     def warnings(self) -> list[str]:
         """Name each path that leads to another LUN, for ``status`` and ``who``."""
@@ -98,7 +102,10 @@ class PathChecks:
     async def run(self) -> None:
         """For ever: ask the paths that have returned."""
         while True:
-            await asyncio.sleep(EVERY_S)
+            if not (self._due or self._wrong or self._changed):
+                self._work.clear()
+                await self._work.wait()
+            await tick(EVERY_S)
             try:
                 await self.once()
             except Exception:
@@ -160,6 +167,7 @@ class PathChecks:
                 self._due.setdefault(path, since_s)  # at the end: the others have their turn first
         finally:
             del self._asking[path]
+            self._work.set()
         if answer == _Answer():
             self._wrong.pop(path, None)
         return answer

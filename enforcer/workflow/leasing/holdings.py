@@ -4,7 +4,7 @@ be done comes out. Nothing else changes the state of a lease, so what the model 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from enforcer.model.extents import union, within
@@ -64,6 +64,7 @@ class Holdings(dict[ResourceId, Held]):
         super().__init__()
         self.changed: set[ResourceId] = set()  # until that is published
         self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
+        self.on_restated: Callable[[], None] = lambda: None
         self._by_lun = Index[str, ResourceId]()
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
 
@@ -80,7 +81,9 @@ class Holdings(dict[ResourceId, Held]):
             held.life = life
             if lease is not None:
                 fresh = Action.FRESHEN in actions
-                self.restated += (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover)
+                if (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover):
+                    self.restated += 1
+                    self.on_restated()
                 # sectors that were granted too late for their request: no map was compared for them
                 held.unsaid = isinstance(event, Stored) and grows(held.lease, lease)
                 lease = replace(lease, extents=held.lease.extents) if held.unsaid else lease

@@ -107,6 +107,10 @@ class Leases:
         """Goes up when a lease gets other extents or another hand-over."""
         return self._held.restated
 
+    def on_restated(self, hear: Callable[[], None]) -> None:
+        """Call ``hear`` whenever :attr:`restated` goes up."""
+        self._held.on_restated = hear
+
     def held(self) -> list[tuple[Lease, Hold]]:
         """Everything held now."""
         return [(held.lease, held.hold) for held in self._held.values()]

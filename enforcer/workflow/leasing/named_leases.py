@@ -34,6 +34,7 @@ from enforcer.workflow.leasing.holdings import forgetful
 from enforcer.workflow.leasing.in_the_way import InTheWay
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.owner_process import OwnerProcess, same
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 ASK_S = 5.0  # for one answer of the store
@@ -78,6 +79,7 @@ class NamedLeases:
         self._client, self._store, self._run_dir = client, client.store, run_dir
         self._in_the_way, self._notice = in_the_way, notice
         self._book: dict[str, _Entry] = {}
+        self._booked = asyncio.Event()
         self._highest: dict[str, int] = {}  # token ever seen
         self._blind = False  # what an earlier daemon wrote down is damaged
 
@@ -155,8 +157,12 @@ class NamedLeases:
         if wish.command:
             promised = self._offer() is Guarantee.CUT
             entry.named = replace(entry.named, group=str(groups.make(wish.owner.pid)), promised=promised)
-        self._book[name] = entry
+        self._enter(entry)
         return entry
+
+    def _enter(self, entry: _Entry) -> None:
+        self._book[entry.named.name] = entry
+        self._booked.set()
 
     async def _ask(self, resource: ResourceId, entry: _Entry, wish: Wish, end_ns: int) -> Granted:
         facts = {**self._client.facts, "comm": wish.owner.comm, "command": wish.command}
@@ -272,7 +278,7 @@ class NamedLeases:
             self._blind, known = True, ()
         for named in known:
             entry = _Entry(named, same(named.pid, named.began) if named.pid else None, unsure=not named.token)
-            self._book[named.name] = entry
+            self._enter(entry)
             self._highest[named.name] = named.token
             if not named.token or (named.pid and entry.owner is None):
                 self._give_back(entry)
@@ -313,7 +319,7 @@ class NamedLeases:
             return  # something has happened to it meanwhile
         if entry is None and found and not self._blind:
             log.info("%s: a late grant is given back", name)
-            self._book[name] = _Entry(Named(name, found[0]))
+            self._enter(_Entry(Named(name, found[0])))
             self._give_back(self._book[name])
         elif entry is not None and token and token not in found:
             log.critical("%s: the store does not know our lease (token %d): its command is killed", name, token)
@@ -323,7 +329,10 @@ class NamedLeases:
     async def run(self) -> None:
         """For ever: notice what the revoker has ended, and do it if the revoker cannot."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            if not self._book:
+                self._booked.clear()
+                await self._booked.wait()
+            await tick(LOOK_S)
             for entry in list(self._book.values()):
                 self._see_loss(entry)
                 if entry.lost:

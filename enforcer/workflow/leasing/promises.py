@@ -13,7 +13,6 @@ No cut is promised of a disk that cannot be cut, or that the system itself stand
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
@@ -30,6 +29,7 @@ from enforcer.workflow.disks.grips import Hold, most_specific
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
@@ -113,7 +113,7 @@ class Promises:
         """For ever: paths and maps come and go under a lease."""
         looked = None
         while True:
-            await asyncio.sleep(EVERY_S)
+            await tick(EVERY_S)
             self._warn()
             now = self._devices.changes, self._store.adopted
             try:

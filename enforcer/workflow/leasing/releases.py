@@ -28,6 +28,7 @@ from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.portions import in_portions
+from enforcer.workflow.ticks import next_tick, wait_until
 
 log = logging.getLogger(__name__)
 LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
@@ -66,14 +67,13 @@ class Releases:
         clock = asyncio.get_running_loop().time
         all_at = clock()  # an event may be lost, so everything is looked at again and again
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(all_at):
-                    await self._wake.wait()
+            await wait_until(all_at, self._wake)
             self._wake.clear()
             ended, self._ended = self._ended, set()
             if ended is None or clock() >= all_at:
                 self._devices.classifier.forget_closed()
-                ended, all_at = self._held.keys() | self._ledger.reservations.left_by_earlier_boots(), clock() + ALL_S
+                ended = self._held.keys() | self._ledger.reservations.left_by_earlier_boots()
+                all_at = next_tick(ALL_S)
             async for resource in in_portions(ended - self._giving.keys()):
                 if self._has_files(resource):
                     self._held[resource].kept = None
@@ -169,7 +169,7 @@ class Releases:
             if released:
                 self._held.happened(resource, lifecycle.Released())
                 if not resource.path:  # partitions may have got other sizes under it
-                    self._devices.unsettled.update(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
+                    self._devices.catalogue.unsettle(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
             elif not looked:
                 self._held.happened(resource, lifecycle.Looked(unused=False))
             # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said

@@ -17,6 +17,7 @@ from enforcer.workflow.disks.use_counts import PROGRAM_NS, running
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.portions import in_portions
+from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 0.5
@@ -58,10 +59,15 @@ class Upkeep:
 
     async def run(self) -> None:
         """For ever: a volume that has shrunk or moved in use shall not keep other nodes from its old sectors."""
-        done = -1, -1
+        done, changed = (-1, -1), asyncio.Event()
+        self._devices.catalogue.on_change = changed.set
+        self._leases.on_restated(changed.set)
         try:
             while True:
-                await asyncio.sleep(EVERY_S)
+                if done == (self._devices.changes, self._leases.restated) and not self._devices.unsettled:
+                    changed.clear()
+                    await changed.wait()
+                await tick(EVERY_S)
                 try:
                     unsettled, self._devices.unsettled = self._devices.unsettled, set()
                     await self._devices.look_at(unsettled)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -155,4 +156,27 @@ def test_a_lease_for_a_name_is_told_like_one_for_a_disk(node: Node, tmp_path: Pa
         (gone,) = await subscriber.next()
         assert (gone["event"], gone["name"], gone["why"]) == ("lease-gone", "vip/web", "given back")
 
+    run(scenario())
+
+
+def test_the_watch_over_names_sleeps_until_one_is_held(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rounds = list[None]()
+
+    async def tick(_every_s: float) -> None:
+        rounds.append(await asyncio.sleep(0))
+
+    async def scenario() -> None:
+        names = NamedLeases(LeaseClient(node.store, ME, lambda: None), tmp_path, cast(Any, None), lambda *_: None)
+        running = asyncio.create_task(names.run())
+        await turn()
+        owner = same(os.getpid(), start_ticks(os.getpid()))
+        assert owner is not None and not rounds
+        await names.acquire(Wish("vip/web", owner, stays=True))
+        await turn(10)
+        assert len(rounds) > 1
+        running.cancel()
+
+    monkeypatch.setattr("enforcer.workflow.leasing.named_leases.tick", tick)
     run(scenario())

@@ -7,6 +7,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from lab_waiting import until
 
 from enforcer.daemon.disks import multipathd
 from enforcer.model.intent import Effect
@@ -75,3 +76,23 @@ def test_a_failed_try_is_repeated(lab):
     lab.after(daemon, 1)
     lab.fails.unlink()
     assert len(lab.after(daemon, 2)) == len(lab.after(daemon, 600)) == 2
+
+
+def test_the_loop_sleeps_until_it_is_refused(lab, tmp_path, monkeypatch):
+    rounds = []
+
+    async def tick(_every_s):
+        rounds.append(await asyncio.sleep(0.001))
+
+    async def scenario():
+        daemon = lab.start()
+        running = asyncio.create_task(daemon.run())
+        await asyncio.sleep(0.02)
+        assert not rounds
+        hear(daemon)
+        await until((tmp_path / "told").read_text)
+        await until(lambda: len(rounds) > 1)
+        running.cancel()
+
+    monkeypatch.setattr(multipathd, "tick", tick)
+    asyncio.run(scenario())

@@ -67,7 +67,7 @@ from enforcer.daemon import gate
 from enforcer.kernel import fuse, upcall
 
 fuse.attr_reply = lambda node, size: bytes(16) + fuse.attributes(node, size)  # valid for no time
-gate.WATCH_S = 0
+gate.WATCH_S = 1e-6
 
 async def scenario():
     server = upcall.UpcallServer(Path({{where!r}}, "upcall"))

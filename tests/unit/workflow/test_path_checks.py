@@ -246,3 +246,29 @@ def test_a_healthy_lun_is_leased_while_a_hundred_others_hang(tmp_path):
 
     host.begin()
     run(scenario())
+
+
+@pytest.mark.parametrize("cause", ["it was silent", "its map has changed"])
+def test_the_loop_sleeps_until_a_path_is_due(host, monkeypatch, cause):
+    rounds = []
+
+    async def tick(_every_s):
+        rounds.append(await asyncio.sleep(0.001))
+
+    async def scenario():
+        running = asyncio.create_task(host.leases.paths.run())
+        await asyncio.sleep(0.02)
+        assert not rounds
+        if cause == "it was silent":
+            host.state("sdb").write_text("transport-offline\n")
+        assert isinstance(await host.ask(), Granted)
+        await asyncio.sleep(0.02)
+        host.array.behind[SDB] = C
+        host.state("sdb").write_text("running\n")
+        if cause == "its map has changed":
+            host.leases.paths.ask_again([SDB])
+        await until(lambda: host.alarms)
+        running.cancel()
+
+    monkeypatch.setattr(path_checks, "tick", tick)
+    run(scenario())
