@@ -91,8 +91,8 @@ with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ready:
     ready.bind("/run/lab/ready")
     ready.settimeout(60)
     began = boot_ns()
-    spawn("/run/start-keeper")
-    spawn("/run/start-enforcerd", NOTIFY_SOCKET="/run/lab/ready")
+    spawn(*keeper)
+    spawn(*daemon, NOTIFY_SOCKET="/run/lab/ready")
     while b"READY=1" not in ready.recv(4096):
         pass
     ready_ns = boot_ns()
@@ -361,12 +361,17 @@ def all_down(node: Node) -> None:
     node.run(KEEPER_KILLED, check=True)
 
 
+def both_started_ns(node: Node, keeper: Sequence[str], daemon: Sequence[str]) -> int:
+    """Time one start, to READY=1 and a deadline in the kernel's table. Each program is given as arguments of bash."""
+    return int(node.py(_SPAWN + _BOTH, 150, checkout=str(CHECKOUT), pins=PINS, keeper=keeper, daemon=daemon))
+
+
 def start_together(cluster: Cluster, node: Node) -> Figure:
     """Start keeper and daemon at once, as a boot does."""
     bare_ns, took = _bare_start_ns(node), []
     for _ in range(STARTS):
         all_down(node)
-        took.append(node.py(_SPAWN + _BOTH, 150, checkout=str(CHECKOUT), pins=PINS))
+        took.append(both_started_ns(node, ["/run/start-keeper"], ["/run/start-enforcerd"]))
         cluster.ready(node)
     source = f"median of {STARTS}, spawn to READY=1 and a deadline in the kernel's table, gate not in force before"
     return Figure("start of enforcerd and keeper, to READY", median(took) / 1e9, "s", BARE_START, bare_ns / 1e9, source)

@@ -15,11 +15,15 @@ from tools.bench import figures
 from tools.bench.figures import Figure
 from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.vm import CommandFailed, Spawned
+from tools.lab.vm import CommandFailed, Node, Spawned
 
 NAME = "the floor"
 PARTS = ("verdict", "mount", "refusal")
 FREE_S = 1.5  # by then the floor has given a lease back
+_FLOOR_DOWN = (
+    "while pgrep -f '[t]ools.bench.floor_start'; do sleep 0.5; done; "
+    f"cd {CHECKOUT}; {sys.executable} -m enforcer.daemon.main --detach"
+)
 
 
 @contextmanager
@@ -67,6 +71,22 @@ def _refusal_s(cluster: Cluster) -> float:
     took = figures.timed(two, "mount", figures.REFUSALS, dev, ways.MOUNT_POINT, "ext4", errno=EBUSY)
     one.run(f"umount {ways.MOUNT_POINT}; sleep {FREE_S}", check=True)
     return median(took) / 1e9
+
+
+def start(cluster: Cluster, node: Node, ours: Figure) -> Figure:
+    """Our figure of ``figures.start_together``, beside the start of :mod:`tools.bench.floor_start`."""
+    run, urls, took = f"exec {sys.executable} -m tools.bench.floor_start", " ".join(cluster.lab.etcd_urls), []
+    keeper, daemon = (
+        ["-c", f"exec >>/run/floor.log 2>&1; renice -n {nice} $$; cd {CHECKOUT}; {run} {name} {urls}"]
+        for name, nice in (("keeper", -10), ("daemon", 0))
+    )
+    figures.all_down(node)
+    for _ in range(figures.STARTS):
+        took.append(figures.both_started_ns(node, keeper, daemon))
+        node.run(_FLOOR_DOWN, check=True)
+    cluster.start(node)
+    cluster.ready(node)
+    return replace(ours, counterpart=NAME, beside=median(took) / 1e9, source="the same starts with both pairs")
 
 
 def beside(cluster: Cluster, ours: Mapping[str, Figure]) -> list[Figure]:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from tools.bench import figures, floor, path_length, peer
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
+from tools.lab.vm import Node
 from tools.scaling import volumes
 
 ON_PAIR = (*floor.PARTS, "memory", "tmpfs", "start", "idle")
@@ -70,7 +71,7 @@ class Run:
                 "refusal": lambda: [refusal := figures.refusal(cluster), refusal.turned()],
                 "memory": lambda: figures.memory(cluster),
                 "tmpfs": lambda: [figures.tmpfs(cluster).cost],
-                "start": lambda: [*figures.start_times(cluster, two), figures.start_together(cluster, two)],
+                "start": lambda: self._start(cluster, two),
                 "idle": lambda: volumes.idle(cluster, self._count or SOME),  # the last: it changes the policy
             }
             figures.bring(cluster)
@@ -88,6 +89,10 @@ class Run:
                 taken[floor.NAME] = floor.beside(cluster, {part: found[0] for part, found in taken.items()})
             taken |= take(ON_PAIR[len(floor.PARTS) :])
         return [figure for found in taken.values() for figure in found]
+
+    def _start(self, cluster: Cluster, node: Node) -> list[Figure]:
+        alone, together = figures.start_times(cluster, node), figures.start_together(cluster, node)
+        return [*alone, together, *([floor.start(cluster, node, together)] if self._with_floor else [])]
 
     def _volumes(self) -> list[Figure]:
         count, rounds = self._count or MANY, self._rounds
