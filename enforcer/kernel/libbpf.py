@@ -27,6 +27,7 @@ _SEARCH = (
 
 RING_CALLBACK = C.CFUNCTYPE(C.c_int, C.c_void_p, C.c_void_p, C.c_size_t)
 _PRINT = C.CFUNCTYPE(C.c_int, C.c_int, C.c_char_p, C.c_void_p)
+_DEBUG = 2  # enum libbpf_print_level
 
 _P, _S, _I, _U32, _U64 = C.c_void_p, C.c_char_p, C.c_int, C.c_uint32, C.c_uint64
 _TABLE: dict[str, tuple[Any, list[Any]]] = {
@@ -92,6 +93,8 @@ class Library:
         libc.vasprintf.argtypes = [_P, _S, _P]
 
         def keep(level: int, fmt: bytes, arguments: int) -> int:
+            if level >= _DEBUG:  # thousands of lines at each load
+                return 0
             message = _P()  # of any length: the verifier gives its reason at the end of its log
             if libc.vasprintf(C.byref(message), fmt, arguments) >= 0:
                 self._lines.append(C.string_at(message).decode("utf-8", "replace"))
