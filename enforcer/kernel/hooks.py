@@ -101,9 +101,13 @@ def _fits(hook: Hook, there: Mapping[str, Function]) -> bool:
     return not hook.function or (hook.function in there and hook.arguments in (0, there[hook.function].arguments))
 
 
-@cache
 def functions(btf: Path = BTF) -> dict[str, Function]:
     """The hooks and kfuncs of ours that a kernel has; none if its BTF cannot be read."""
+    return _functions(btf)  # a cache would take a call without the argument for another one
+
+
+@cache
+def _functions(btf: Path) -> dict[str, Function]:
     lib = library()
     parsed = lib.call("btf__parse", os.fsencode(btf), None)
     if not parsed:

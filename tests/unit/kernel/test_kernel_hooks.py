@@ -50,3 +50,7 @@ def test_missing_hooks_are_named(tmp_path: Path) -> None:
 
 def test_a_new_hook_with_other_arguments_is_not_used(tmp_path: Path) -> None:
     assert plan(tmp_path, NEW | {"bpf_lsm_mount_new": 4}).missing == ("sb_mount or mount_new (for mount(2))",)
+
+
+def test_the_btf_of_the_kernel_is_searched_once() -> None:
+    assert hooks.functions() is hooks.functions(hooks.BTF)
