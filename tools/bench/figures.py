@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import sys
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
@@ -34,12 +35,14 @@ CROWD = 32  # mounts at once, so that the daemon's memory is that of a busy one
 VERDICTS, ROUNDS = 100, 3  # both sides take turns: a slow second of the machine hits both
 FIRST_MOUNTS, REFUSALS, READS = 5, 10, 50
 STARTS = 3
+SETTLE_S = 5  # the kernel frees the gate before in the background, and a load would wait for that
 IDLE_S = 30  # three of the daemon's longest rounds
 FS_MIB = 24  # the same filesystem on the LUN and on its unguarded counterpart
 ANCHOR = "/run/enforcer/upcall/anchor"
 PINS = "/sys/fs/bpf/enforcer"
 RSS_LIMIT_MB = {"enforcerd": 60, "enforcer-keeper": 30}
 PIDS = {"enforcerd": "cat /run/enforcer/enforcerd.lock", "enforcer-keeper": KEEPER}
+START = "start of enforcerd and keeper, to READY"
 BARE_START = "bare interpreter, to its first statement"
 
 _SPAWN = """
@@ -361,8 +364,11 @@ def all_down(node: Node) -> None:
     node.run(KEEPER_KILLED, check=True)
 
 
-def both_started_ns(node: Node, keeper: Sequence[str], daemon: Sequence[str]) -> int:
+def both_started_ns(
+    node: Node, keeper: Sequence[str] = ("/run/start-keeper",), daemon: Sequence[str] = ("/run/start-enforcerd",)
+) -> int:
     """Time one start, to READY=1 and a deadline in the kernel's table. Each program is given as arguments of bash."""
+    time.sleep(SETTLE_S)
     return int(node.py(_SPAWN + _BOTH, 150, checkout=str(CHECKOUT), pins=PINS, keeper=keeper, daemon=daemon))
 
 
@@ -371,10 +377,10 @@ def start_together(cluster: Cluster, node: Node) -> Figure:
     bare_ns, took = _bare_start_ns(node), []
     for _ in range(STARTS):
         all_down(node)
-        took.append(both_started_ns(node, ["/run/start-keeper"], ["/run/start-enforcerd"]))
+        took.append(both_started_ns(node))
         cluster.ready(node)
     source = f"median of {STARTS}, spawn to READY=1 and a deadline in the kernel's table, gate not in force before"
-    return Figure("start of enforcerd and keeper, to READY", median(took) / 1e9, "s", BARE_START, bare_ns / 1e9, source)
+    return Figure(START, median(took) / 1e9, "s", BARE_START, bare_ns / 1e9, source)
 
 
 def idle(node: Node, state: str) -> list[Figure]:

@@ -73,20 +73,22 @@ def _refusal_s(cluster: Cluster) -> float:
     return median(took) / 1e9
 
 
-def start(cluster: Cluster, node: Node, ours: Figure) -> Figure:
-    """Our figure of ``figures.start_together``, beside the start of :mod:`tools.bench.floor_start`."""
-    run, urls, took = f"exec {sys.executable} -m tools.bench.floor_start", " ".join(cluster.lab.etcd_urls), []
+def start(cluster: Cluster, node: Node) -> Figure:
+    """The start of keeper and daemon beside :mod:`tools.bench.floor_start`. They take turns, as the load varies."""
+    run, urls = f"exec {sys.executable} -m tools.bench.floor_start", " ".join(cluster.lab.etcd_urls)
     keeper, daemon = (
         ["-c", f"exec >>/run/floor.log 2>&1; renice -n {nice} $$; cd {CHECKOUT}; {run} {name} {urls}"]
         for name, nice in (("keeper", -10), ("daemon", 0))
     )
-    figures.all_down(node)
+    ours, floor = [], []
     for _ in range(figures.STARTS):
-        took.append(figures.both_started_ns(node, keeper, daemon))
+        figures.all_down(node)
+        floor.append(figures.both_started_ns(node, keeper, daemon))
         node.run(_FLOOR_DOWN, check=True)
-    cluster.start(node)
-    cluster.ready(node)
-    return replace(ours, counterpart=NAME, beside=median(took) / 1e9, source="the same starts with both pairs")
+        ours.append(figures.both_started_ns(node))
+        cluster.ready(node)
+    source = f"median of {figures.STARTS} on each side, in turns"
+    return Figure(figures.START, median(ours) / 1e9, "s", NAME, median(floor) / 1e9, source)
 
 
 def beside(cluster: Cluster, ours: Mapping[str, Figure]) -> list[Figure]:

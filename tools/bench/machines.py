@@ -92,7 +92,7 @@ class Run:
 
     def _start(self, cluster: Cluster, node: Node) -> list[Figure]:
         alone, together = figures.start_times(cluster, node), figures.start_together(cluster, node)
-        return [*alone, together, *([floor.start(cluster, node, together)] if self._with_floor else [])]
+        return [*alone, together, *([floor.start(cluster, node)] if self._with_floor else [])]
 
     def _volumes(self) -> list[Figure]:
         count, rounds = self._count or MANY, self._rounds
