@@ -15,6 +15,7 @@ from pathlib import Path
 
 from enforcer.cluster.session import SessionFacts
 from enforcer.linux import atomic_file
+from enforcer.linux.small_file import content
 from enforcer.model.errors import BadConfiguration
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
@@ -77,7 +78,7 @@ def read_tiers(run_dir: Path) -> Tiers | None:
     if read_session(run_dir)[0] is None:
         return None
     try:
-        body = json.loads((run_dir / "session.json").read_text())["tiers"]
+        body = json.loads(content(f"{run_dir}/session.json").decode())["tiers"]
         return Tiers(float(body["cut_s"]), float(body["watchdog_s"]), bool(body["pauses"]))
     except (OSError, ValueError, KeyError, TypeError):
         return Tiers()  # of a keeper that knows no such thing: it leaves time for nothing
@@ -86,8 +87,7 @@ def read_tiers(run_dir: Path) -> Tiers | None:
 def read_session(run_dir: Path) -> tuple[SessionFacts | None, str]:
     """The session, or None and why there is none. Never raises."""
     try:
-        with open(f"{run_dir}/session.json", "rb", buffering=0) as file:  # a Path takes as long again, each request
-            body = json.loads(file.read())
+        body = json.loads(content(f"{run_dir}/session.json").decode())
         if "lease_id" not in body:
             return None, str(body.get("trouble", ""))
         return SessionFacts(int(body["lease_id"]), int(body["create_revision"]), int(body["ttl_s"])), ""

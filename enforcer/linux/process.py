@@ -6,6 +6,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
+from enforcer.linux.small_file import content
+
 PROC = "/proc"
 
 
@@ -59,5 +61,4 @@ def _after(start: bytes, data: bytes) -> bytes:
 
 
 def _read(pid: int, name: str, proc: Path | str) -> bytes:
-    with open(f"{proc}/{pid}/{name}", "rb", buffering=0) as file:  # a Path takes as long again, and callers wait
-        return file.read()
+    return content(f"{proc}/{pid}/{name}")

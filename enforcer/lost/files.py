@@ -22,6 +22,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from enforcer.linux import atomic_file
+from enforcer.linux.small_file import content
 from enforcer.model.clock import boot_ns
 
 log = logging.getLogger(__name__)
@@ -147,8 +148,7 @@ def write_beat(run_dir: Path, beat: Beat) -> None:
 def read_beat(run_dir: Path) -> Beat | None:
     """The revoker's last word; None if there is none, or none that can be read."""
     try:
-        with open(f"{run_dir}/{REVOKER}", "rb", buffering=0) as file:  # a Path takes as long again, each second
-            body = json.loads(file.read())
+        body = json.loads(content(f"{run_dir}/{REVOKER}"))
         cut, at, failed = tuple(map(str, body["cut"])), int(body["cut_ns"]), str(body["failed"])
         unable, ends_groups = str(body.get("unable", "")), body.get("ends_groups") is True
         return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups)

@@ -22,7 +22,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 ASK_THEIR_SERVER = ("9p", "cifs", "coda", "gfs2", "lustre", "ocfs2", "orangefs", "smb")
 
 
-def cached_stat(file: Path | int) -> os.stat_result:
+def cached_stat(file: Path | str | int) -> os.stat_result:
     """Type, inode and device numbers of a path or of an open file, as the kernel knows them. Raises OSError.
 
     No server is asked, but for ``ASK_THEIR_SERVER``. A path that leads *through* the filesystem of a dead server is a

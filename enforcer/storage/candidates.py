@@ -17,7 +17,7 @@ from pathlib import Path
 
 from enforcer.storage import names, vpd
 from enforcer.storage.constants import shipped_with
-from enforcer.storage.sysfs import read_bytes, read_text
+from enforcer.storage.sysfs import exists, read_bytes, read_text
 
 LOCAL = "local"
 
@@ -60,31 +60,31 @@ def read(disk: Path, attached_by: str) -> Report:
     """Ask the disk with this sysfs directory. Raises Unreadable and VpdError."""
     if disk.name.startswith("nvme"):
         return _nvme(disk)
-    device = disk / "device"
-    if (device / "vpd_pg83").exists() or ((device / "vendor").exists() and (device / "model").exists()):
+    device = f"{disk}/device"
+    if exists(f"{device}/vpd_pg83") or (exists(f"{device}/vendor") and exists(f"{device}/model")):
         return _scsi(disk, attached_by)
-    if (fsid := read_text(device / "cluster_fsid")) is not None:  # drivers/block/rbd.c
-        parts = [read_text(device / each) or "" for each in ("pool_id", "image_id", "current_snap")]
+    if (fsid := read_text(f"{device}/cluster_fsid")) is not None:  # drivers/block/rbd.c
+        parts = [read_text(f"{device}/{each}") or "" for each in ("pool_id", "image_id", "current_snap")]
         name = names.lun_name("rbd", fsid, *parts)
         return Report((Candidate(name, "the image in its Ceph cluster", name),), wire="rbd")
-    if uid := names.usable_serial(read_text(device / "uid")):  # drivers/s390/block/dasd_devmap.c
+    if uid := names.usable_serial(read_text(f"{device}/uid")):  # drivers/s390/block/dasd_devmap.c
         return Report((Candidate(names.lun_name("dasd", uid), "the UID of the volume", uid),), uid)
-    if serial := names.usable_serial(read_text(disk / "serial")):  # drivers/block/virtio_blk.c
+    if serial := names.usable_serial(read_text(f"{disk}/serial")):  # drivers/block/virtio_blk.c
         return Report((Candidate(names.lun_name("virtio", serial), _FROM_HYPERVISOR, serial),), serial)
-    if serial := names.usable_serial(read_text(device / "serial")):  # e.g. drivers/mmc/core/mmc.c
-        model = read_text(device / "model") or read_text(device / "name") or ""
+    if serial := names.usable_serial(read_text(f"{device}/serial")):  # e.g. drivers/mmc/core/mmc.c
+        model = read_text(f"{device}/model") or read_text(f"{device}/name") or ""
         return Report((Candidate(names.lun_name("disk", model, serial), "model and serial number", serial),), serial)
     return Report()
 
 
 def _scsi(disk: Path, attached_by: str) -> Report:
-    device = disk / "device"
-    return of_pages(disk, attached_by, read_bytes(device / "vpd_pg80"), read_bytes(device / "vpd_pg83"))
+    device = f"{disk}/device"
+    return of_pages(disk, attached_by, read_bytes(f"{device}/vpd_pg80"), read_bytes(f"{device}/vpd_pg83"))
 
 
 def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes | None) -> Report:
     """Name a SCSI disk that has these pages of vital product data. Raises Unreadable and VpdError."""
-    device = disk / "device"
+    device = f"{disk}/device"
     try:
         serial = names.usable_serial(vpd.parse_page80(page80)) if page80 else ""
     except vpd.VpdError:
@@ -92,14 +92,14 @@ def of_pages(disk: Path, attached_by: str, page80: bytes | None, page83: bytes |
     designators: tuple[vpd.Designator, ...] = ()
     if page83:
         designators = vpd.parse_page83(page83)
-    elif (wwid := read_text(device / "wwid")) and (one := vpd.parse_wwid(wwid)):
+    elif (wwid := read_text(f"{device}/wwid")) and (one := vpd.parse_wwid(wwid)):
         designators = (one,)
     found = list(dict.fromkeys(Candidate(each.lun_name, "page 83h", each.value) for each in designators))
-    vendor, model = (read_text(device / each) or "" for each in ("vendor", "model"))
+    vendor, model = (read_text(f"{device}/{each}") or "" for each in ("vendor", "model"))
     weak = all(each.shipped_with for each in found)
     before = found[0].name if found else ""
     if weak and (page83 or found or attached_by == LOCAL):
-        serial = serial or names.usable_serial(read_text(device / "serial"))
+        serial = serial or names.usable_serial(read_text(f"{device}/serial"))
         if serial:
             name = names.lun_name("scsi", vendor, model, serial)
             before = before or name
@@ -138,23 +138,23 @@ def _nvme(disk: Path) -> Report:
     The order is NGUID, EUI-64, UUID, then vendor, serial, model and namespace number. The number alone says nothing:
     where the serial number is a constant, each machine counts the disks that it was given.
     """
-    serial = names.usable_serial(read_text(disk / "device/serial"))
+    serial = names.usable_serial(read_text(f"{disk}/device/serial"))
     found: list[Candidate] = []
     for attribute in ("nguid", "eui", "eui64"):
         text = re.sub(r"[\s-]", "", read_text(disk / attribute) or "").lower()
         if _is_eui(text):
             found.append(Candidate(f"eui-{text}", "NGUID" if len(text) == 32 else "EUI-64", text))
-    if uuid := names.usable_serial(read_text(disk / "uuid")):
+    if uuid := names.usable_serial(read_text(f"{disk}/uuid")):
         found.append(_uuid(uuid))
-    kind, _, value = (read_text(disk / "wwid") or "").partition(".")
+    kind, _, value = (read_text(f"{disk}/wwid") or "").partition(".")
     if kind == "eui" and _is_eui(value.lower()):
         found.append(Candidate(f"eui-{value.lower()}", "wwid", value))
     elif kind == "uuid" and names.usable_serial(value):
         found.append(_uuid(value))
     elif kind == "nvme" and value:
         found.append(Candidate(names.lun_name("nvme", value), "serial number and namespace", _serial_in(value)))
-    if all(each.shipped_with for each in found) and serial and (nsid := read_text(disk / "nsid")):
-        name = names.lun_name("nvme", read_text(disk / "device/model") or "", serial, nsid)
+    if all(each.shipped_with for each in found) and serial and (nsid := read_text(f"{disk}/nsid")):
+        name = names.lun_name("nvme", read_text(f"{disk}/device/model") or "", serial, nsid)
         found.append(Candidate(name, "serial number and namespace", serial))
     unique = {each.name: each for each in reversed(found)}
     return Report(tuple(unique[name] for name in dict.fromkeys(each.name for each in found)), serial)

@@ -28,7 +28,7 @@ from typing import Any, NamedTuple, TypeVar
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage.nodes import devname, number_of
-from enforcer.storage.sysfs import Unreadable
+from enforcer.storage.sysfs import Unreadable, link_of
 from enforcer.storage.usage import Usage, scan
 
 T = TypeVar("T")
@@ -110,11 +110,12 @@ class DiskAccess:
         ``root``: where /dev, /proc and /sys are.
         """
         self.root, self._scratch = root, scratch
+        self._nodes: dict[DevNum, str] = {}
         self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
 
     def exists(self, dev: DevNum) -> bool:
         """True if the kernel has such a device now."""
-        return (self.root / "sys/dev/block" / str(dev)).exists()
+        return os.access(link_of(self.root, dev), os.F_OK)
 
     def uses(self) -> dict[DevNum, Usage]:
         """What is in use on this node, as ``usage.scan`` finds it. Not for the event loop: see ``PROCESSES``."""
@@ -145,7 +146,7 @@ class DiskAccess:
         """The character device with this number, which /dev should have under this name. Raises OSError."""
         fd = -1
         with contextlib.suppress(OSError):
-            fd = os.open(self.root / "dev" / name, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            fd = os.open(f"{self.root}/dev/{name}", os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         if fd < 0 or not _is_control_node(fd, number):
             if fd >= 0:
                 os.close(fd)
@@ -230,15 +231,21 @@ class DiskAccess:
     # -- nodes -------------------------------------------------------------------------------------------------------
 
     def _open(self, dev: DevNum, flags: int) -> int:
-        path: str | None = None
-        with contextlib.suppress(Unreadable):
-            path = devname(self.root, dev)
-        if path is not None:
+        for path in self._names(dev):
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                if number_of(cached_stat(Path(path))) == dev:
+                if number_of(cached_stat(path)) == dev:
                     return _open_checked(path, flags, dev)
         with self._node(f"blk-{dev.major}-{dev.minor}", stat.S_IFBLK, os.makedev(*dev)) as node:
             return _open_checked(str(node), flags, dev)
+
+    def _names(self, dev: DevNum) -> Iterator[str]:
+        """The node that the kernel named before, and then the one that it names now."""
+        if dev in self._nodes:
+            yield self._nodes[dev]
+        with contextlib.suppress(Unreadable):
+            if path := devname(self.root, dev):
+                self._nodes[dev] = path
+                yield path
 
     @contextlib.contextmanager
     def _node(self, name: str, kind: int, number: int) -> Iterator[Path]:

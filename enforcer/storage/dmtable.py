@@ -19,7 +19,7 @@ from urllib.parse import unquote_to_bytes
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import DevNum
-from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.sysfs import escape
 
 #: The ioctl: _IOWR(0xfd, 9, struct dm_ioctl). Only the low 16 bits are looked at by the kernel.
@@ -82,7 +82,7 @@ def read_table(pid: int, address: int, *, proc: Path = Path("/proc")) -> DmTable
     Needs PTRACE_MODE_ATTACH on the task (CAP_SYS_PTRACE).
     """
     try:
-        fd = os.open(proc / str(pid) / "mem", os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(f"{proc}/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
         try:
             header = _read(fd, _HEADER.size, address)
             size = struct.unpack_from("=I", header, 12)[0]
@@ -176,25 +176,32 @@ def linear(disks: DiskAccess, dev: DevNum) -> tuple[int, int] | None:
 
 def targets_of(disks: DiskAccess, dev: DevNum, *, loaded: bool = False) -> tuple[DmTarget, ...]:
     """The live table of a map, or the ``loaded`` one that is not live yet. Raises OSError without such a map."""
-    return _targets(disks, dev, _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0))
+    with disks.device_mapper() as mapper:
+        return _targets(mapper, dev, _STATUS_TABLE | (_QUERY_INACTIVE if loaded else 0))
+
+
+def all_targets(disks: DiskAccess, dev: DevNum) -> tuple[DmTarget, ...]:
+    """The loaded table of a map, and then its live one. Raises OSError without such a map."""
+    with disks.device_mapper() as mapper:
+        return _targets(mapper, dev, _STATUS_TABLE | _QUERY_INACTIVE) + _targets(mapper, dev, _STATUS_TABLE)
 
 
 def status_of(disks: DiskAccess, dev: DevNum) -> tuple[DmTarget, ...]:
     """The live targets of a map, each with its status as parameters. Raises OSError without such a map."""
-    return _targets(disks, dev, 0)
-
-
-def _targets(disks: DiskAccess, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
-    number, size = _number(dev), 4096
     with disks.device_mapper() as mapper:
-        while True:
-            header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, flags, 0, 0, number, b"", b"")
-            answer = bytearray(header.ljust(size, b"\0"))
-            mapper.ioctl(DM_TABLE_STATUS, answer)
-            fields = _HEADER.unpack_from(answer)
-            if not fields[7] & _BUFFER_FULL:
-                break
-            size *= 8
+        return _targets(mapper, dev, 0)
+
+
+def _targets(mapper: OpenDisk, dev: DevNum, flags: int) -> tuple[DmTarget, ...]:
+    number, size = _number(dev), 4096
+    while True:
+        header = _HEADER.pack(4, 0, 0, size, _DM_IOCTL_BYTES, 0, 0, flags, 0, 0, number, b"", b"")
+        answer = bytearray(header.ljust(size, b"\0"))
+        mapper.ioctl(DM_TABLE_STATUS, answer)
+        fields = _HEADER.unpack_from(answer)
+        if not fields[7] & _BUFFER_FULL:
+            break
+        size *= 8
     targets, at = list[DmTarget](), _DM_IOCTL_BYTES
     for _ in range(fields[5]):
         start, length, _status, following, kind = _SPEC.unpack_from(answer, at)
@@ -227,6 +234,8 @@ def place(targets: tuple[DmTarget, ...]) -> tuple[int, int] | None:
 
 def split_args(params: bytes) -> list[bytes]:
     """Words of a parameter string as dm_split_args() in drivers/md/dm-table.c has them: backslash quotes."""
+    if b"\\" not in params and params.isascii():
+        return params.split()
     words: list[bytes] = []
     word: bytearray | None = None
     quoted = False

@@ -15,7 +15,6 @@ administrator can give it a name.
 
 from __future__ import annotations
 
-import os
 import re
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -24,12 +23,13 @@ from typing import Protocol
 from enforcer.model.resource import GIVE_A_NAME, DevNum
 from enforcer.storage import candidates, names, vpd
 from enforcer.storage.candidates import Report
-from enforcer.storage.sysfs import Unreadable, children, read_text
+from enforcer.storage.sysfs import Unreadable, children, read_text, real_path
 
 LOCAL = candidates.LOCAL
 REMEDY = GIVE_A_NAME
 #: Vendors of disks whose SAS wire is emulated, and that show no page 83h unless somebody asks for it.
 _EMULATED = ("VBOX", "VMware", "QEMU")
+_WIRE = re.compile(r"/(?:(?P<iscsi>session\d+/)|(?P<fc>rport-)|(?P<sas>end_device-))")
 
 
 class GivenNames(Protocol):
@@ -76,7 +76,7 @@ def identify(disk: Path, node: str) -> Hardware:
         found = _choose(disk, report, attached_by)
         if found is not None:
             return found
-        if attached_by == "sas" and read_text(disk / "device/vendor") in _EMULATED:
+        if attached_by == "sas" and read_text(f"{disk}/device/vendor") in _EMULATED:
             attached_by = LOCAL
     except (Unreadable, vpd.VpdError) as error:
         return Hardware("", attached_by=attached_by, problem=f"identity of {disk.name} is unreadable: {error}")
@@ -168,18 +168,13 @@ def transport(disk: Path) -> str:
     The names of the directories are those of the transport classes: ``session1`` (scsi_transport_iscsi.c),
     ``rport-3:0-1`` (scsi_transport_fc.c), ``end_device-0:0`` (scsi_transport_sas.c).
     """
-    for part in Path(os.path.realpath(disk)).parts:
-        if re.fullmatch(r"session\d+", part):
-            return "iscsi"
-        if part.startswith("rport-"):
-            return "fc"
-        if part.startswith("end_device-"):
-            return "sas"
-    controller = disk / "device"
+    if wire := _WIRE.search(f"{real_path(disk)}/"):
+        return str(wire.lastgroup)
     if not disk.name.startswith("nvme"):
         return LOCAL
+    controller = disk / "device"
     # Without native multipath "device" is the controller; with it, the subsystem, which links its
     # controllers.
-    wires = {read_text(controller / "transport")}
+    wires = {read_text(f"{controller}/transport")}
     wires |= {read_text(controller / name / "transport") for name in children(controller) if name.startswith("nvme")}
     return "nvme-fabrics" if wires & {"tcp", "rdma", "fc", "loop"} else LOCAL

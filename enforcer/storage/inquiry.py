@@ -47,7 +47,7 @@ class DiskPath:
     def exists(self) -> bool:
         """Tell whether the kernel still has this very path."""
         try:
-            same = (sysfs.read_text(self.disk / "diskseq") or "") == self.sequence
+            same = (sysfs.read_text(f"{self.disk}/diskseq") or "") == self.sequence
         except sysfs.Unreadable:
             return True
         return same and (self.controller or self.disk).exists()
@@ -68,10 +68,10 @@ def paths_of(root: Path, dev: DevNum) -> list[DiskPath]:
             return []
         controllers: list[Path | None] = []
         if not disk.name.startswith("nvme"):
-            controllers += [None] if any((disk / f"device/vpd_pg{page}").exists() for page in (83, 80)) else []
+            controllers += [None] if any(sysfs.exists(f"{disk}/device/vpd_pg{page}") for page in (83, 80)) else []
         elif any((disk / attribute).exists() for attribute in ("uuid", "eui", "nguid")):
             controllers += [path.parent for path in paths.nvme_paths(disk)] or [(disk / "device").resolve()]
-        return [DiskPath(dev, disk, sysfs.read_text(disk / "diskseq") or "", each) for each in controllers]
+        return [DiskPath(dev, disk, sysfs.read_text(f"{disk}/diskseq") or "", each) for each in controllers]
     except sysfs.Unreadable:
         return []
 
@@ -106,7 +106,7 @@ def rescan_command(wrong: list[DiskPath]) -> str:
 
 
 def _scsi(disks: DiskAccess, path: DiskPath) -> tuple[candidates.Candidate, ...]:
-    known = [code for code in (0x80, 0x83) if (path.disk / f"device/vpd_pg{code:x}").exists()]
+    known = [code for code in (0x80, 0x83) if sysfs.exists(f"{path.disk}/device/vpd_pg{code:x}")]
     with disks.opened(path.dev) as disk:
         pages = {code: _page(disk, code, _SHORT_PAGE) for code in known}
     # Without its page 83h, ``of_pages`` would go by the kernel's old ``wwid``.
@@ -128,7 +128,7 @@ def _page(disk: OpenDisk, code: int, length: int) -> bytes | None:
 
 
 def _nvme(disks: DiskAccess, disk: Path, controller: Path) -> tuple[candidates.Candidate, ...]:
-    number, nsid = sysfs.read_dev(controller), sysfs.read_int(disk / "nsid")
+    number, nsid = sysfs.read_dev(controller), sysfs.read_int(f"{disk}/nsid")
     if number is None or nsid is None:
         raise OSError(errno.ENXIO, "it has gone")
     with disks.control_node(controller.name, number) as node:

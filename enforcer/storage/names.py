@@ -30,6 +30,8 @@ def sanitise(text: str) -> str:
     Runs of blanks become one underscore, as in udev's ``ID_SERIAL``.
     """
     text = "_".join(text.split())
+    if _ALPHABET.issuperset(text):
+        return text
     out = []
     for char in text:
         if char in _ALPHABET or char == "%":
@@ -94,6 +96,17 @@ def lvm_names(name: str) -> tuple[str, str, str] | None:
     if len(parts) < 2 or not parts[0] or not parts[1]:
         return None
     return parts[0], parts[1], "-".join(parts[2:])
+
+
+def of_map(name: str, uuid: str) -> list[str]:
+    """The names by which a rule can mean a device-mapper map."""
+    found = [f"dm:{name}", f"/dev/mapper/{name}"]
+    if lvm_uuid(uuid) and (lvm := lvm_names(name)):
+        vg, lv, hidden = lvm
+        found += [f"vg:{vg}", f"lv:{vg}/{lv}"]
+        if not hidden:
+            found.append(f"/dev/{vg}/{lv}")
+    return found
 
 
 def is_multipath(uuid: str) -> bool:

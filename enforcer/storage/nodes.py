@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 
 from enforcer.model.resource import DevNum
-from enforcer.storage.sysfs import device_dir, read_uevent
+from enforcer.storage.sysfs import link_of, read_uevent
 
 
 def number_of(info: os.stat_result) -> DevNum | None:
@@ -30,8 +30,7 @@ def below_root(root: Path, path: bytes) -> Path:
 
 def devname(root: Path, dev: DevNum) -> str | None:
     """Path of the devtmpfs node below ``root``, or None if the device has none. Raises Unreadable."""
-    directory = device_dir(root, dev)
-    name = read_uevent(directory).get("DEVNAME") if directory is not None else None
+    name = read_uevent(link_of(root, dev)).get("DEVNAME")
     if not name or ".." in name.split("/"):
         return None
-    return str(root / "dev" / name.removeprefix("/dev/").lstrip("/"))
+    return f"{str(root).rstrip('/')}/dev/{name.removeprefix('/dev/').lstrip('/')}"

@@ -58,11 +58,13 @@ def no_path(disks: DiskAccess, dev: DevNum, depth: int = 0) -> NoPath | None:
         directory = sysfs.device_dir(disks.root, dev)
         if directory is None or depth == _MOST_LAYERS:
             return None
-        if names.is_multipath(sysfs.read_text(directory / "dm/uuid") or ""):
+        uuid = sysfs.read_text(f"{directory}/dm/uuid")
+        if names.is_multipath(uuid or ""):
             return _of_map(disks, dev, directory)
-        if (directory / "device").exists():
+        if uuid is None and sysfs.exists(f"{directory}/device"):
             return _of_disk(directory)
-        lower = [no_path(disks, each, depth + 1) for each in stack.read_layer(disks.root, dev).below]
+        below = stack.read_layer(disks.root, dev).below if uuid is None else stack.slaves(directory).values()
+        lower = [no_path(disks, each, depth + 1) for each in below if each is not None]
         if any(lower) and (all(lower) or _needs_all(disks, dev)):
             return next(filter(None, lower))
     return None
@@ -70,7 +72,7 @@ def no_path(disks: DiskAccess, dev: DevNum, depth: int = 0) -> NoPath | None:
 
 def runs(device: Path) -> bool:
     """Tell whether the SCSI device or NVMe controller with this directory takes commands. Raises Unreadable."""
-    return sysfs.read_text(device / "state") not in _HOLDS | _FAILS
+    return sysfs.read_text(f"{device}/state") not in _HOLDS | _FAILS
 
 
 def nvme_paths(disk: Path) -> list[Path]:
@@ -78,7 +80,7 @@ def nvme_paths(disk: Path) -> list[Path]:
     head = re.fullmatch(r"(nvme\d+)(n\d+)", disk.name)  # nvme_alloc_ns in drivers/nvme/host/core.c makes the names
     if head is None:
         return []
-    controllers = (name for name in sysfs.children(disk / "device") if re.fullmatch(r"nvme\d+", name))
+    controllers = (name for name in sysfs.children(f"{disk}/device") if re.fullmatch(r"nvme\d+", name))
     found = (disk / "device" / name / f"{head[1]}c{name.removeprefix('nvme')}{head[2]}" for name in controllers)
     return [path for path in found if path.exists()]
 
@@ -86,9 +88,9 @@ def nvme_paths(disk: Path) -> list[Path]:
 def _of_disk(disk: Path) -> NoPath | None:
     """A disk that is offline refuses the open by itself."""
     if paths := nvme_paths(disk):
-        live = any(runs(path.parent) and sysfs.read_text(path / "ana_state") not in _NO_ACCESS for path in paths)
+        live = any(runs(path.parent) and sysfs.read_text(f"{path}/ana_state") not in _NO_ACCESS for path in paths)
     else:
-        live = sysfs.read_text(disk / "device/state") not in _HOLDS
+        live = sysfs.read_text(f"{disk}/device/state") not in _HOLDS
     return None if live else NoPath(disk.name, queues=True)
 
 
@@ -96,11 +98,11 @@ def _of_map(disks: DiskAccess, dev: DevNum, directory: Path) -> NoPath | None:
     """The map learns that a path is down only when I/O fails, or when multipathd tells it."""
     status = b"".join(target.params for target in dmtable.status_of(disks, dev))
     active = (sysfs.device_dir(disks.root, DevNum(*map(int, path))) for path in _ACTIVE.findall(status))
-    states = {sysfs.read_text(path / "device/state") for path in active if path is not None}
+    states = {sysfs.read_text(f"{path}/device/state") for path in active if path is not None}
     if states - _HOLDS - _FAILS:
         return None
     queues = any(b"queue_if_no_path" in target.params for target in dmtable.targets_of(disks, dev))
-    return NoPath(sysfs.read_text(directory / "dm/name") or directory.name, queues=queues or bool(states & _HOLDS))
+    return NoPath(sysfs.read_text(f"{directory}/dm/name") or directory.name, queues=queues or bool(states & _HOLDS))
 
 
 def _needs_all(disks: DiskAccess, dev: DevNum) -> bool:

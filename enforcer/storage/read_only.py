@@ -11,6 +11,7 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 
+from enforcer.linux.small_file import content
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 
@@ -23,7 +24,7 @@ BLKROSET = 0x125D  # include/uapi/linux/fs.h
 def is_read_only(root: Path, dev: DevNum) -> bool:
     """True if the device or its whole disk is read-only. False if that cannot be read."""
     with suppress(OSError):
-        return (root / "sys/dev/block" / str(dev) / "ro").read_text().strip() == "1"
+        return content(f"{root}/sys/dev/block/{dev}/ro").strip() == b"1"
     return False
 
 

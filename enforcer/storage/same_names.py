@@ -78,7 +78,7 @@ class SameNames:
         return ""
 
     def _find_all(self) -> None:
-        there = {name for name in sysfs.children(self._root / "sys/block") if not _NO_DISKS.fullmatch(name)}
+        there = {name for name in sysfs.children(f"{self._root}/sys/block") if not _NO_DISKS.fullmatch(name)}
         for name in self._disks.keys() - there:
             self._forget(name)
         for name in there - self._disks.keys():
@@ -102,9 +102,9 @@ class SameNames:
         return found if found is not None and found.said.lun == lun else None
 
     def _note(self, directory: Path, said: Hardware) -> _Disk:
-        size = sysfs.read_int(directory / "size") or 0
+        size = sysfs.read_int(f"{directory}/size") or 0
         serial = "" if shipped_with(said.serial) else said.serial
-        disk = _Disk(directory, sysfs.read_text(directory / "diskseq") or "", size, said, serial)
+        disk = _Disk(directory, sysfs.read_text(f"{directory}/diskseq") or "", size, said, serial)
         if self._disks.get(disk.name) != disk:
             self._forget(disk.name)
             self._disks[disk.name] = disk

@@ -55,7 +55,7 @@ def resolve(
     if not source or len(source) >= _PATH_MAX or b"\0" in source:
         return None
     try:
-        fd = _open(proc / str(tid), source, may_wait and may_block)
+        fd = _open(f"{proc}/{tid}", source, may_wait and may_block)
     except BlockingIOError:
         if not may_wait:
             raise
@@ -72,7 +72,7 @@ def resolve(
 
 def content(tid: int, source: bytes, most: int, *, proc: Path = Path("/proc")) -> bytes:
     """The first ``most`` bytes of the regular file that ``source`` names for task ``tid``. Raises OSError."""
-    fd = _open(proc / str(tid), source, True)
+    fd = _open(f"{proc}/{tid}", source, True)
     try:
         if not stat.S_ISREG(cached_stat(fd).st_mode):
             raise OSError(errno.EINVAL, "not a regular file", source)
@@ -109,9 +109,10 @@ def openat2(dirfd: int, path: bytes, flags: int, resolve: int) -> int:
     return fd
 
 
-def _open(task: Path, source: bytes, may_wait: bool) -> int:
+def _open(place: str, source: bytes, may_wait: bool) -> int:
     if source.startswith(b"/"):
-        return _lookup(task / "root", source, RESOLVE_IN_ROOT, may_wait)
+        return _lookup(f"{place}/root", source, RESOLVE_IN_ROOT, may_wait)
+    task = Path(place)
     try:
         return _lookup(task / "cwd", source, RESOLVE_BENEATH, may_wait)
     except OSError as error:
@@ -137,7 +138,7 @@ def _path_of_cwd(task: Path, may_wait: bool) -> bytes:
     return path
 
 
-def _lookup(directory: Path, path: bytes, resolve: int, may_wait: bool) -> int:
+def _lookup(directory: Path | str, path: bytes, resolve: int, may_wait: bool) -> int:
     dirfd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:

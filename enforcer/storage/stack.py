@@ -28,6 +28,7 @@ from enforcer.storage.sysfs import (
     children,
     device_dir,
     escape,
+    exists,
     linked_devices,
     read_bytes,
     read_dev,
@@ -81,20 +82,20 @@ def read_layer(root: Path, dev: DevNum) -> Layer:
     directory = device_dir(root, dev)
     if directory is None:
         raise Unreadable(f"there is no block device {dev}")
-    number = read_int(directory / "partition")
+    number = read_int(f"{directory}/partition")
     if number is not None:
         whole = read_dev(directory.parent)
         if whole is None:
             raise Unreadable(f"the disk of {directory.name} went away")
         return Layer(dev, directory.name, directory, Kind.PARTITION, (whole,), number)
-    if (directory / "dm").exists():
+    if exists(f"{directory}/dm"):
         return _dm_layer(dev, directory)
     below = tuple(lower for _, lower in linked_devices(directory / "slaves"))
     if re.fullmatch(r"drbd\d+", directory.name):
         return Layer(dev, directory.name, directory, Kind.REPLICA, below)
     if below:
         return Layer(dev, directory.name, directory, Kind.USE, below)
-    if (directory / "device").exists():
+    if exists(f"{directory}/device"):
         return Layer(dev, directory.name, directory, Kind.DISK)
     return _virtual_layer(root, dev, directory)
 
@@ -112,8 +113,8 @@ def made_by_open(root: Path, dev: DevNum) -> Layer | None:
 
 def is_multipath_path(layer: Layer) -> bool:
     """True if a multipath map holds this device. Raises Unreadable."""
-    for name in children(layer.directory / "holders"):
-        uuid = read_text(layer.directory / "holders" / name / "dm/uuid") or ""
+    for name in children(f"{layer.directory}/holders"):
+        uuid = read_text(f"{layer.directory}/holders/{name}/dm/uuid") or ""
         if names.is_multipath(uuid) or names.lvm_uuid(uuid):  # a disk of a group may have hundreds of holders
             return names.is_multipath(uuid)
     return False
@@ -127,10 +128,10 @@ def multipath_maps(directory: Path) -> set[str]:
 
 def holders(directory: Path) -> Iterator[tuple[str, str]]:
     """Name and uuid of each map that holds a device; both are empty for another holder. Raises Unreadable."""
-    for each in children(directory / "holders"):
-        holder = directory / "holders" / each
+    for each in children(f"{directory}/holders"):
+        holder = f"{directory}/holders/{each}"
         try:
-            name, uuid = read_text(holder / "dm/name"), read_text(holder / "dm/uuid")
+            name, uuid = read_text(f"{holder}/dm/name"), read_text(f"{holder}/dm/uuid")
         except Unreadable:
             continue  # EINVAL: the map is being removed (dm_attr_show, drivers/md/dm-sysfs.c)
         if uuid is not None or not each.startswith("dm-"):
@@ -143,12 +144,19 @@ def carries_paths(uuid: str) -> bool:
     return names.is_multipath(part[1] if part else uuid)
 
 
+def slaves(directory: Path) -> dict[str, DevNum | None]:
+    """The devices below a map, by name. It keeps the link of one that is gone (None), until it gets another table.
+
+    Raises Unreadable.
+    """
+    return {name: read_dev(f"{directory}/slaves/{name}") for name in children(f"{directory}/slaves")}
+
+
 def _dm_layer(dev: DevNum, directory: Path) -> Layer:
-    """A map keeps the link of a device that is gone, until it gets another table."""
-    linked = {name: read_dev(directory / "slaves" / name) for name in children(directory / "slaves")}
+    linked = slaves(directory)
     below = tuple(lower for lower in linked.values() if lower is not None)
-    dm_name = read_text(directory / "dm/name") or ""
-    uuid = read_text(directory / "dm/uuid") or ""
+    dm_name = read_text(f"{directory}/dm/name") or ""
+    uuid = read_text(f"{directory}/dm/uuid") or ""
     kind, number = Kind.USE, 0
     if not below and names.is_multipath(uuid):
         kind = Kind.UNKNOWN  # all of its paths are gone, and what waits in it is for the LUN that they led to
@@ -179,9 +187,9 @@ def _virtual_layer(root: Path, dev: DevNum, directory: Path) -> Layer:
             raise Unreadable(f"the filesystem below {name} does not answer") from None
         return layer(Kind.USE, backing) if backing else layer(Kind.EMPTY)
     if re.fullmatch(r"zram\d+", name):
-        if not read_int(directory / "size"):
+        if not read_int(f"{directory}/size"):
             return layer(Kind.EMPTY)  # who gives it a backing device now may wait for our answer, and locks that file
-        path = _path(read_bytes(directory / "backing_dev"))  # drivers/block/zram: "none" or a path
+        path = _path(read_bytes(f"{directory}/backing_dev"))  # drivers/block/zram: "none" or a path
         if path in (b"", b"none"):
             return layer(Kind.EMPTY)
         lower = _block_node(root, path)
@@ -206,7 +214,7 @@ def loop_backing(root: Path, dev: DevNum, directory: Path) -> DevNum | None:
     ``loop/backing_file`` is a path in whatever mount namespace and may name another file here. Raises
     Unreadable if neither tells.
     """
-    path = _path(read_bytes(directory / "loop/backing_file"))
+    path = _path(read_bytes(f"{directory}/loop/backing_file"))
     if not path:
         return None
     try:

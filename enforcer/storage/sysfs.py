@@ -6,13 +6,17 @@ newline in the middle of a serial number that a device reported about itself. Th
 identity is *missing* (the device has none; ``None``) against *unreadable* (it may have one that we failed to
 learn; ``Unreadable``): falling from the second to a weaker name would give one LUN two names on two nodes,
 and that is a double mount. So only the errors which mean "not there" are taken for missing.
+
+The readers take a path as text too. Joining a ``Path`` takes longer than reading the attribute, and callers wait.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import re
 from collections.abc import Mapping
+from functools import lru_cache
 from pathlib import Path
 
 from enforcer.model.errors import EnforcerError
@@ -24,13 +28,15 @@ LIMIT = 1 << 16
 _MISSING = frozenset(
     {errno.ENOENT, errno.ENOTDIR, errno.ENODEV, errno.ENXIO, errno.ELOOP, errno.EOPNOTSUPP, errno.ENODATA}
 )
+_as_path = lru_cache(maxsize=1024)(Path)
+_UNPRINTABLE = re.compile(rb"[^ -$&-~]")  # and the percent sign
 
 
 class Unreadable(EnforcerError):
     """An attribute is there and could not be learnt; what hangs on it stays unresolved."""
 
 
-def read_bytes(path: Path, limit: int = LIMIT) -> bytes | None:
+def read_bytes(path: Path | str, limit: int = LIMIT) -> bytes | None:
     """The whole attribute, or None if it does not exist.
 
     Raises Unreadable on any other error and if it is longer than ``limit`` bytes.
@@ -54,7 +60,22 @@ def read_bytes(path: Path, limit: int = LIMIT) -> bytes | None:
 
 def escape(data: bytes) -> str:
     """Printable ASCII of any bytes: others, and the percent sign itself, become ``%XX``. Spaces stay."""
-    return "".join(chr(byte) if 0x20 <= byte < 0x7F and byte != 0x25 else f"%{byte:02X}" for byte in data)
+    return _UNPRINTABLE.sub(_percent, data).decode()
+
+
+def _percent(found: re.Match[bytes]) -> bytes:
+    return b"%%%02X" % found[0][0]
+
+
+def exists(path: Path | str) -> bool:
+    """Tell whether an attribute or a directory is there. Raises Unreadable."""
+    try:
+        os.stat(path)  # noqa: PTH116, see above
+    except OSError as error:
+        if error.errno in _MISSING:
+            return False
+        raise Unreadable(f"cannot find {escape(os.fsencode(path))}: {os.strerror(error.errno or 0)}") from error
+    return True
 
 
 def clean(data: bytes) -> str:
@@ -62,13 +83,13 @@ def clean(data: bytes) -> str:
     return escape(data.strip(b" \t\r\n\v\f\0"))
 
 
-def read_text(path: Path) -> str | None:
+def read_text(path: Path | str) -> str | None:
     """The attribute as printable ASCII without padding, or None if it does not exist. Raises Unreadable."""
     data = read_bytes(path)
     return None if data is None else clean(data)
 
 
-def read_int(path: Path) -> int | None:
+def read_int(path: Path | str) -> int | None:
     """A decimal attribute, or None if it does not exist. Raises Unreadable if it is no number."""
     text = read_text(path)
     if text is None:
@@ -79,9 +100,9 @@ def read_int(path: Path) -> int | None:
         raise Unreadable(f"{escape(os.fsencode(path))} is no number: {text[:40]!r}") from error
 
 
-def read_dev(directory: Path) -> DevNum | None:
+def read_dev(directory: Path | str) -> DevNum | None:
     """The ``dev`` file of a device's directory, or None if the device is gone. Raises Unreadable."""
-    text = read_text(directory / "dev")
+    text = read_text(f"{directory}/dev")
     if text is None:
         return None
     try:
@@ -90,24 +111,24 @@ def read_dev(directory: Path) -> DevNum | None:
         raise Unreadable(f"{escape(os.fsencode(directory))}/dev is no device number: {text[:40]!r}") from error
 
 
-def read_uevent(directory: Path) -> Mapping[str, str]:
+def read_uevent(directory: Path | str) -> Mapping[str, str]:
     """The ``uevent`` file as KEY -> escaped value; empty if there is none. Raises Unreadable.
 
     Lines without "=" are skipped. A key that comes twice keeps its first value, so that no value with a
     newline in it can replace DEVNAME.
     """
     found: dict[str, str] = {}
-    for line in (read_bytes(directory / "uevent") or b"").split(b"\n"):
-        key, equals, value = line.partition(b"=")
+    for line in map(escape, (read_bytes(f"{directory}/uevent") or b"").split(b"\n")):
+        key, equals, value = line.partition("=")
         if equals:
-            found.setdefault(escape(key), escape(value))
+            found.setdefault(key, value)
     return found
 
 
-def children(directory: Path) -> tuple[str, ...]:
+def children(directory: Path | str) -> tuple[str, ...]:
     """Sorted names in a directory (``slaves``, ``holders``); empty if there is none. Raises Unreadable."""
     try:
-        return tuple(sorted(entry.name for entry in directory.iterdir()))
+        return tuple(sorted(os.listdir(directory)))  # noqa: PTH208, see above
     except OSError as error:
         if error.errno in _MISSING:
             return ()
@@ -116,7 +137,21 @@ def children(directory: Path) -> tuple[str, ...]:
 
 def device_dir(root: Path, dev: DevNum) -> Path | None:
     """The real directory of a device below ``root``/sys/devices, or None if the kernel has no such device."""
-    link = root / "sys/dev/block" / str(dev)
+    directory = _follow(link_of(root, dev))
+    return None if directory is None else _as_path(directory)
+
+
+def link_of(root: Path, dev: DevNum) -> str:
+    """The path of the link by which sysfs finds a device by its number."""
+    return f"{str(root).rstrip('/')}/sys/dev/block/{dev.major}:{dev.minor}"
+
+
+def real_path(path: Path | str) -> str:
+    """A path without links; as it is if it leads nowhere. Raises Unreadable."""
+    return _follow(path) or str(path)
+
+
+def _follow(link: Path | str) -> str | None:
     try:
         fd = os.open(link, os.O_PATH | os.O_CLOEXEC)  # realpath would make a system call for each part of the path
         try:
@@ -127,7 +162,7 @@ def device_dir(root: Path, dev: DevNum) -> Path | None:
         if error.errno in _MISSING:
             return None
         raise Unreadable(f"cannot follow {escape(os.fsencode(link))}: {os.strerror(error.errno or 0)}") from error
-    return None if target.endswith(" (deleted)") else Path(target)  # d_path, fs/d_path.c
+    return None if target.endswith(" (deleted)") else target  # d_path, fs/d_path.c
 
 
 def all_devices(root: Path) -> tuple[DevNum, ...]:
@@ -150,7 +185,7 @@ def linked_devices(directory: Path, *, some: bool = False) -> tuple[tuple[str, D
     found: list[tuple[str, DevNum]] = []
     gone = ""
     for name in children(directory):
-        dev = read_dev(directory / name)
+        dev = read_dev(f"{directory}/{name}")
         if dev is None:
             gone = name
         else:
@@ -166,8 +201,10 @@ def generation(root: Path, dev: DevNum) -> tuple[str, str] | None:
     The sysfs path, and the disk's sequence number (``diskseq``, block/genhd.c, since Linux 5.15), which is
     never used twice in a boot. Without ``diskseq`` the path alone must do. Raises Unreadable.
     """
-    directory = device_dir(root, dev)
+    directory = _follow(link_of(root, dev))
     if directory is None:
         return None
-    disk = directory.parent if (directory / "partition").exists() else directory
-    return str(directory), read_text(disk / "diskseq") or ""
+    number = read_text(f"{directory}/diskseq")
+    if number is None and exists(f"{directory}/partition"):
+        number = read_text(f"{directory}/../diskseq")
+    return directory, number or ""

@@ -47,15 +47,17 @@ class Uevent:
 
 def parse(data: bytes) -> Uevent | None:
     """Read one message, or None if it is not a well-formed event of a block device. Never raises."""
+    if b"\0SUBSYSTEM=block" not in data:
+        return None
     head, *rest = data.split(b"\0")
     action, at, devpath = head.partition(b"@")
     if not at or not action or not devpath.startswith(b"/"):
         return None
     env: dict[str, str] = {}
-    for item in rest:
-        key, equals, value = item.partition(b"=")
+    for item in map(escape, rest):
+        key, equals, value = item.partition("=")
         if equals:
-            env.setdefault(escape(key), escape(value))
+            env.setdefault(key, value)
     if env.get("SUBSYSTEM") != "block" or env.get("ACTION", escape(action)) != escape(action):
         return None
     try:

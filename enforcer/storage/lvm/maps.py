@@ -35,7 +35,7 @@ class VolumeMaps:
 
         The two are read in the order in which a table passes through them. Raises OSError if there is no such map.
         """
-        both = dmtable.targets_of(self.disks, dev, loaded=True) + dmtable.targets_of(self.disks, dev)
+        both = dmtable.all_targets(self.disks, dev)
         return tuple(
             target
             for target in both

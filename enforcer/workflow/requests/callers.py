@@ -17,7 +17,6 @@ from enforcer.model.files import cached_stat
 from enforcer.model.intent import Caller
 from enforcer.model.programs import PREPARING
 from enforcer.model.resource import UseKind
-from enforcer.storage.nodes import below_root
 from enforcer.workflow.preparing.commands import SCOPE
 
 _PROC = Path("/proc")
@@ -105,10 +104,9 @@ def runs(tid: int, program: str, *, proc: Path = _PROC, host: Path = Path("/")) 
     ``exe`` in /proc names a path in the caller's own mount namespace, where a container can put any file. So device and
     inode are compared, and those of the root directory too: below another one the libraries are a container's.
     """
-    task = proc / str(tid)
     try:
-        same_program = os.path.samestat(cached_stat(task / "exe"), cached_stat(below_root(host, os.fsencode(program))))
-        return same_program and os.path.samestat(cached_stat(task / "root"), cached_stat(host))
+        same_program = os.path.samestat(cached_stat(f"{host}/{program}"), cached_stat(f"{proc}/{tid}/exe"))
+        return same_program and os.path.samestat(cached_stat(f"{proc}/{tid}/root"), cached_stat(host))
     except OSError:
         return False
 

@@ -56,10 +56,10 @@ def furnish(root: Path, volumes: int, patch: pytest.MonkeyPatch) -> None:
     text = f'vg {{ id = "{GROUP}" seqno = 1 extent_size = 8 physical_volumes {{ pv0 {{ id = "{DISK}" pe_start = 0 }} }}'
     group = metadata.parse(f"{text} logical_volumes {{ {''.join(map(VOLUME.format, range(volumes)))} }} }}".encode())
 
-    def targets_of(_disks, dev, *, loaded=False):
-        return () if loaded else (DmTarget(0, 8, "linear", f"8:0 {8 * dev.minor}".encode()),)
+    def all_targets(_disks, dev):
+        return (DmTarget(0, 8, "linear", f"8:0 {8 * dev.minor}".encode()),)
 
-    patch.setattr(dmtable, "targets_of", targets_of)
+    patch.setattr(dmtable, "all_targets", all_targets)
     patch.setattr(groups, "_disk", lambda *_: groups._Disk(DISK, {}, (group,)))
     patch.setattr(system, "filesystem_of", lambda _: system.DevNum(0, 1))
 
