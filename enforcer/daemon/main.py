@@ -103,11 +103,13 @@ def _start(options: Namespace, starting: Starting) -> int:
         import asyncio
 
         from enforcer.daemon import lock
+        from enforcer.daemon.loop import Loop
         from enforcer.daemon.signals import serve
     with lock.held(Path(chosen.paths.run_dir)):
         starting.tell_keeper(Path(chosen.paths.run_dir))
         audit_only = options.audit_only or switch == "audit"
-        asyncio.run(serve(chosen, pinned=not options.no_pin, audit_only=audit_only, ready=starting.end))
+        with asyncio.Runner(loop_factory=Loop) as runner:
+            runner.run(serve(chosen, pinned=not options.no_pin, audit_only=audit_only, ready=starting.end))
     return Exit.OK
 
 
