@@ -53,6 +53,8 @@ MAX_DEPTH = 16
 
 _POOL_LAYERS = ("tpool", "vpool")
 
+Generation = tuple[str, str] | None
+
 
 @dataclass(frozen=True, slots=True)
 class _Found:
@@ -105,7 +107,7 @@ class Identities:
         ``volumes``, no extents are looked for. Without ``memory``, a multipath map that has no path has a problem.
         """
         self.root, self.volumes, self._memory = root, volumes, memory
-        self.node = node or sysfs.read_text(root / "proc/sys/kernel/hostname") or "unnamed"
+        self.node = node or sysfs.read_text(f"{root}/proc/sys/kernel/hostname") or "unnamed"
         self.system: Mapping[DevNum, str] = system or {}
         self._names, self._learns = DiskNames(root, self.node, given), given is not None
 
@@ -128,10 +130,19 @@ class Identities:
         """The device as it is now. Never raises: what cannot be resolved has ``problem`` set."""
         for _ in range(3):
             before = self.generation(dev)
-            device = self._describe(dev)
+            device = self._describe(dev, _Walk(self._name))
             if before == self.generation(dev):
                 return device
         return Device(dev, str(dev), (), (), problem=f"{dev} kept changing while it was looked at")
+
+    def together(self, devices: Iterable[DevNum]) -> list[tuple[Generation, Device]]:
+        """Describe these devices, and what is below several of them only once. Never raises.
+
+        Each comes with its generation before the look. If that is another one afterwards, the description is void.
+        """
+        walk = _Walk(self._name)
+        before = [(self.generation(dev), dev) for dev in devices]
+        return [(generation, self._describe(dev, walk)) for generation, dev in before]
 
     def all(self) -> tuple[Device, ...]:
         """Every block device, by number. Raises Unreadable if sysfs itself is not there to be listed."""
@@ -163,7 +174,7 @@ class Identities:
         """True for a multipath map, with paths or without. What cannot be told may be one."""
         try:
             directory = sysfs.device_dir(self.root, dev)
-            return directory is not None and names.is_multipath(sysfs.read_text(directory / "dm/uuid") or "")
+            return directory is not None and names.is_multipath(sysfs.read_text(f"{directory}/dm/uuid") or "")
         except sysfs.Unreadable:
             return True
 
@@ -172,7 +183,7 @@ class Identities:
         for attribute, wanted in (("name", name), ("uuid", uuid)):
             if not wanted:
                 continue
-            for entry in sysfs.children(self.root / "sys/block"):
+            for entry in sysfs.children(f"{self.root}/sys/block"):
                 if (
                     entry.startswith("dm-")
                     and sysfs.read_text(self.root / "sys/block" / entry / "dm" / attribute) == wanted
@@ -180,7 +191,7 @@ class Identities:
                     return sysfs.read_dev(self.root / "sys/block" / entry)
         return None
 
-    def generation(self, dev: DevNum) -> tuple[str, str] | None:
+    def generation(self, dev: DevNum) -> Generation:
         """Another one for each device that gets this number, None if there is none."""
         try:
             return sysfs.generation(self.root, dev)
@@ -191,8 +202,8 @@ class Identities:
         recalled = self._memory.recall(layer) if self._memory and names.is_multipath(layer.dm_uuid) else None
         return recalled or self._names.of(layer)
 
-    def _describe(self, dev: DevNum) -> Device:
-        found = self._resolve(dev, _Walk(self._name), ())
+    def _describe(self, dev: DevNum, walk: _Walk) -> Device:
+        found = self._resolve(dev, walk, ())
         resources = tuple(sorted(found.resources)) + _by_hardware(found)
         system = self.system.get(dev, "")
         if found.layer is None:
@@ -201,9 +212,9 @@ class Identities:
         model = ""
         aliases: tuple[str, ...] = tuple(map(str, resources))
         try:
-            size = max(0, sysfs.read_int(layer.directory / "size") or 0) * 512
+            size = max(0, sysfs.read_int(f"{layer.directory}/size") or 0) * 512
             carrier = carrier or (layer.kind is Kind.DISK and is_multipath_path(layer))
-            model = (layer.kind is Kind.DISK and sysfs.read_text(layer.directory / "device/model")) or ""
+            model = (layer.kind is Kind.DISK and sysfs.read_text(f"{layer.directory}/device/model")) or ""
             aliases = _aliases(found, resources)
         except sysfs.Unreadable as error:
             problem = problem or str(error)
@@ -274,7 +285,7 @@ def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) 
         return replace(found, start=0)
     if layer.kind in (Kind.PARTITION, Kind.PIECE) and all(each.start == 0 for each in lower):
         piece = dmtable.linear(maps.disks, layer.dev) if layer.kind is Kind.PIECE else None
-        start, size = piece or (sysfs.read_int(layer.directory / "start") or 0, _sectors(layer))
+        start, size = piece or (sysfs.read_int(f"{layer.directory}/start") or 0, _sectors(layer))
         own = dict.fromkeys(found.resources | found.former, ((start, size),))
         return replace(found, start=start, extents=own) if start and size else found
     below = [pair for each in lower for pair in each.extents.items() if layer.kind is not Kind.LV or is_volume(pair[0])]
@@ -303,7 +314,7 @@ def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) 
 
 
 def _sectors(layer: Layer) -> int:
-    return sysfs.read_int(layer.directory / "size") or 0
+    return sysfs.read_int(f"{layer.directory}/size") or 0
 
 
 def _extents_by_all_names(found: _Found) -> tuple[tuple[ResourceId, Extents], ...]:
@@ -417,12 +428,7 @@ def _aliases(found: _Found, resources: tuple[ResourceId, ...]) -> tuple[str, ...
         out += [f"{each.lun}-part{each.path[0][1:]}" for each in (*resources, *older) if len(each.path) == 1]
     out += [f"/dev/{uevent.get('DEVNAME') or layer.name.replace('!', '/')}", layer.name]
     if layer.dm_name:
-        out += [f"dm:{layer.dm_name}", f"/dev/mapper/{layer.dm_name}"]
-        if names.lvm_uuid(layer.dm_uuid) and (lvm := names.lvm_names(layer.dm_name)):
-            vg, lv, hidden = lvm
-            out += [f"vg:{vg}", f"lv:{vg}/{lv}"]
-            if not hidden:
-                out.append(f"/dev/{vg}/{lv}")
+        out += names.of_map(layer.dm_name, layer.dm_uuid)
     out += [f"serial:{serial}" for serial in found.serials]
     for key, prefix in (
         ("PARTUUID", "partuuid:"),

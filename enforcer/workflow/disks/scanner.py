@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from enforcer.kernel.tables import Tables
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage.dmtable import DmTable
-from enforcer.storage.identity import Identities
+from enforcer.storage.identity import Generation, Identities
 from enforcer.storage.system import SystemDevices
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.classifier import Classifier
@@ -24,6 +24,7 @@ from enforcer.workflow.disks.known import Known
 log = logging.getLogger(__name__)
 LOOKS = 20  # devices that a thread looks at before they are judged
 TRIES = 3  # looks at a device that changes meanwhile
+Describe = Callable[[Sequence[DevNum]], list[tuple[Generation, Device]]]
 
 
 class Scanner:
@@ -99,7 +100,7 @@ class Scanner:
         """Look at these devices anew, in a thread. One that changes meanwhile is left out: an event tells of it."""
         wanted = list(devices)
         for begin in range(0, len(wanted), LOOKS):
-            await self._look(wanted[begin : begin + LOOKS], self._identities.resolve)
+            await self._look(wanted[begin : begin + LOOKS], self._identities.together)
 
     async def find(self, devices: Sequence[DevNum]) -> tuple[Device, ...]:
         """What these devices are now, for somebody who wants to use them.
@@ -109,7 +110,7 @@ class Scanner:
         found = dict[DevNum, Device]()
         for _ in range(TRIES):
             if left := [dev for dev in devices if dev not in found]:
-                found.update(await self._look(left, self.resolve, opened=True))
+                found.update(await self._look(left, self._for_use, opened=True))
         await self.look_at({dev for device in found.values() for dev in device.below if self._outdated(dev, device)})
         return tuple(
             found.get(dev) or Device(dev, str(dev), (), (), problem=f"{dev} kept changing while it was looked at")
@@ -124,12 +125,12 @@ class Scanner:
         return found is not None and bool(luns) and not luns.issuperset(r.lun for r in found.resources)
 
     async def _look(
-        self, devices: Sequence[DevNum], resolve: Callable[[DevNum], Device], *, opened: bool = False
+        self, devices: Sequence[DevNum], describe: Describe, *, opened: bool = False
     ) -> dict[DevNum, Device]:
         """Without those that have changed meanwhile: such a number may stand for another device now."""
         self._looks += 1
         look, generation = self._looks, self._identities.generation
-        looked = await asyncio.to_thread(lambda: [(generation(dev), resolve(dev)) for dev in devices])
+        looked = await asyncio.to_thread(describe, devices)
         found = dict[DevNum, Device]()
         for before, device in looked:
             dev = device.dev
@@ -156,6 +157,14 @@ class Scanner:
         self.learn_names()  # a caller that comes just after its disk is not refused for that
         return self._identities.resolve(dev)
 
+    def _for_use(self, devices: Sequence[DevNum]) -> list[tuple[Generation, Device]]:
+        """The same for several devices."""
+        looked = self._identities.together(devices)
+        if not any(device.problem and device.unidentified for _, device in looked):
+            return looked
+        self.learn_names()
+        return self._identities.together(devices)
+
     def classify(self, dev: DevNum, resolved: Device | None = None) -> Known:
         """Resolve one device now and write its entry. What cannot be resolved is guarded, never free."""
         return self._classifier.classify(dev, resolved or self._identities.resolve(dev))
@@ -166,7 +175,9 @@ class Scanner:
         if dev is None:
             return None
         known = self._catalogue.known.get(dev)
-        return known.device if known is not None else self._identities.resolve(dev)
+        if known is not None:
+            return known.device
+        return self._identities.resolve(dev) if self._identities.generation(dev) is not None else None
 
     def expect_table(self, device: Device | None) -> None:
         """A table is about to be loaded: what its map was says nothing of what it will be."""

@@ -249,6 +249,7 @@ class Node:
         identities: Any = SimpleNamespace(
             devices=lambda: tuple(self.there),
             resolve=self.resolve,
+            together=lambda some: [(identities.generation(dev), identities.resolve(dev)) for dev in some],
             generation=lambda dev: self.there[dev].name if dev in self.there else None,
             system=self.system,
             dm_device=lambda **_: self.map_of_table,
