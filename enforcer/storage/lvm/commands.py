@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from enforcer.storage import names
 from enforcer.storage.lvm import options
@@ -108,10 +109,15 @@ class Command:
         return list({volume.name: volume for volume in found}.values())
 
     def _targets(self) -> _Targets:
-        try:
-            return _targets(self.name, options.split(self.name, self.words))
-        except NotUnderstood as part:
-            return _Targets(everything=True, doubt=f"{self.name} {part}".strip())
+        return _of_line(self.name, tuple(self.words))
+
+
+@lru_cache(maxsize=16)  # each open of a command asks several times
+def _of_line(command: str, words: tuple[str, ...]) -> _Targets:
+    try:
+        return _targets(command, options.split(command, words))
+    except NotUnderstood as part:
+        return _Targets(everything=True, doubt=f"{command} {part}".strip())
 
 
 def _targets(command: str, line: Line) -> _Targets:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from enforcer.model.errors import EnforcerError
@@ -19,6 +20,9 @@ _ITEM = re.compile(
     rf'\s*+(?:([\w+.-]++)\s*+(?:(\{{)|=\s*+({_STRING}|\[(?:{_STRING}|[^]"])*+\]|[\w+.-]++))|(\}})|#[^\n]*+)',
     re.ASCII | re.DOTALL,
 )
+_PLAIN = rf'[^{{}}"#]++|{_STRING}|#[^\n]*+'
+# The rest of a volume's section. Its segments have sections of their own, and these may have one more.
+_REST = re.compile(rf"((?:{_PLAIN}|\{{(?:{_PLAIN}|\{{(?:{_PLAIN}|\{{(?:{_PLAIN})*+\}})*+\}})*+\}})*+)\}}", re.DOTALL)
 _WORD = re.compile(r"[\w+.-]+", re.ASCII)  # lvm(8), "valid names"
 _NO_NAMES = frozenset({"type", "tags", "discards", "cache_mode", "policy", "mode", "internal_hash"})
 Section = dict[str, Any]
@@ -103,13 +107,19 @@ def parse(text: bytes) -> Group:
 
 
 def _sections(text: str) -> Section:
-    """Values stay as they are written. Raises ValueError, IndexError."""
+    """Values stay as they are written, and so do the sections of volumes. Raises ValueError, IndexError."""
     inside: list[Section] = [{}]
-    at = 0
+    at, volumes = 0, None
     while item := _ITEM.match(text, at):
         name, opens, value, closes = item.groups()
-        if opens:
+        if opens and inside[-1] is volumes:
+            rest = _REST.match(text, item.end())
+            if rest is None:
+                raise ValueError(at)
+            inside[-1][name], item = rest[1], rest
+        elif opens:
             inside.append(inside[-1].setdefault(name, {}))
+            volumes = inside[-1] if len(inside) == 3 and name == "logical_volumes" else volumes
         elif closes:
             inside.pop()
         elif name:
@@ -128,13 +138,11 @@ def _group(name: str, body: Section) -> Group:
     disks = {key: (_uuid(disk), int(disk["pe_start"])) for key, disk in body["physical_volumes"].items()}
     written, extent = body.get("logical_volumes", {}), int(body["extent_size"])
     volumes, external = dict[str, Volume](), set[str]()
-    for key, volume in written.items():
-        parts = [part for part in volume.values() if isinstance(part, dict)]
-        segments = sorted(filter(None, (_segment(part, extent, disks) for part in parts)))
-        others = frozenset(each for part in parts for each in _named(part) if each in written and each not in disks)
-        external.update(part["external_origin"].strip('"') for part in parts if "external_origin" in part)
-        visible = '"VISIBLE"' in volume["status"] and _kind(parts[0]) != "snapshot"
-        volumes[key] = Volume(key, _uuid(volume), visible, _kind(parts[0]), tuple(segments), others)
+    on = frozenset(disks.items())
+    for key, text in written.items():
+        volume, origins = _volume(key, text, extent, on)
+        volumes[key] = replace(volume, made_of=frozenset(written.keys() & volume.made_of)) if volume.made_of else volume
+        external |= origins
     in_snapshots = frozenset(each for v in volumes.values() if v.kind == "snapshot" for each in v.made_of)
     for key in in_snapshots:  # the text hides the store of a snapshot, and lvs shows the snapshot by its name
         volumes[key] = replace(volumes[key], visible=True)
@@ -147,6 +155,20 @@ def _group(name: str, body: Section) -> Group:
         {volume.uuid: volume for volume in volumes.values()},
         in_snapshots | external,
     )
+
+
+@lru_cache(maxsize=4096)  # a command changes one volume of hundreds, and its caller waits for all to be read
+def _volume(
+    name: str, text: str, extent: int, on: frozenset[tuple[str, tuple[str, int]]]
+) -> tuple[Volume, frozenset[str]]:
+    """The volume, and its external origins. ``made_of`` has every word that may be the name of a volume."""
+    body, disks = _sections(text.rstrip(" \t\n\r\f\v")), dict(on)
+    parts = [part for part in body.values() if isinstance(part, dict)]
+    segments = sorted(filter(None, (_segment(part, extent, disks) for part in parts)))
+    others = frozenset(each for part in parts for each in _named(part) if each not in disks)
+    origins = frozenset(part["external_origin"].strip('"') for part in parts if "external_origin" in part)
+    visible = '"VISIBLE"' in body["status"] and _kind(parts[0]) != "snapshot"
+    return Volume(name, _uuid(body), visible, _kind(parts[0]), tuple(segments), others), origins
 
 
 def _kind(segment: Section) -> str:
