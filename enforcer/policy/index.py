@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
+from enforcer.model.resource import UseKind
 from enforcer.policy import spellings
 from enforcer.policy.mask_table import MaskTable
 from enforcer.policy.masks import has_wildcard
-from enforcer.policy.rule import Rule
+from enforcer.policy.rule import Rule, RuleVerdict
 
 # A rule is filed under the first of these conditions that has only whole names, or else under the first that it has.
 # Those that tell most rules apart come first.
@@ -30,7 +32,7 @@ Known = Mapping[str, Collection[str] | None]
 class RuleIndex:
     """All rules of a policy."""
 
-    __slots__ = ("_always", "_by_id", "_files", "preparing", "umounts")
+    __slots__ = ("_always", "_by_id", "_files", "preparing", "refuses_loops", "umounts")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self._by_id: dict[str, Rule] = {}
@@ -38,7 +40,9 @@ class RuleIndex:
         self._always: dict[int, Rule] = {}  # the rules without such a condition, by their places
         self.preparing: dict[int, Rule] = {}  # the rules that have something done before a mount, by their places
         self.umounts: list[Rule] = []  # the rules about umounts
+        self.refuses_loops = False
         for place, rule in enumerate(rules):
+            self.refuses_loops |= rule.verdict is RuleVerdict.REFUSE and UseKind.LOOP in rule.on
             if rule.prepare:
                 self.preparing[place] = rule
             if rule.on_umount is not None:
@@ -73,6 +77,7 @@ class _File:
     def __init__(self, condition: str) -> None:
         self._condition = condition
         self._table: MaskTable[tuple[int, Rule, str]] = MaskTable()  # with the mask as it is written
+        self._fitting = lru_cache(maxsize=512)(self._fits)  # a request asks for the same names several times
         self._first_alike: dict[object, tuple[int, Rule]] = {}
 
     def add(self, place: int, rule: Rule) -> None:
@@ -88,10 +93,13 @@ class _File:
         found: dict[int, Rule] = {}
         fitting: dict[int, dict[str, None]] = {}
         for value in values:
-            for place, rule, written in self._table.fitting(value):
+            for place, rule, written in self._fitting(value):
                 found[place] = rule
                 fitting.setdefault(place, {})[written] = None
         return {place: self._only(rule, fitting[place]) for place, rule in found.items()}
+
+    def _fits(self, value: str) -> tuple[tuple[int, Rule, str], ...]:
+        return tuple(self._table.fitting(value))
 
     def _only(self, rule: Rule, fitting: Collection[str]) -> Rule:
         """The rule without the masks that do not fit, if it has many."""

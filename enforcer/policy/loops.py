@@ -23,6 +23,8 @@ _TRY_AGAIN = (errno.EBUSY, errno.EAGAIN)
 
 def against_loops(policy: Policy, device: Device) -> RuleMode:
     """How strict rules are with whoever sets up a loop device on this device; OFF if none refuses it to anybody."""
+    if not policy.index.refuses_loops:
+        return RuleMode.OFF
     rule = _strictest((rule, _about(rule, device)) for rule in rules_about_device(policy, device))
     return rule.mode if rule is not None else RuleMode.OFF
 

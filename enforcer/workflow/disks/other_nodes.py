@@ -28,8 +28,8 @@ class OtherNodes:
         """The other nodes that see any LUN of the device."""
         if self._seen_by is None:  # never told: any LUN that has a name of its own may be somebody else's too
             return frozenset({"?"} if any(not is_node_only(r.lun) for r in device.resources) else ())
-        seen = frozenset(node for r in device.resources for node in self._seen_by.get(r.lun, ()))
-        return seen.union(self.names.older_users(device))
+        seen = [self._seen_by.get(r.lun, ()) for r in device.resources]
+        return frozenset(self.names.older_users(device)).union(*seen)
 
     def seen_unknown(self) -> bool:
         """True until it is known, from the store or from before, what the other nodes see."""
