@@ -137,10 +137,9 @@ def is_multi_attached(devices: Devices, policy: CurrentPolicy, lun: str) -> bool
     """For the one-node store: does the hardware or a rule say that other nodes see this LUN? A name is everybody's."""
     if is_name(lun):
         return True
-    for device in devices.on_lun(lun):
-        known = devices.known[device.dev]
-        rule = policy.now.rule(known.guarding.rule) if known.guarding.rule else None
+    for kind in devices.catalogue.kinds(lun):
+        rule = policy.now.rule(kind.rule) if kind.rule else None
         stated = rule.multi_attached if rule is not None else None
-        if stated or (stated is None and device.attached_by != "local"):
+        if stated or (stated is None and kind.attached_by != "local"):
             return True
     return False

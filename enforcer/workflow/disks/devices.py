@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Every block device of the node: what it lies on, and whether it is guarded.
 
-``Devices`` puts seven parts together. Each part uses only parts that are made before it. The methods here are those
-of 0.2.0, and each only calls the method of the same name in a part. Add a new method to its part, not here.
+``Devices`` puts its parts together. Each part uses only parts that are made before it. The methods here are those
+of 0.2.0 and of ``KnownDevices``, and each only calls the method of the same name in a part. Add a new one to its part.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.guarded_swap import GuardedSwap
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.lease_entries import LeaseEntries
+from enforcer.workflow.disks.new_maps import NewMaps
 from enforcer.workflow.disks.other_names import OtherNames
 from enforcer.workflow.disks.other_nodes import OtherNodes
 from enforcer.workflow.disks.publication import Publication
@@ -81,6 +82,7 @@ class Devices:
         self.table = GuardTable(tables, policy, deadline=deadline)
         self.catalogue = Catalogue()
         self.known = self.catalogue.known
+        self.new_maps = NewMaps()
         self.other_nodes = OtherNodes(unknown=deadline, alone=alone)
         self.publication = Publication(self.catalogue)
         self.uses = DeviceUses(self.catalogue, tables, identities)
@@ -94,6 +96,12 @@ class Devices:
 
     def on_lun(self, lun: str) -> list[Device]:
         return self.catalogue.on_lun(lun)
+
+    def beside_volumes(self, lun: str) -> list[Device]:
+        return self.catalogue.beside_volumes(lun)
+
+    def watched(self, lun: str) -> bool:
+        return self.catalogue.watched(lun)
 
     def exactly(self, resource: ResourceId) -> list[Device]:
         return self.catalogue.exactly(resource)

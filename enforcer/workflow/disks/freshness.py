@@ -16,7 +16,7 @@ from typing import Any
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId
-from enforcer.model.volumes import lies_on_volumes, volume_name
+from enforcer.model.volumes import volume_name
 from enforcer.storage import caches, dmtable, paths
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.workflow.disks.devices import Devices
@@ -43,11 +43,12 @@ class Freshness:
         ``ours``: what is live here and not stale; devices that it covers never were out of our hands. ``more`` is asked
         after the cached blocks have gone. It has no answers if the partition table has changed.
         """
-        met = {dev for resource in wanted for dev in self._devices.meeting(resource)}
+        met = (self._devices.known[dev].device for resource in wanted for dev in self._devices.meeting(resource))
+        near = {device.dev: device for device in (*met, *self._devices.beside_volumes(lun))}
         cached = [
             device
-            for device in reversed(self._devices.on_lun(lun))  # the upper ones first
-            if (device.dev in met or not lies_on_volumes(device))  # a group may have hundreds
+            for device in sorted(near.values(), key=lambda d: (len(d.below), d.dev), reverse=True)  # upper ones first
+            if any(r.lun == lun for r in device.resources)
             and not all(most_specific(ours, r) is not None for r in device.resources)
         ]
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]

@@ -122,12 +122,8 @@ class PartitionTables:
         ``table``: ``TableSeen.whole`` of a moment ago. ``by``: another path, through which the table is read.
         """
         inside = {whole for resource in wanted for whole in resource.wholes()}
-        parts = [
-            device
-            for device in self._devices.above(disk.dev)
-            if device.below[0] == disk.dev and not inside.isdisjoint(device.resources) and not volume_name(device)
-        ]
-        for part in parts:
+        wholes = {device.dev: device for whole in sorted(inside) for device in self._devices.exactly(whole)}
+        for part in (each for each in wholes.values() if each.below[:1] == (disk.dev,) and not volume_name(each)):
             try:
                 there = await asyncio.to_thread(parttable.in_kernel, self._disks, part.dev)
             except (OSError, EnforcerError) as error:

@@ -138,7 +138,7 @@ class PathChecks:
         return {r.lun for r in known.device.resources} if known is not None else set()
 
     def _paths(self, lun: str) -> list[DiskPath]:
-        disks = (device for device in self._devices.on_lun(lun) if not device.below)
+        disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
         return [path for disk in disks for path in inquiry.paths_of(self._disks.root, disk.dev)]
 
     async def _of_killed(self, luns: set[str]) -> Denied | None:

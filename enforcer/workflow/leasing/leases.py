@@ -459,7 +459,7 @@ class Leases:
             self._held.happened(resource, lifecycle.Freshened())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}
-        touched = {r.lun for lun in luns for device in self._devices.on_lun(lun) for r in device.resources}
+        touched = {each for lun in luns for each in self._devices.catalogue.tied_to(lun)}
         near = {r: self._held[r] for r in self._held.on(*touched)}
         ours = {r for r, held in near.items() if held.hold is Hold.LIVE and not held.stale}
         # what is in use here already has marks of our own, and a refusal would prevent nothing

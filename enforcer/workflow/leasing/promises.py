@@ -23,10 +23,10 @@ from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import METADATA, inside
+from enforcer.storage import sysfs
 from enforcer.storage.system import SWAP
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.grips import Hold, most_specific
-from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.ticks import tick
@@ -63,7 +63,7 @@ class Promises:
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
         """What leases of these, granted now, may promise. They are one set, so the weakest device decides."""
-        if any(known.guarding.audit for lun in {r.lun for r in resources} for known in self._known(lun)):
+        if any(self._devices.watched(r.lun) for r in resources):
             return Offer(Guarantee.NONE, "a rule only watches what lies on it")
         if self._reserved(resources):
             return Offer(Guarantee.RESERVATION)
@@ -150,12 +150,9 @@ class Promises:
         disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))
         return Promise(str(device.dev), device.name, tuple(map(str, mine)), tuple(disks))
 
-    def _known(self, lun: str) -> list[Known]:
-        return [self._devices.known[device.dev] for device in self._devices.on_lun(lun)]
-
     def _disks(self, lun: str) -> list[Device]:
         """The ways to a LUN: its devices that stand on nothing."""
-        return [device for device in self._devices.on_lun(lun) if not device.below]
+        return [device for device in self._devices.beside_volumes(lun) if not device.below]
 
     def _uncuttable(self, luns: Iterable[str]) -> str:
         """Why these LUNs cannot all be cut, in one clause, or ""."""
@@ -168,15 +165,18 @@ class Promises:
                     return f"{disk.name} is no SCSI disk, and cannot be cut"
                 if why := self._systems(disk):
                     return f"{disk.name} {why}"
-            maps = [d.name for d in self._devices.on_lun(lun) if d.carrier and d.below]
+            maps = [d.name for d in self._devices.beside_volumes(lun) if d.carrier and d.below]
             if maps:
                 return f"{maps[0]} is a multipath map, which would keep what its paths refuse"
         return ""
 
     def _is_scsi(self, name: str) -> bool:
         """True if its state can be set (drivers/scsi/scsi_sysfs.c, store_state_field)."""
-        device = self._root / "sys/block" / name / "device"
-        return (device / "subsystem").resolve().name == "scsi" and (device / "state").exists()
+        device = f"{self._root}/sys/block/{name}/device"
+        try:
+            return sysfs.real_path(f"{device}/subsystem").endswith("/scsi") and sysfs.exists(f"{device}/state")
+        except sysfs.Unreadable:
+            return False
 
     def _systems(self, disk: Device) -> str:
         """What of the system would be cut with a disk, or "". Swap under a lease of ours is not the system's."""

@@ -14,9 +14,12 @@ from enforcer.cluster.view import NoCluster
 from enforcer.daemon.backends import Guarantees, is_multi_attached, make_store, make_view
 from enforcer.model.lease import Holder
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.policy.engine import Facts, Guarding
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.settings import parse
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.catalogue import Catalogue
+from enforcer.workflow.disks.known import Known
 
 
 @pytest.mark.parametrize(("store", "lease_store"), [("sqlite", False), ("external", True)])
@@ -46,8 +49,8 @@ def test_the_view_of_the_settings_knows_whether_a_store_for_several_nodes_stands
 def test_the_hardware_says_whether_other_nodes_see_a_lun(attached_by: str, shared: bool) -> None:
     """The store of one node leases none that they see (tests/unit/workflow/test_consent.py)."""
     device = Device(DevNum(8, 0), "sda", (ResourceId("wwn-a"),), (), attached_by=attached_by)
-    known = SimpleNamespace(device=device, guarding=SimpleNamespace(rule=""))
-    devices: Any = SimpleNamespace(on_lun=lambda lun: [device], known={device.dev: known})
+    devices: Any = SimpleNamespace(catalogue=Catalogue())
+    devices.catalogue.remember(Known(device, Guarding(True), Facts()))
     policy = CurrentPolicy(Policy(rules=(), defaults=Defaults(), generation=1))
     assert is_multi_attached(devices, policy, "wwn-a") is shared
 
