@@ -35,10 +35,11 @@ from enforcer.cluster.etcd.records import (
 )
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
-from enforcer.model.lease import HeldLease, Holder, NodeRecord
+from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.lease_names import is_name
 
 T = TypeVar("T")
+MOST_LUNS = 4096  # whose holders are remembered
 
 
 @dataclass(frozen=True)
@@ -109,6 +110,7 @@ class Snapshots:
         self._fences = _Kind(lambda pair: read_fence(layout, pair))
         self._turns = _Kind(lambda pair: read_turn(layout, pair))
         self._seen = _Kind(lambda pair: _published(layout, pair))
+        self._holders: dict[str, set[str]] = {}  # by LUN, as it was last read
         self._last: tuple[Records, Overview] | None = None
 
     async def around(self, luns: Sequence[str], node: str, *, budget_s: float, to_grant: bool = False) -> Snapshot:
@@ -116,7 +118,7 @@ class Snapshots:
 
         ``to_grant``: with the records of clean releases.
         """
-        layout, who = self._layout, {node}
+        layout, who = self._layout, {node}.union(*(self._holders.get(lun, ()) for lun in luns))
         disks = [lun for lun in luns if to_grant and not is_name(lun)]
         end = asyncio.get_running_loop().time() + budget_s
         while True:  # until everybody who holds something is among those who were asked for
@@ -130,12 +132,22 @@ class Snapshots:
             sessions, fences, more = ranges[: len(names)], ranges[len(names) : 2 * len(names)], ranges[len(ops) :]
             stored = tuple(read_lease(layout, pair) for pair in _flat(ranges[2 * len(names) : len(ops)]))
             if who.issuperset(s.lease.holder.node for s in stored):
+                self._note_holders(luns, (s.lease for s in stored))
                 present = {pair: read_holder(layout, layout.nodes, pair) for pair in _flat(sessions)}
                 facts = [read_fence(layout, pair) for pair in _flat(fences)]
                 witness = self._witness(asked_ns, stored, present, facts)
                 released = tuple(map(cleans.read, disks, more[::2], more[1::2]))
                 return Snapshot(answer.revision, stored, present, witness, released)
             who.update(s.lease.holder.node for s in stored)
+
+    def _note_holders(self, luns: Sequence[str], leases: Iterable[Lease]) -> None:
+        """Note whom the next read of these LUNs asks for at once. That only saves it a second request."""
+        for lun in luns:
+            self._holders.pop(lun, None)
+        for lease in leases:
+            self._holders.setdefault(lease.resource.lun, set()).add(lease.holder.node)
+        while len(self._holders) > MOST_LUNS:
+            del self._holders[next(iter(self._holders))]
 
     async def overview(self, *, budget_s: float) -> Overview:
         """All there is. Raises StoreUnavailable. ``budget_s`` is for each request."""

@@ -23,7 +23,7 @@ from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import Layout, write_node, write_seen
 from enforcer.cluster.store import Telling
 from enforcer.model.errors import StoreUnavailable
-from enforcer.model.lease import Denied, Holder
+from enforcer.model.lease import Denied, Holder, Liveness
 from tools.lab.etcd import EtcdServer as Members
 from tools.scaling.traffic import CountingClient, Traffic
 
@@ -114,6 +114,21 @@ def test_a_lease_costs_the_same_in_a_cluster_of_any_size(etcd_cluster: Cluster, 
         assert many.bytes - few.bytes < 100, "a revision may have one digit more"
 
     play(etcd_cluster, scenario)
+
+
+def test_a_refusal_for_a_known_holder_is_one_request_and_a_new_holder_is_found(quiet_cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        node, client = await quiet(c, FEW)
+        for name in ("node-2", "node-3"):
+            other = await c.boot(name)
+            granted = await other.must_take("a")
+            refused = await node.take("a")
+            assert isinstance(refused, Denied)
+            assert [(held.lease.holder.node, held.liveness) for held in refused.blocking] == [(name, Liveness.LIVE)]
+            assert (await costs(client, node.take("a"))).requests == 1
+            await other.give(granted.token, "a")
+
+    play(quiet_cluster, scenario)
 
 
 def test_what_has_not_changed_is_not_published_again(quiet_cluster: Cluster) -> None:
