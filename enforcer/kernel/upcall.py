@@ -174,6 +174,8 @@ class UpcallServer:
                 log.error("request on the upcall connection ignored: %s", error)
             except Exception:
                 log.exception("a request on the upcall connection could not be served")
+            if len(self._waiting) == 1:
+                return  # as a rule nobody else asks, and this caller would wait for a read that finds nothing
 
     def _serve(self, request: fuse.Request) -> None:
         size = len(self._image)

@@ -47,7 +47,8 @@ class AnswerInTime:
 
     async def verdict(self, request: Request) -> Verdict:
         """The verdict, at the deadline at the latest. Raises nothing."""
-        request.forget_found()
+        if request.deadline_ns:  # it has been judged before
+            request.forget_found()
         request.deadline_ns = request.entry.asked_ns + int(self._policy.now.defaults.deadline_s * 1e9)
         if request.kind is UseKind.UMOUNT:
             return replace(await self.preparation.clearing.clear(request), store=self._store_name)

@@ -70,10 +70,10 @@ class Judge:
     async def judge(self, request: Request) -> Verdict:
         """Ask one stage after the other. Raises what a stage raises; ``answer_in_time.py`` has an answer for that."""
         took_ns: dict[str, int] = {}
+        began_ns = boot_ns()
         for name, stage in self._stages:
-            began_ns = boot_ns()
-            verdict = await stage(request)
-            took_ns[name] = took_ns.get(name, 0) + boot_ns() - began_ns
+            verdict, ended_ns = await stage(request), boot_ns()
+            took_ns[name], began_ns = took_ns.get(name, 0) + ended_ns - began_ns, ended_ns
             if verdict is not None:
                 carrier = verdict.carrier or request.found.no_use or request.volume is not None
                 return replace(verdict, stages_ns=took_ns, carrier=carrier)

@@ -31,6 +31,7 @@ ABANDONED_S = 3.0  # a caller that runs on after a signal and does not come back
 TELL_S = 0.25  # how long a refused caller is kept so that it can be told why
 STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached anew
 KEPT_NS = 60_000_000_000  # how long a verdict waits for a caller that is stopped or frozen
+LOADS_NS = 1_000_000_000
 COUNTED = {Effect.PERMIT: "permits", Effect.REFUSE: "refusals", Effect.WOULD_REFUSE: "would_refuse"}
 
 
@@ -43,8 +44,7 @@ class Recorder(Protocol):
     def verdict(self, intent: Intent, verdict: Verdict, began: int | None, extra: object) -> Future[bool] | None:
         """Write the record. The future is done when the caller was told.
 
-        ``began``: start of the caller in ticks after boot, None if it was gone already; ``extra``: what
-        :meth:`noticed` gave.
+        ``began``: start of the caller in ticks after boot; ``extra``: what :meth:`noticed` gave.
         """
 
 
@@ -64,6 +64,7 @@ class PendingRequests:
         self._by_key: dict[tuple[object, ...], Request] = {}
         self._by_read: dict[int, Request] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._loader: tuple[object, int, object] = None, 0, None  # who has loaded a table last, when, and its look
         self.counts = {"asks": 0, "joined": 0, "permits": 0, "refusals": 0, "would_refuse": 0}
 
     def asked(self, tid: int, read: int) -> None:
@@ -88,10 +89,20 @@ class PendingRequests:
         request = Request.of(entry)
         if not is_self_test(request):  # which is neither counted nor recorded
             self.counts["asks"] += 1
-            request.noticed = self._recorder.noticed(entry.tid)
+            request.noticed = self._noticed(request)
         request.read, request.nonce = read, nonce
         self._by_key[entry.key] = self._by_read[read] = request
         self._start(self._judged(request))
+
+    def _noticed(self, request: Request) -> object:
+        """Have the recorder look at the caller; once in a while is enough for a program that loads many tables."""
+        entry, (who, at_ns, noticed) = request.entry, self._loader
+        if entry.op is not abi.Op.FILE_IOCTL:
+            return self._recorder.noticed(entry.tid)
+        if who != (entry.start_ns, request.caller) or entry.asked_ns - at_ns > LOADS_NS:
+            noticed = self._recorder.noticed(entry.tid)
+            self._loader = (entry.start_ns, request.caller), entry.asked_ns, noticed
+        return noticed
 
     def _join(self, request: Request, entry: Entry, read: int, nonce: int) -> None:
         """The caller is back, in a new read. What was decided for it meanwhile holds for a while."""
@@ -157,7 +168,7 @@ class PendingRequests:
             await self._record_and_tell(request, verdict)
         if request.read != read:
             return  # interrupted meanwhile: whoever comes back is answered then
-        op = request.entry.op
+        op, flag = request.entry.op, abi.ReplyFlag
         told = op is abi.Op.SB_MOUNT or (op is abi.Op.PARTITION and verdict.token)
         dev = request.found.dev if told else None
         reply = abi.Reply(
@@ -165,10 +176,10 @@ class PendingRequests:
             intent=request.number,
             verdict=-(verdict.errno or errno.EBUSY) if verdict.effect is Effect.REFUSE else 0,
             dev=dev.to_kernel() if dev else 0,
-            flags=(verdict.carrier and abi.ReplyFlag.CARRIER)
-            | (verdict.shared and abi.ReplyFlag.CLUSTER)
-            | (verdict.reader and abi.ReplyFlag.READER)
-            | (verdict.commands_only and abi.ReplyFlag.NO_USE),
+            flags=verdict.carrier * flag.CARRIER
+            | verdict.shared * flag.CLUSTER
+            | verdict.reader * flag.READER
+            | verdict.commands_only * flag.NO_USE,
         )
         self._by_read.pop(read, None)
         self._by_key.pop(request.entry.key, None)

@@ -8,13 +8,13 @@ the answer. A signal restarts the caller's system call, and the kernel then asks
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from enforcer.cluster.view import Opinion
 from enforcer.kernel import abi
-from enforcer.kernel.tables import start_ticks
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
@@ -25,8 +25,10 @@ from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes.loads import Load
 
+_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
 class Entry:
     """What the kernel's table ``asks`` says of a request, copied."""
 
@@ -95,7 +97,7 @@ class Entry:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
 class Found:
     """What a request touches. At first only what the kernel said; ``resolver.py`` finds the rest."""
 
@@ -111,6 +113,7 @@ class Found:
     table: DmTable | None = None  # that is to be loaded
     paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
     no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
+    named: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
 
 
 @dataclass(slots=True, eq=False)
@@ -121,7 +124,7 @@ class Request:
     number: int  # names it in the audit log and to the kernel, however often its call is restarted
     asked_ns: int  # boot clock, at the first call
     caller: Caller
-    caller_began: int | None  # ticks after boot, None if it was gone already: tells a reused thread id apart
+    caller_began: int | None  # ticks after boot: tells a reused thread id apart
 
     # What the stages write, in their order.
     deadline_ns: int = field(default=0, init=False)  # boot clock
@@ -152,14 +155,10 @@ class Request:
     @classmethod
     def of(cls, entry: Entry) -> Request:
         """A new request, with what /proc tells of its caller."""
-        try:
-            began: int | None = start_ticks(entry.tid)
-        except (OSError, ValueError):
-            began = None
         caller = callers.describe(
             entry.tid, entry.tgid, entry.uid, entry.comm, mount_ns=entry.mount_ns, syscall_nr=entry.syscall_nr
         )
-        return cls(entry, entry.number, entry.asked_ns, caller, began)
+        return cls(entry, entry.number, entry.asked_ns, caller, entry.start_ns // _TICK_NS)
 
     def forget_found(self) -> None:
         """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""

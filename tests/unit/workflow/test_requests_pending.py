@@ -78,8 +78,9 @@ class Kernel:
     def ask(self, read: int, *, op: abi.Op = abi.Op.SB_MOUNT, fstype: bytes = b"", **more: int) -> None:
         """A gate holds our thread. ``more``: fields of the kernel's entry; ``number`` is that of the request."""
         told = {"intent": more.pop("number", 1), "nonce": 100, **more}
+        start_ns = start_ticks(TID) * 10_000_000
         raw = self.table[TID] = abi.Ask(
-            asked_ns=boot_ns(), start_ns=5, op=op, tid=TID, tgid=TID, syscall_nr=165, **told
+            asked_ns=boot_ns(), start_ns=start_ns, op=op, tid=TID, tgid=TID, syscall_nr=165, **told
         )
         raw.fstype[: len(fstype)] = list(fstype)
         self.requests.asked(TID, read)
