@@ -35,12 +35,14 @@ from enforcer.model.escape import to_json
 from enforcer.model.intent import Effect
 from enforcer.model.places import AUDIT_LOG
 from enforcer.model.plural import counted
+from enforcer.model.resource import UseKind
 
 log = logging.getLogger(__name__)
 LOG: Final = Path(AUDIT_LOG)
 FULL_BYTES = 128 << 20  # more than logrotate leaves in a file (tools/shipped/systemd/logrotate.conf)
 ASIDE = ".full"  # what the name of the file that is set aside ends in
 _RETRY_S = 1.0  # how often a gap record is tried while nothing else is submitted
+_BURST_S = 0.2  # LVM loads hundreds of tables. To wake the log's thread for each would hold up the next
 _FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 Follower = Callable[[Mapping[str, object]], None]
@@ -74,6 +76,7 @@ class AuditLog:
         self._tail: Tail | None = None  # what to chain to; None until the file was opened once
         self._reopen = False
         self._closing = False
+        self._urgent = threading.Event()  # a record waits that is no part of a burst
         self._thread = threading.Thread(target=self._work, name="audit-log", daemon=True)
         self._thread.start()
 
@@ -85,6 +88,8 @@ class AuditLog:
             self._queue.put_nowait((record, build_id))
         except queue.Full:
             self._lose(1, "the queue was full")
+        if not _comes_in_bursts(record):
+            self._urgent.set()
 
     def subscribe(self, follower: Follower) -> Callable[[], None]:
         """Call ``follower`` with every record from now on, in the log's thread; returns what ends it.
@@ -116,6 +121,7 @@ class AuditLog:
     def close(self, timeout: float = 5.0) -> bool:
         """Write what is queued and end. False if it could not be done in time."""
         self._closing = True
+        self._urgent.set()
         try:
             self._queue.put(None, timeout=timeout)
         except queue.Full:
@@ -136,6 +142,8 @@ class AuditLog:
                 break
             try:
                 self._handle(*job)
+                if _comes_in_bursts(job[0]):
+                    self._gather()
             except Exception as error:  # a record that cannot be encoded must not end the log
                 self._lose(1, f"{type(error).__name__}: {error}")
         if self._lost:
@@ -143,6 +151,12 @@ class AuditLog:
         self._close_file()
         if self._journal:
             self._journal.close()
+
+    def _gather(self) -> None:
+        """Let more records of a burst come before the next is written."""
+        self._urgent.clear()
+        if self._queue.empty() and not self._closing:
+            self._urgent.wait(_BURST_S)
 
     def _handle(self, record: dict[str, object], build_id: Pending | None) -> None:
         caller = record.get("caller")
@@ -296,6 +310,10 @@ class AuditLog:
     def _note(self, why: str) -> None:
         if why and why not in self._why and len(self._why) < 8:
             self._why.append(why)
+
+
+def _comes_in_bursts(record: Mapping[str, object]) -> bool:
+    return record.get("kind") == UseKind.DM_LOAD and record.get("effect") == Effect.PERMIT
 
 
 def _after_part(tail: Tail, part: bytes, start: bytes) -> Tail:
