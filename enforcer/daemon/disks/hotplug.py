@@ -38,6 +38,7 @@ class Hotplug:
         self.looked_at = looked_at
         self._work = asyncio.Event()
         self._uevents = UeventSocket()
+        devices.new_maps.released = self._work.set
         asyncio.get_running_loop().add_reader(self._uevents.fileno(), self._hear)
 
     def close(self) -> None:
@@ -48,7 +49,8 @@ class Hotplug:
     def look_soon(self, dev: DevNum, *, added: bool = False) -> None:
         """A device has come (``added``) or changed."""
         self._due[dev] = added or self._due.get(dev, False)
-        self._work.set()
+        if dev not in self._devices.new_maps:
+            self._work.set()
 
     async def run(self) -> None:
         """For ever: look at what has come or changed."""
@@ -69,8 +71,8 @@ class Hotplug:
             self._due.clear()
             await self._devices.look_again()
             self.looked_at(self._devices.known)
-        while self._due:
-            some = {dev: self._due.pop(dev) for dev in list(self._due)[:TOGETHER]}
+        while due := [dev for dev in self._due if dev not in self._devices.new_maps]:
+            some = {dev: self._due.pop(dev) for dev in due[:TOGETHER]}
             await self._devices.look_at(some)
             self.looked_at(some)
             for dev in (dev for dev, added in some.items() if added):
@@ -79,6 +81,7 @@ class Hotplug:
                     self._partitions.forget(each)
 
     def _hear(self) -> None:
+        """Never later, also in a burst: the number of a map that has gone is given to the next one at once."""
         try:
             events = self._uevents.drain()
         except OSError as error:

@@ -70,6 +70,8 @@ class Reactions:
                 self._leases.use_ended(event.dev)
             case EventKind.MOUNT_DONE:
                 self._mount_done(event)
+            case EventKind.DEVICE_ADDED if event.dev in self._devices.new_maps:
+                self._look_soon(event.dev)
             case EventKind.DEVICE_ADDED | EventKind.DEVICE_CHANGED:
                 asyncio.get_running_loop().call_later(0.05, self._look_soon, event.dev)
             case EventKind.GUARD_REFUSED | EventKind.GUARD_WOULD:

@@ -26,7 +26,7 @@ from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
-EVERY_S = 3.0  # at most so often is anything written
+EVERY_S = 3.0  # at most one write in each such period
 LAST_S = 2.0  # for the last word of a daemon that ends
 
 

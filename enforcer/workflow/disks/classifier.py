@@ -15,7 +15,7 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy.engine import guards
 from enforcer.policy.loops import against_loops
-from enforcer.policy.rules import RuleMode
+from enforcer.policy.rules import Implicit, RuleMode
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.device_uses import DeviceUses
@@ -139,6 +139,14 @@ class Classifier:
             return False
         device = widened(known.device, [coming])
         return not guards(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
+
+    def can_wait(self, coming: Device) -> bool:
+        """True if a new device is guarded without an entry as it would be with one: nothing passes without asking."""
+        policy = self._policy.now
+        if policy.defaults.unknown is Implicit.PERMIT or self._table.covering(coming):
+            return False
+        guarding = guards(policy, coming, self._other_nodes.facts(coming, coming.problem))
+        return guarding.guarded and not guarding.audit and against_loops(policy, coming) is RuleMode.OFF
 
     def arrived(self, request: int, dev: DevNum) -> None:
         """The map was looked at after the kernel had taken that table, or after its caller had ended."""

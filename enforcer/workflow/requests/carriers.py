@@ -35,7 +35,7 @@ class Carriers:
     async def judge(self, table: dmtable.DmTable, mapped: Device | None, below: Sequence[Device]) -> Carries:
         """``mapped``: the map that gets the table, None before its first one."""
         try:
-            uuid = await asyncio.to_thread(dmtable.uuid_of, self._disks, table)
+            uuid = table.uuid or await asyncio.to_thread(dmtable.uuid_of, self._disks, table)
         except OSError:
             return Carries.NO  # no such map: the kernel refuses the load itself
         kinds, part = {target.type for target in table.targets}, names.kpartx_part(uuid)

@@ -7,6 +7,7 @@ changed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from dataclasses import replace
 from functools import partial
 
@@ -21,6 +22,7 @@ from enforcer.model.volumes import volume_name
 from enforcer.storage import dmtable, names, parttable, sources
 from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.dmtable import DmTable
 from enforcer.storage.hardware import LOCAL
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_watch import PathWatch
@@ -40,6 +42,7 @@ PATHS = Patience(2.0, at_once=4)
 TABLES = Patience(8.0, at_once=4)  # they name paths, too
 
 LAST_STAGES_S = 3.0  # of the caller's time is kept for the stages that follow
+_Lower = list[tuple[bytes, DevNum | None]]  # the path by which a table names a device, if any, and its number
 
 
 class Resolver:
@@ -134,14 +137,17 @@ class Resolver:
         the volumes of LVM.
         """
         try:
-            table, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, partial(self._read_table, entry))
+            read = partial(self._read_table, entry)
+            table, named, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, read)
         except TimeoutError:
             raise  # the daemon is late, and that is no reason to refuse a local volume
         except (dmtable.DmTableError, OSError) as error:
             return replace(found, problem=f"the device-mapper table could not be read: {error}")
         self._devices.expect_table(mapped)
+        if named is not None and named.dev is not None:
+            self._devices.new_maps.discard(named.dev)
         kinds = {target.type for target in table.targets}
-        found = replace(found, fstype=next(iter(kinds)) if len(kinds) == 1 else "dm", table=table)
+        found = replace(found, fstype=next(iter(kinds)) if len(kinds) == 1 else "dm", table=table, named=named)
         below: list[Device] = []
         for path, dev in lower:
             known = self._devices.known.get(dev) if dev is not None else None
@@ -150,13 +156,13 @@ class Resolver:
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
             if known is None or (known.device.problem and not known.device.resources):
-                named = dev or from_bytes(path)
-                why = f"{named}, below the table of {table.name or table.uuid}, could not be resolved"
+                which = dev or from_bytes(path)
+                why = f"{which}, below the table of {table.name or table.uuid}, could not be resolved"
                 return replace(found, problem=why)
             below.append(known.device)
         if not below:
             return found
-        carries = await self._carriers.judge(table, mapped, below)
+        carries = await self._carriers.judge(named or table, mapped, below)
         carrier = carries is Carries.YES
         strays = await self._strays(table, mapped, below[0]) if carrier and kinds == {"linear"} else ""
         return replace(
@@ -172,14 +178,16 @@ class Resolver:
             paths=tuple((path, dev) for path, dev in lower if path and dev),
         )
 
-    def _read_table(self, entry: Entry) -> tuple[dmtable.DmTable, Device | None, list[tuple[bytes, DevNum | None]]]:
-        """The table, its map, and what is below. Raises DmTableError, OSError."""
-        table = dmtable.read_table(entry.tid, entry.arg)
+    def _read_table(self, entry: Entry) -> tuple[DmTable, DmTable | None, Device | None, _Lower]:
+        """The table, the same with the names of its map, that map, and what is below. Raises DmTableError, OSError."""
+        table, named = dmtable.read_table(entry.tid, entry.arg), None
+        with contextlib.suppress(OSError):  # no such map: the kernel refuses the load itself
+            named = dmtable.named(self._disks, table)
         lower = [
             (each.path, each.dev or (sources.resolve(entry.tid, each.path) if each.path else None))
             for each in dmtable.lower_devices(table)
         ]
-        return table, self._devices.map_of(table), lower
+        return table, named, self._devices.map_of(named or table), lower
 
     async def _strays(self, table: dmtable.DmTable, piece: Device | None, disk: Device) -> str:
         """Why a piece of a multipath map would lie elsewhere than the partition table has it, or "".

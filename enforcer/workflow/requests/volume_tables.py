@@ -36,7 +36,7 @@ class VolumeTables:
         if all(device.start is None for device in below):
             return GO_ON
         try:
-            table = await asyncio.to_thread(dmtable.named, maps.disks, found.table)
+            table = found.named or await asyncio.to_thread(dmtable.named, maps.disks, found.table)
         except OSError:
             return GO_ON  # no such map: the kernel refuses the load itself
         if maps.leased_alone(table.name, table.uuid, [r for d in below for r in (*d.resources, *d.former)]):
@@ -53,10 +53,16 @@ class VolumeTables:
             return GO_ON
         dev = load.coming.dev
         request.found, request.for_process = replace(request.found, device=load.coming), True
-        if denied := await parts.old_maps.against_table(load.table):
+        named, first = request.found.named, load.passive and not parts.maps.disks.exists(dev)
+        # Only then is its first use sure to ask, and to compare the map with the group anew.
+        asks = first and named is not None and parts.devices.classifier.can_wait(load.as_rules_see_it(named))
+        command = (request.entry.tid, request.entry.start_ns) if asks else None
+        if denied := await parts.old_maps.against_table(load.table, command):
             return vetoed(request, denied)
         unused = request.permit(Source.POLICY, "a volume needs no lease until it is used")
-        if load.passive and not parts.maps.disks.exists(dev):
+        if first and not parts.maps.disks.exists(dev):
+            if asks:
+                parts.devices.new_maps.add(dev, request.entry.tgid)
             return unused  # its first table: whoever opens it is judged
         if load.passive and parts.devices.stays_unguarded(load.coming):
             return request.permit(Source.POLICY, "the volume is not guarded")

@@ -60,3 +60,9 @@ class Load:
         disks = tuple(device.dev for device in below if device.start is not None)
         passive = len(disks) == len(below) and not tables.writes_by_itself(table.targets)
         return cls(VolumeTable(table.name, uuid, stretches, disks), coming, passive)
+
+    def as_rules_see_it(self, table: DmTable) -> Device:
+        """The coming device with all names of its map. ``table`` is as for :meth:`of`."""
+        name = f"dm-{self.coming.dev.minor}"
+        aliases = (*self.coming.aliases, name, f"/dev/{name}", *names.of_map(table.name, table.uuid))
+        return replace(self.coming, aliases=aliases)

@@ -11,8 +11,9 @@ import asyncio
 import contextlib
 import logging
 import operator
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device, DevNum
@@ -30,6 +31,7 @@ from enforcer.workflow.volumes.loads import VolumeTable
 
 log = logging.getLogger(__name__)
 EVERY_S = 5.0
+COMMAND_NS = 2_000_000_000
 MARK = "lvm-metadata"  # as the veto in the audit log
 
 
@@ -44,7 +46,8 @@ class OldMaps:
         self._known: tuple[Known, ...] | None = None  # the devices, when all tables were last read
         self._on: dict[tuple[DevNum, ...], dict[DevNum, VolumeTable]] = {}  # the tables, by their disks
         self._compared: dict[tuple[DevNum, ...], tuple[Seen, dict[DevNum, str]]] = {}  # with what, and the old maps
-        self._told = set[str]()
+        self._told, self._looking = set[str](), asyncio.Lock()
+        self._last: tuple[Hashable, int, Seen] = None, 0, Seen((), {})  # for whom a group was read last, and when
         self.names = frozenset[str]()
 
     async def against_use(self, devices: Iterable[Device]) -> Denied | None:
@@ -61,10 +64,18 @@ class OldMaps:
                 return denied
         return None
 
-    async def against_table(self, table: VolumeTable) -> Denied | None:
-        """Why the table is not what the group says."""
+    async def against_table(self, table: VolumeTable, command: Hashable = None) -> Denied | None:
+        """Why the table is not what the group says.
+
+        ``command`` names who activates the volume. That takes no lease, and the first use compares anew. So the group
+        as it was read for the same command is enough to permit it. A refusal always goes by the disks.
+        """
+        read_for, read_ns, seen = self._last
+        if command is not None and command == read_for and boot_ns() - read_ns < COMMAND_NS and _fits(table, seen):
+            return None
         try:
             seen = await self._groups.on(table.disks)
+            self._last = command, boot_ns(), seen
         except (OSError, EnforcerError) as error:
             why = f"the map of {_name(table)} cannot be compared with its group: {error}"
             return Denied(Standing.UNKNOWN, why, remedy="vgck; see the kernel's log for its disks", veto=MARK)
@@ -88,6 +99,10 @@ class OldMaps:
 
     async def look(self) -> None:
         """Compare all guarded maps. Say it if one is in use: only the lease protects its data now."""
+        async with self._looking:
+            await self._look()
+
+    async def _look(self) -> None:
         await self._follow_maps()
         seen, old, used = dict[DevNum, Seen](), set[str](), set[str]()
         async for disks in in_portions(self._on):

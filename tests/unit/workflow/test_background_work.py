@@ -120,3 +120,24 @@ def test_loops_share_their_moments_and_no_pause_is_longer_than_its_period(monkey
 
     assert run(moments(8.6)) == run(moments(8.9)) == [9.0, 9.0, 9.0]
     assert run(moments(9.0)) == [9.5, 10.0, 12.0]
+
+
+def test_a_look_on_request_does_not_disturb_the_look_of_a_round(vg, monkeypatch):
+    async def scenario():
+        vg.activate(X, 100, 10)
+        reading, go_on, seen = asyncio.Event(), asyncio.Event(), Groups.on
+
+        async def slow(groups, asked):
+            reading.set()
+            await go_on.wait()
+            return await seen(groups, asked)
+
+        monkeypatch.setattr(Groups, "on", slow)
+        first = asyncio.create_task(vg.volumes.old_maps.look())
+        await reading.wait()
+        vg.node.devices.forget(X)
+        asyncio.get_running_loop().call_soon(go_on.set)
+        await asyncio.gather(vg.volumes.old_maps.look(), first)
+        assert not vg.volumes.old_maps.names
+
+    run(scenario())
