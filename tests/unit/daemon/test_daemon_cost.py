@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What an activation and a first mount cost. Work is counted, and that is the same on a slow machine.
+
+The bounds are what the daemon does today. Lower one when the daemon does less.
+"""
+
+from __future__ import annotations
+
+import builtins
+import io
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+from lab_group import BLANK, Host, map_of, on_a_host
+
+import enforcer
+from enforcer.kernel.abi import GuardState
+from enforcer.workflow.disks import new_maps
+
+PRODUCT = str(Path(enforcer.__file__).parent)
+FEW, MANY = 5, 100
+FILE_CALLS = [(os, name) for name in ("open", "stat", "lstat", "access", "listdir", "scandir", "readlink")]
+
+
+@dataclass
+class Work:
+    sysfs: int = 0  # times that a path in sysfs is opened, listed or looked for
+    opens: int = 0  # of disks
+    threads: int = 0  # hand-overs
+
+    def within(self, most: Work) -> bool:
+        return self.sysfs <= most.sysfs and self.opens <= most.opens and self.threads <= most.threads
+
+
+@dataclass
+class Costs:
+    activations: list[Work]
+    looks: Work
+    lun: Work
+    volume: Work
+    steps: list[str]  # of the volume's mount: "call" for each call of the product's functions, "line" for each line
+
+
+@contextmanager
+def counted(host: Host) -> Iterator[Work]:
+    work, paths, sysfs = Work(), list[str](), f"{host.root}/sys/"
+    opens, threads = len(host.disks.were_opened), len(host.loop.handed)
+
+    def noting(call: Callable[..., Any]) -> Callable[..., Any]:
+        return lambda path, *more, **named: paths.append(str(path)) or call(path, *more, **named)
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module, name in (*FILE_CALLS, (io, "open"), (builtins, "open")):
+            patch.setattr(module, name, noting(getattr(module, name)))
+        yield work
+    work.sysfs += sum(path.startswith(sysfs) for path in paths)
+    work.opens += len(host.disks.were_opened) - opens
+    work.threads += len(host.loop.handed) - threads
+
+
+@contextmanager
+def traced(steps: list[str]) -> Iterator[None]:
+    """In this thread."""
+
+    def note(frame: FrameType, what: str, _argument: object) -> object:
+        if not frame.f_code.co_filename.startswith(PRODUCT):
+            return None
+        steps.append(what)
+        return note
+
+    before = sys.gettrace()
+    sys.settrace(note)
+    try:
+        yield
+    finally:
+        sys.settrace(before)
+
+
+async def activation(host: Host, volume: int) -> Work:
+    """The request and the events that follow it, without what the test does in the kernel's place."""
+    with counted(host) as asking:
+        assert await host.load_volume(volume)
+    host.make(map_of(volume))
+    with counted(host) as hearing:
+        await host.announce(map_of(volume))
+    return Work(asking.sysfs + hearing.sysfs, asking.opens + hearing.opens, asking.threads + hearing.threads)
+
+
+def costs(where: Path, volumes: int) -> Costs:
+    async def scenario(host: Host) -> Costs:
+        with host.another_command():
+            activations = [await activation(host, volume) for volume in range(volumes)]
+        with counted(host) as looks:
+            await host.pass_s(2 * new_maps.EVERY_S)
+        assert {host.state(map_of(volume)) for volume in range(volumes)} == {GuardState.FREE}
+        with counted(host) as lun:
+            assert await host.mount(BLANK)
+        steps = list[str]()
+        host.loop.around = lambda: traced(steps)
+        with counted(host) as volume, traced(steps):
+            assert await host.mount(map_of(0))
+        host.loop.around = nullcontext
+        assert host.state(BLANK) is host.state(map_of(0)) is GuardState.LIVE
+        return Costs(activations, looks, lun, volume, steps)
+
+    return on_a_host(where, scenario, volumes=volumes)
+
+
+@pytest.fixture(scope="module")
+def few(tmp_path_factory: pytest.TempPathFactory) -> Costs:
+    costs(tmp_path_factory.mktemp("cost"), FEW)  # a process does some things only once
+    return costs(tmp_path_factory.mktemp("cost"), FEW)
+
+
+@pytest.fixture(scope="module")
+def many(tmp_path_factory: pytest.TempPathFactory, few: Costs) -> Costs:
+    return costs(tmp_path_factory.mktemp("cost"), MANY)
+
+
+def test_the_first_activation_of_a_command_reads_the_group_once(many: Costs) -> None:
+    assert many.activations[0].opens == 1
+    assert many.activations[0].within(Work(sysfs=7, opens=1, threads=2))
+
+
+def test_each_later_activation_opens_no_disk_and_goes_to_a_thread_once(many: Costs) -> None:
+    assert [work for work in many.activations[1:] if not work.within(Work(sysfs=3, opens=0, threads=1))] == []
+
+
+def test_the_looks_after_a_burst_are_taken_together(few: Costs, many: Costs) -> None:
+    assert few.looks.within(Work(sysfs=78, opens=0, threads=2))
+    assert many.looks.within(Work(sysfs=1378, opens=0, threads=7))
+
+
+def test_the_first_mount_of_a_lun_does_little(many: Costs) -> None:
+    assert many.lun.within(Work(sysfs=45, opens=5, threads=6))
+
+
+def test_the_first_mount_of_a_volume_does_little(few: Costs) -> None:
+    assert few.volume.within(Work(sysfs=77, opens=8, threads=8))
+
+
+def test_a_first_mount_reads_no_more_beside_many_volumes(few: Costs, many: Costs) -> None:
+    assert (many.lun, many.volume) == (few.lun, few.volume)
+    assert min(vars(many.volume).values()) > 0, "each kind of work is seen"
+
+
+@pytest.mark.parametrize("step", ["call", "line"])
+def test_the_first_mount_of_a_volume_does_nothing_for_each_other_volume(few: Costs, many: Costs, step: str) -> None:
+    """A few steps more are allowed: so many names push each other out of the cache of the rules."""
+    assert few.steps.count(step) > 0
+    assert many.steps.count(step) - few.steps.count(step) < MANY - FEW
