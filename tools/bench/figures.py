@@ -33,10 +33,11 @@ STORM = 1000  # tmpfs mounts
 TURNS = 40  # in which they are done
 CROWD = 32  # mounts at once, so that the daemon's memory is that of a busy one
 VERDICTS, ROUNDS = 100, 3  # both sides take turns: a slow second of the machine hits both
-FIRST_MOUNTS, REFUSALS, READS = 5, 10, 50
+FIRST_MOUNTS, REFUSALS, READS = 9, 20, 50
 STARTS = 3
 SETTLE_S = 5  # the kernel frees the gate before in the background, and a load would wait for that
 IDLE_S = 30  # three of the daemon's longest rounds
+QUIET_NS = 200_000_000  # of CPU time in two seconds
 FS_MIB = 24  # the same filesystem on the LUN and on its unguarded counterpart
 ANCHOR = "/run/enforcer/upcall/anchor"
 PINS = "/sys/fs/bpf/enforcer"
@@ -243,6 +244,14 @@ def bring(cluster: Cluster) -> None:
         ways.bring(node, program)
 
 
+def settle(node: Node) -> None:
+    """Wait until the daemon has done what follows its start, or the first request of a program; a minute at most."""
+    pid = int(node.run(PIDS["enforcerd"], check=True).out)
+    for _ in range(30):
+        if node.py(_IDLE, 60, pids=[pid], seconds=2)[0] < QUIET_NS:
+            return
+
+
 def verdict(node: Node) -> list[Figure]:
     """The bare way of a verdict: hook, upcall, the daemon's loop, the caller's errno, and no policy."""
     ours, bare = [], []
@@ -263,6 +272,8 @@ def first_mount(cluster: Cluster, node: Node) -> list[Figure]:
     guarded, unguarded = f"{node.device(cluster.disk)}2", node.device(cluster.private)
     for dev in (guarded, unguarded):
         node.run(f"mkfs.ext4 -qF {dev} {FS_MIB}M", check=True)
+    timed(node, "mount", 1, unguarded, ways.MOUNT_POINT, "ext4")  # the daemon reads a program's build id once
+    settle(node)
     before = cluster.now_ns(node)
     ours, bare = [], []
     for _ in range(FIRST_MOUNTS):

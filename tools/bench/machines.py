@@ -75,6 +75,8 @@ class Run:
                 "idle": lambda: volumes.idle(cluster, self._count or SOME),  # the last: it changes the policy
             }
             figures.bring(cluster)
+            for node in cluster.nodes:
+                figures.settle(node)
 
             def take(parts: Sequence[str]) -> dict[str, list[Figure]]:
                 taken = {}
