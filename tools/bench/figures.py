@@ -37,7 +37,7 @@ FIRST_MOUNTS, REFUSALS, READS = 9, 20, 50
 STARTS = 3
 SETTLE_S = 5  # the kernel frees the gate before in the background, and a load would wait for that
 IDLE_S = 30  # three of the daemon's longest rounds
-QUIET_NS = 200_000_000  # of CPU time in two seconds
+QUIET_NS = 300_000_000  # of CPU time in two seconds
 FS_MIB = 24  # the same filesystem on the LUN and on its unguarded counterpart
 ANCHOR = "/run/enforcer/upcall/anchor"
 PINS = "/sys/fs/bpf/enforcer"
@@ -244,12 +244,13 @@ def bring(cluster: Cluster) -> None:
         ways.bring(node, program)
 
 
-def settle(node: Node) -> None:
-    """Wait until the daemon has done what follows its start, or the first request of a program; a minute at most."""
-    pid = int(node.run(PIDS["enforcerd"], check=True).out)
-    for _ in range(30):
-        if node.py(_IDLE, 60, pids=[pid], seconds=2)[0] < QUIET_NS:
-            return
+def settle(node: Node) -> float:
+    """Wait until a daemon has done what follows its start or a burst; four minutes at most. The seconds that took."""
+    pids, began = node.run(PIDS["enforcerd"]).out.split(), time.monotonic()
+    while (waited_s := time.monotonic() - began) < 240:
+        if sum(node.py(_IDLE, 60, pids=pids, seconds=2)) < QUIET_NS:
+            break
+    return waited_s
 
 
 def verdict(node: Node) -> list[Figure]:

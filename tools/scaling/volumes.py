@@ -7,9 +7,11 @@ python -m tools.scaling.volumes [VOLUMES]...
 from __future__ import annotations
 
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
+from enforcer.workflow.volumes import old_maps
 from tools.bench import figures
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
@@ -52,10 +54,18 @@ def remove_maps(group: Group) -> None:
         list(pool.map(lambda node: group.works(node, _REMOVE_MAPS, 1800), group.cluster.nodes))
 
 
-def activate(group: Group, count: int) -> float:
-    """Seconds until all nodes, which begin at once, have activated the group."""
+def activate(group: Group) -> tuple[float, float]:
+    """Seconds until all nodes, which begin at once, have activated the group; and until their daemons are at rest."""
+
+    def on(node: Node) -> tuple[float, float]:
+        took_s = seconds(group, node, "vgchange -ay vg")
+        at_rest_s = took_s + figures.settle(node)
+        time.sleep(2 * old_maps.EVERY_S)  # by then a round has read their tables
+        return took_s, at_rest_s
+
     with ThreadPoolExecutor() as pool:
-        return max(pool.map(lambda n: seconds(group, n, "vgchange -ay vg", settle(count)), group.cluster.nodes))
+        active, at_rest = zip(*pool.map(on, group.cluster.nodes), strict=True)
+    return max(active), max(at_rest)
 
 
 def lvcreate(group: Group, rounds: int) -> float:
@@ -68,8 +78,10 @@ def measure(group: Group, count: int, rounds: int = ROUNDS) -> dict[str, float]:
     """Seconds, by what was measured."""
     node, mount = group.cluster.nodes[0], "mount -t ext4 /dev/vg/x /run/m"
     fill(group, node, count)
+    active_s, at_rest_s = activate(group)
     found = {
-        "all activated": activate(group, count),
+        "all activated": active_s,
+        "at rest": at_rest_s,
         "first mount": median(seconds(group, node, mount, "umount /run/m; sleep 2") for _ in range(rounds)),
         "lvcreate": lvcreate(group, rounds),
     }
@@ -90,6 +102,7 @@ def beside(ours: dict[str, float], count: int, rounds: int, counterpart: str, th
     source = f"median of {rounds} commands in a group of {count} volumes, the leases free before each"
     rows = {
         "all activated": (f"activating {count} volumes", "one vgchange -ay on all nodes at once, the slowest"),
+        "at rest": ("the same, until the daemons are at rest", "they look at the new maps afterwards"),
         "first mount": ("first mount of a volume", source),
         "lvcreate": ("lvcreate", source),
     }
@@ -100,7 +113,7 @@ def idle(cluster: Cluster, count: int) -> list[Figure]:
     """What the processes of the last node use while all nodes have so many volumes active, and none in use."""
     group = furnished(cluster)
     fill(group, cluster.nodes[0], count)
-    activate(group, count)
+    activate(group)
     found = figures.idle(cluster.nodes[-1], f"{count} volumes active")
     remove_maps(group)
     return found

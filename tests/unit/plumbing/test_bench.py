@@ -48,10 +48,11 @@ def test_a_turned_figure_has_the_inverse_ratio() -> None:
 
 
 def test_each_row_about_volumes_stands_beside_the_same_work() -> None:
-    ours = {"all activated": 30.0, "first mount": 4.0, "lvcreate": 10.0}
-    theirs = {"lvcreate": 2.0, "first mount": 1.0, "all activated": 10.0}
+    ours = {"all activated": 30.0, "at rest": 60.0, "first mount": 4.0, "lvcreate": 10.0}
+    theirs = {"lvcreate": 2.0, "first mount": 1.0, "all activated": 10.0, "at rest": 10.0}
     assert {figure.what: figure.ratio for figure in volumes.beside(ours, 20, 3, "without", theirs)} == {
         "activating 20 volumes": 3,
+        "the same, until the daemons are at rest": 6,
         "first mount of a volume": 4,
         "lvcreate": 5,
     }
