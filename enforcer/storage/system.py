@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar, cast
 
+from enforcer.linux.small_file import content
 from enforcer.model.files import cached_stat
 from enforcer.model.places import SYSTEM_PATHS as SYSTEM_PATHS
 from enforcer.model.resource import DevNum
@@ -194,8 +195,7 @@ class _Search:
 
 def _content(file: Path) -> bytes:
     try:
-        with file.open("rb", buffering=0) as opened:
-            return opened.read()
+        return content(str(file))
     except OSError:
         return b""
 

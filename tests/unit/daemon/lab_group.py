@@ -43,17 +43,11 @@ from enforcer.storage.lvm import label
 from enforcer.storage.superblocks import decode_dev
 from enforcer.storage.uevents import Uevent
 from enforcer.workflow.disks import path_checks
+from tools.scaling import daemon
 
 T = TypeVar("T")
 DISK, BLANK, LOCAL = DevNum(8, 0), DevNum(8, 16), DevNum(8, 32)
-SAN = """
-[[rule]]
-id = "san"
-on = ["mount", "swap", "write-open", "dm-load"]
-match = { device = "wwn-*" }
-mode = "enforce"
-multi_attached = false
-"""
+SAN = daemon.POLICY
 FIRST, EXTENT = 2048, 8  # sectors: where the extents begin, and how long each is. A volume has one
 STEP_S = 1 / 16  # sums of it are exact, so no timer is left with a rest that is too short to wait for
 _HEADER = struct.Struct("=3I3Ii3IQ128s129s7x")  # struct dm_ioctl
