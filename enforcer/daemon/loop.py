@@ -41,7 +41,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._jobs.put((answer, func, args))
         return answer
 
-    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109, asyncio's
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109, an override
         """Wait for the work that has begun, but not for good."""
         end_s = self.time() + END_S
         while self._unfinished and self.time() < end_s:  # noqa: ASYNC110, once at the end

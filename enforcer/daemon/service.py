@@ -33,7 +33,7 @@ class Service:
 
     async def run(self) -> None:
         """Start, serve until :meth:`stop`, end in order. Raises EnforcerError if it cannot start."""
-        asyncio.get_running_loop().set_default_executor(Workers())
+        asyncio.get_running_loop().set_default_executor(Workers())  # for a program that runs it on a plain loop
         async with AsyncExitStack() as stack:
             try:
                 with kept_for_good():

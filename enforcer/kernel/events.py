@@ -19,7 +19,7 @@ AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no
 RING_BYTES = 1 << 20  # bpf/maps.h
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class KernelEvent:
     """One record of the ring buffer; strings are raw bytes of foreign origin."""
 

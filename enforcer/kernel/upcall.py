@@ -109,7 +109,7 @@ class UpcallServer:
             pid = anchor.start(path)
             for _look in range(START_NS // _LOOK_NS):  # not by the clock: a busy node may keep us from running
                 with contextlib.suppress(OSError):
-                    if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):  # noqa: ASYNC222
+                    if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):  # noqa: ASYNC222, WNOHANG
                         break  # its execve was refused
                     if str(Path(f"/proc/{pid}/exe").readlink()) == path:
                         self.anchor_pid = pid

@@ -32,7 +32,7 @@ class Source(StrEnum):
     CALLER_GONE = "caller-gone"  # the caller was killed while it waited
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Caller:
     """Who asks. Strings come from other people's processes: escape before showing them anywhere."""
 
@@ -48,7 +48,7 @@ class Caller:
     syscall: str = ""
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Intent:
     """A request: what a caller wants, as the kernel reported it and as the daemon resolved it."""
 
@@ -76,7 +76,7 @@ class Judged:
     alone: bool = False
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Verdict:
     """The answer and everything that explains it."""
 

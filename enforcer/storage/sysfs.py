@@ -70,7 +70,7 @@ def _percent(found: re.Match[bytes]) -> bytes:
 def exists(path: Path | str) -> bool:
     """Tell whether an attribute or a directory is there. Raises Unreadable."""
     try:
-        os.stat(path)  # noqa: PTH116, see above
+        os.stat(path)  # noqa: PTH116, a Path takes longer than the call
     except OSError as error:
         if error.errno in _MISSING:
             return False
@@ -128,7 +128,7 @@ def read_uevent(directory: Path | str) -> Mapping[str, str]:
 def children(directory: Path | str) -> tuple[str, ...]:
     """Sorted names in a directory (``slaves``, ``holders``); empty if there is none. Raises Unreadable."""
     try:
-        return tuple(sorted(os.listdir(directory)))  # noqa: PTH208, see above
+        return tuple(sorted(os.listdir(directory)))  # noqa: PTH208, a Path takes longer than the call
     except OSError as error:
         if error.errno in _MISSING:
             return ()

@@ -31,7 +31,7 @@ class Units(dict[str, Unit]):
         super().__init__()
         self._systemd = systemd
 
-    def get(self, name: str, default: Unit | None = None) -> Unit | None:  # type: ignore[override]
+    def get(self, name: str, default: Unit | None = None) -> Unit | None:  # type: ignore[override]  # units only
         """Return the properties of a unit, or the default if no unit can have this name."""
         if name not in self and NAME.fullmatch(name) and _WHOLE.fullmatch(name):
             kind = name.rpartition(".")[2].title()

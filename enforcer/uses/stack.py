@@ -77,7 +77,7 @@ def loops(root: Path, may_ask: Callable[[bytes], bool]) -> tuple[Loop, ...]:
             with contextlib.suppress(OSError, TimeoutError):
                 # mypy cannot infer a lambda that has a default argument
                 # mypy infers no type for a lambda with a default
-                filesystem, device = in_time.ask(dev, lambda dev=dev: _backing(root, dev))  # type: ignore[misc]
+                filesystem, device = in_time.ask(dev, lambda dev=dev: _backing(root, dev))  # type: ignore[misc]  # a lambda
         found.append(Loop(name, dev, file, filesystem, device))
     return tuple(found)
 

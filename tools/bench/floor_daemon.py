@@ -89,7 +89,7 @@ class Floor:
             return self._reply(unique, ask, flags=abi.ReplyFlag.CARRIER if passive else 0)
         dev = ask.dev
         if not dev:
-            number = os.stat(abi.c_text(ask.source)).st_rdev  # noqa: PTH116
+            number = os.stat(abi.c_text(ask.source)).st_rdev  # noqa: PTH116, the floor makes no Path
             dev = DevNum(os.major(number), os.minor(number)).to_kernel()
         entry = self._tables.guard.get(dev)
         if entry is not None and entry.state == abi.GuardState.UNGUARDED:

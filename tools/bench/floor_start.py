@@ -7,7 +7,7 @@ upcall mount, and reads etcd once. Then both end. They read no settings, no poli
 python -m tools.bench.floor_start keeper|daemon URL...
 """
 
-# ruff: noqa: E402
+# ruff: noqa: E402, ssl is kept out before asyncio is imported
 from __future__ import annotations
 
 import sys

@@ -44,6 +44,7 @@ def run(options: Namespace, output: Output) -> int:
     """Write the report, and say where it is and which of its commands failed."""
     file = options.output or Path(time.strftime(f"enforcer-report-{os.uname().nodename}-%Y%m%d-%H%M%S.txt"))
     try:
+        # "with" follows, so that only the open is answered by this error
         stream = open(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8")  # noqa: SIM115
     except FileExistsError:
         raise EnforcerError(f"{file} exists", hint="name a new file with --output") from None

@@ -81,7 +81,7 @@ class Hotplug:
                     self._partitions.forget(each)
 
     def _hear(self) -> None:
-        """Never later, also in a burst: the number of a map that has gone is given to the next one at once."""
+        """Read the uevents at once, also in a burst: the next map gets the number of one that has just gone."""
         try:
             events = self._uevents.drain()
         except OSError as error:

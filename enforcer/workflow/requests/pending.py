@@ -31,7 +31,7 @@ ABANDONED_S = 3.0  # a caller that runs on after a signal and does not come back
 TELL_S = 0.25  # how long a refused caller is kept so that it can be told why
 STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached anew
 KEPT_NS = 60_000_000_000  # how long a verdict waits for a caller that is stopped or frozen
-LOADS_NS = 1_000_000_000
+LOADS_NS = 1_000_000_000  # for so long, the table loads of one program share one reading of its build id
 COUNTED = {Effect.PERMIT: "permits", Effect.REFUSE: "refusals", Effect.WOULD_REFUSE: "would_refuse"}
 
 

@@ -28,7 +28,7 @@ from enforcer.workflow.volumes.loads import Load
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Entry:
     """What the kernel's table ``asks`` says of a request, copied."""
 
@@ -97,7 +97,7 @@ class Entry:
         )
 
 
-@dataclass(slots=True, unsafe_hash=True)  # not frozen, which takes three times as long to make
+@dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Found:
     """What a request touches. At first only what the kernel said; ``resolver.py`` finds the rest."""
 

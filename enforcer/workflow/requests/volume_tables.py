@@ -54,7 +54,7 @@ class VolumeTables:
         dev = load.coming.dev
         request.found, request.for_process = replace(request.found, device=load.coming), True
         named, first = request.found.named, load.passive and not parts.maps.disks.exists(dev)
-        # Only then is its first use sure to ask, and to compare the map with the group anew.
+        # An earlier read of the group will do only if the first use must ask: that use reads the group again.
         asks = first and named is not None and parts.devices.classifier.can_wait(load.as_rules_see_it(named))
         command = (request.entry.tid, request.entry.start_ns) if asks else None
         if denied := await parts.old_maps.against_table(load.table, command):

@@ -31,7 +31,7 @@ from enforcer.workflow.volumes.loads import VolumeTable
 
 log = logging.getLogger(__name__)
 EVERY_S = 5.0
-COMMAND_NS = 2_000_000_000
+COMMAND_NS = 2_000_000_000  # for so long, the activations of one command share one read of the group
 MARK = "lvm-metadata"  # as the veto in the audit log
 
 
