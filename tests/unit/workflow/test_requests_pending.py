@@ -417,3 +417,27 @@ def test_an_interrupt_of_what_is_not_known_is_nothing() -> None:
 
 def test_began_tells_a_reused_thread_apart() -> None:
     assert callers.alive(TID, start_ticks(TID)) and not callers.alive(TID, start_ticks(TID) + 1)
+
+
+@pytest.mark.parametrize(
+    ("op", "change", "readings"),
+    [
+        (abi.Op.FILE_IOCTL, "", 1),
+        (abi.Op.FILE_IOCTL, "program", 2),
+        (abi.Op.FILE_IOCTL, "process", 2),
+        (abi.Op.FILE_IOCTL, "time", 2),
+        (abi.Op.SB_MOUNT, "", 2),
+    ],
+)
+def test_only_the_table_loads_of_one_program_share_a_build_id(op: abi.Op, change: str, readings: int) -> None:
+    async def scenario(kernel: Kernel) -> None:
+        kernel.ask(1, op=op, arg=1)
+        second = kernel.table[TID]
+        second.arg, second.cmd, second.intent = 2, 2, 2
+        second.comm[0] = change == "program"
+        second.start_ns += change == "process"
+        second.asked_ns += 2_000_000_000 * (change == "time")
+        kernel.requests.asked(TID, 2)
+        await asyncio.sleep(0)
+
+    assert len(play(scenario).began_to_read) == readings
