@@ -135,7 +135,8 @@ def test_a_look_on_request_does_not_disturb_the_look_of_a_round(vg, monkeypatch)
         monkeypatch.setattr(Groups, "on", slow)
         first = asyncio.create_task(vg.volumes.old_maps.look())
         await reading.wait()
-        vg.node.devices.forget(X)
+        for dev in (X, Y):
+            vg.node.devices.forget(dev)
         asyncio.get_running_loop().call_soon(go_on.set)
         await asyncio.gather(vg.volumes.old_maps.look(), first)
         assert not vg.volumes.old_maps.names
