@@ -26,6 +26,8 @@ ACTIVATIONS = 3
 _MOUNT = "mount -t ext4 /dev/vg/x /run/m"
 # The shell keeps each volume open for writing, as a guest would.
 _USE_ALL = "for v in /dev/vg/[vx]*; do exec {fd}<>$v && n=$((n + 1)); done"
+# Without udev, the node of the volume with the locks appears only when the first try has ended.
+_JOIN = "vgchange -q --lockstart vg || { dmsetup mknodes && vgchange -q --lockstart vg; }"
 _DAEMONS = (
     "mkdir -p /run/sanlock && sanlock daemon -w 0 && until sanlock client status; do sleep 0.2; done"
     " && lvmlockd && until lvmlockctl --info; do sleep 0.2; done"
@@ -89,7 +91,7 @@ def _make_shared(group: Group, count: int) -> None:
         _start_lvmlockd(group, node)
     group.works(one, "vgcreate -qy --shared -s 512k vg $A", 600)
     with ThreadPoolExecutor() as pool:
-        joined = pool.submit(group.works, two, "vgchange -q --lockstart vg", 600)
+        joined = pool.submit(group.works, two, _JOIN, 600)
         create = "lvcreate -qqy -an -Zn -l 1 -n v$n vg || exit"
         group.works(one, f"for n in $(seq 0 {count - 2}); do {create}; done", 1800)
         joined.result()
