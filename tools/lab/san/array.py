@@ -124,6 +124,38 @@ class Array:
         self._cuts ^= changed
         self._set(*(("cut", *ends, not on) for ends in changed))
 
+    def hold(self, volume: Volume) -> None:
+        """Keep each further command for a volume's data inside the array. The record has a write when it arrives."""
+        self._call(("hold", volume.name, True))
+
+    def let_go(self, volume: Volume) -> None:
+        self._call(("hold", volume.name, False))
+
+    def namespaces(self) -> list[Volume]:
+        """List the volumes that are shown by NVMe."""
+        return [volume for volume in self._luns.values() if volume.transport == fabric.NVME]
+
+    def enable_anew(self, *volumes: Volume) -> None:
+        """Disable and enable namespaces. They lose their reservations, and the nodes keep their devices.
+
+        In Linux 6.18, an abort waits only for the writes of hosts that had connected before a namespace was enabled.
+        """
+        numbers = [lun for (by, lun, _), volume in self._luns.items() if by == fabric.NVME and volume in volumes]
+        self._call(("enable_anew", numbers))
+
+    def forget_reservations(self, volume: Volume, *, restore: bool = False) -> None:
+        """Drop a volume's reservation and keys, as a restart does. With iSCSI, all sessions must log in again.
+
+        ``restore``: LIO reads back those that were made with APTPL. Raises ValueError for NVMe, which keeps none.
+        """
+        if volume.transport == fabric.NVME:
+            if restore:
+                raise ValueError(f"{volume.name}: nvmet cannot restore a reservation")
+            self.enable_anew(volume)
+            return
+        places = [(lun, portal) for (_, lun, portal), shown in self._luns.items() if shown == volume]
+        self._call(("export_anew", volume.name, volume.number, places, restore))
+
     def power_off(self) -> None:
         """Fall silent at once. The volumes keep their data, and all reservations are lost."""
         for network in self.machine.networks:

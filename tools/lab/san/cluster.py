@@ -34,8 +34,16 @@ class San(Cluster):
 
     lost = "[lost]\n"
 
-    def __init__(self, kernel: str = "6.12", *, say: Callable[[str], None] | None = None, save: bool = True) -> None:
-        super().__init__(kernel, policy=POLICY, say=say, save=save)
+    def __init__(
+        self,
+        kernel: str = "6.12",
+        *,
+        policy: str = POLICY,
+        ttl_s: int = 20,
+        say: Callable[[str], None] | None = None,
+        save: bool = True,
+    ) -> None:
+        super().__init__(kernel, policy=policy, ttl_s=ttl_s, say=say, save=save)
         workdir, cards = self.lab.workdir, []
         for number, node in zip(fabric.NODES, self.nodes, strict=True):  # a cable each: no node is the other's hub
             ours, theirs = workdir / f"san{number}", workdir / f"array{number}"

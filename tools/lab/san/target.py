@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -95,14 +96,54 @@ def create(name: str, number: int, transport: str, start: int, sectors: int) -> 
     _run("dmsetup", "create", "--noudevsync", name, "--table", f"0 {sectors} linear {POOL} {start}")
     _run("dmsetup", "mknodes", name)  # no udev runs here
     if transport == ISCSI:
-        store = STORES / name
-        _set(store, control=f"udev_path=/dev/mapper/{name}", udev_path=f"/dev/mapper/{name}", enable=1)
-        _set(store / "wwn", vpd_unit_serial=fabric.serial(number))
-        _set(store / "attrib", emulate_tpu=1, emulate_tpws=1)  # thin, as the LUNs of most arrays are
-        _set(store / "attrib", emulate_3pc=0)  # LIO would do an EXTENDED COPY in no node's name
-        for group in GROUPS:
-            _set(group / f"lun/lun_{number}")
-            (group / f"lun/lun_{number}/store").symlink_to(store)
+        _export(name, number)
+
+
+def _export(name: str, number: int, saved: str = "") -> None:
+    """``saved``: the text of an APTPL file. LIO writes that file, and leaves it to user space to feed it back."""
+    store = STORES / name
+    _set(store, control=f"udev_path=/dev/mapper/{name}", udev_path=f"/dev/mapper/{name}", enable=1)
+    _set(store / "wwn", vpd_unit_serial=fabric.serial(number))
+    _set(store / "attrib", emulate_tpu=1, emulate_tpws=1)  # thin, as the LUNs of most arrays are
+    _set(store / "attrib", emulate_3pc=0)  # LIO would do an EXTENDED COPY in no node's name
+    for registration in re.findall(r"PR_REG_START: \d+\n(.*?)PR_REG_END", saved, re.DOTALL):
+        _set(store / "pr", res_aptpl_metadata=",".join(registration.split()))
+    for group in GROUPS:
+        _set(group / f"lun/lun_{number}")
+        (group / f"lun/lun_{number}/store").symlink_to(store)
+
+
+def export_anew(name: str, number: int, places: list[tuple[int, int]], restore: bool) -> None:
+    """Make LIO's device of a volume anew. ``places``: its LUN numbers and portals."""
+    for group in GROUPS:  # a command for a LUN that is gone would fail, but one without a session waits
+        _set(group, enable=0)
+    file = Path((CONFIG / "target/dbroot").read_text().strip(), f"pr/aptpl_{fabric.serial(number)}")
+    saved = file.read_text() if restore and file.exists() else ""
+    for lun, portal in places:
+        detach(ISCSI, lun, portal)
+    for group in GROUPS:
+        (group / f"lun/lun_{number}/store").unlink()
+        (group / f"lun/lun_{number}").rmdir()
+    (STORES / name).rmdir()
+    file.write_text(saved)
+    _export(name, number, saved)
+    for lun, portal in places:
+        attach(name, number, ISCSI, lun, portal)
+    for group in GROUPS:
+        _set(group, enable=1)
+
+
+def enable_anew(numbers: list[int]) -> None:
+    """Disable and enable namespaces. The nodes hear nothing meanwhile, or they would remove their devices."""
+    _ip(*(f"rule add pref 5 to {fabric.node_address(node)} blackhole" for node in fabric.NODES))
+    for number in numbers:
+        _set(SUBSYSTEM / f"namespaces/{number}", enable=0)
+        _set(SUBSYSTEM / f"namespaces/{number}", enable=1)
+    _ip(*(f"rule del pref 5 to {fabric.node_address(node)} blackhole" for node in fabric.NODES))
+
+
+def hold(name: str, on: bool) -> None:
+    _run("dmsetup", *(("suspend", "--noflush", "--nolockfs") if on else ("resume",)), "--noudevsync", name)
 
 
 def grow(name: str, transport: str, start: int, sectors: int) -> None:
