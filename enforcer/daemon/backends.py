@@ -68,7 +68,7 @@ class Guarantees:
 
 
 def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guarantees: Guarantees) -> LeaseStore:
-    """The store; not open yet. ``guarantees`` are for etcd."""
+    """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
     store, state_dir = settings.store, Path(settings.paths.state_dir)
     if access is not None:
         from enforcer.cluster.etcd.same_cluster import SameCluster
@@ -92,7 +92,8 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guaran
         from enforcer.cluster.sanlock.client import Space
         from enforcer.cluster.sanlock.store import SanlockStore
 
-        return SanlockStore(me, Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s)), state_dir)
+        space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
+        return SanlockStore(me, space, state_dir, guarantee=guarantees.of)
     from enforcer.cluster.sqlite_store import SqliteStore
 
     return SqliteStore(me, Path(store.path or state_dir / "leases.sqlite"))

@@ -48,7 +48,8 @@ def check(settings: Settings, document: Document) -> None:
 def _check_lost(settings: Settings, document: Document) -> None:
     """A protection that was asked for and would not be there: whoever reads the file relies on it.
 
-    Each of them is promised with a lease and kept before a session ends, and only etcd's has an end that is known here.
+    A cut and a reset are kept before a session ends, and only etcd's has an end that is known here. A reservation needs
+    no time, but a store that keeps rosters.
     ``hypervisor_pauses`` and ``watchdog_timeout`` ask for nothing by themselves, nor do defaults that are written out.
     """
     kind, lost = settings.store.kind, settings.lost
@@ -56,8 +57,9 @@ def _check_lost(settings: Settings, document: Document) -> None:
     if kind is StoreKind.ETCD or (isinstance(stated, dict) and stated.get("kind", kind) != kind):
         return  # a kind that is none has been told of: perhaps it was to be etcd
     for key, wanted in (("cut", lost.cut_s > 0), ("watchdog", lost.watchdog), ("reservation", lost.reservation)):
-        if wanted:
-            what = f'"{key}" has no effect with the {kind} store, only with etcd'
+        timed = key in ("cut", "watchdog")
+        if wanted and (timed or kind is not StoreKind.SANLOCK):
+            what = f'"{key}" has no effect with the {kind} store, only with {"etcd" if timed else "etcd or sanlock"}'
             document.problem(("lost", key), what, f"Remove it: {_INSTEAD[kind]}")
 
 

@@ -26,6 +26,7 @@ from enforcer.cluster.etcd import session as etcd_session
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd import tls as etcd_tls
 from enforcer.cluster.external import store as external_store
+from enforcer.cluster.sanlock import rosters as sanlock_rosters
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.model.errors import StoreUnavailable
@@ -66,7 +67,7 @@ def pytest_runtest_makereport(
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that is there has answered by then, on any machine; tests of silence set limits of their own."""
-    for module in (etcd_board, etcd_session, etcd_store, external_store, sanlock_store):
+    for module in (etcd_board, etcd_session, etcd_store, external_store, sanlock_rosters, sanlock_store):
         monkeypatch.setattr(module, "CALL_S", 30.0)
     for call in (SqliteStore._write, SqliteStore._read):
         monkeypatch.setattr(call, "__defaults__", (30.0,))

@@ -29,7 +29,7 @@ from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.external.store import ExternalStore
 from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.cluster.sqlite_store import SqliteStore
-from enforcer.model.lease import Denied, Granted, Holder
+from enforcer.model.lease import Denied, Granted, Guarantee, Holder
 from enforcer.model.resource import Mode
 from enforcer.settings import Store
 from tools.lab.etcd import program
@@ -172,6 +172,7 @@ class Cluster:
     access: Store | None = None  # [store], for an etcd that wants more than an URL
     cluster: str = field(default_factory=lambda: f"test/{uuid.uuid4().hex}")
     schema: int = 1  # that the next node speaks with an external store
+    promises: Guarantee = Guarantee.NONE  # what nodes offer for their next leases, with etcd and sanlock
 
     def __post_init__(self) -> None:
         if self.access is not None:
@@ -192,19 +193,24 @@ class Cluster:
         elif self.kind == "external":
             node = Node(holder, external(holder, Path(self.where), self.schema))
         elif self.disk is not None:
-            node = Node(holder, await self.disk.open(holder), disk=self.disk)
+            node = Node(holder, await self.disk.open(holder, guarantee=self._offer), disk=self.disk)
         else:
             client = client or (
                 EtcdAccess(self.access) if self.access else EtcdClient([str(self.where)], per_try_s=10.0)
             )
             live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s)
             await live.open()
-            store = EtcdStore(client, self.cluster, holder, session=lambda: live.facts, ttl_s=self.ttl_s)
+            store = EtcdStore(
+                client, self.cluster, holder, session=lambda: live.facts, ttl_s=self.ttl_s, guarantee=self._offer
+            )
             node = Node(holder, store, client, live)
         if self.disk is None:
             await node.store.open()
         self.nodes.append(node)
         return node
+
+    def _offer(self, _resources: object) -> Guarantee:
+        return self.promises
 
     async def close(self) -> None:
         for node in self.nodes:

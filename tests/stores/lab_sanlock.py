@@ -16,6 +16,7 @@ import time
 import uuid
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import pytest
 from lab_process import listens
@@ -144,14 +145,14 @@ class Disk:
             self.joined.add(number)
             await SanlockDaemon(self.hosts.host(number).socket).join(self.space(number), budget_s=10)
 
-    async def open(self, holder: Holder, number: int = 0) -> SanlockStore:
+    async def open(self, holder: Holder, number: int = 0, **options: Any) -> SanlockStore:
         """A store on a host that has joined."""
         if not Path(self.device).exists():
             await self.format()
         number = number or self.numbers.setdefault(holder.node, len(self.numbers) + 1)
         state = self.place / f"state-{number}"
         state.mkdir(exist_ok=True)
-        store = SanlockStore(holder, self.space(number), state, socket=self.hosts.host(number).socket)
+        store = SanlockStore(holder, self.space(number), state, socket=self.hosts.host(number).socket, **options)
         await store.open()
         self.joined.add(number)
         async with asyncio.timeout(JOIN_S):

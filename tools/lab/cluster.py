@@ -77,7 +77,7 @@ policy_dirs = ["/run/policy.d"]
 restart = ["/bin/bash", "/run/start-enforcerd"]
 progress_timeout = "8s"
 """
-LOST = '[lost]\nreservation = ["wwn-0x6001405*"]\n'  # refused with any store but etcd
+LOST = '[lost]\nreservation = ["wwn-0x6001405*"]\n'  # refused with sqlite
 
 
 class NotFree(CommandFailed):

@@ -4,6 +4,9 @@
 One step of a node reads the whole, judges, and writes the whole or nothing; so a set is all or nothing by itself. A
 document of another version, or one that does not fit, is StoreUnavailable as a whole: to skip a record would be to
 take a resource from a holder that we do not understand.
+
+An older version drops unknown keys when it writes, but keeps every entry of ``turns``. So the rosters are written
+there, under names that no LUN can have.
 """
 
 from __future__ import annotations
@@ -13,15 +16,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from enforcer.cluster import terms
+from enforcer.cluster import rosters, terms
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Guarantee, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.roster import Member
 
 VERSION = 1
 MOST_CLEANS = 300  # they share a megabyte with the leases
+_ROSTER = "roster/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +49,7 @@ class Records:
     fenced: Mapping[tuple[str, str], tuple[str, str]] = field(default_factory=dict)  # (node, boot id) -> by whom, when
     # The oldest first. An older version drops them whenever it writes, so none outlives its grants.
     cleans: tuple[CleanRelease, ...] = ()
+    rosters: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)  # by LUN; none is empty
 
     def dump(self) -> bytes:
         """The document."""
@@ -69,6 +75,7 @@ class Records:
             for _, entry in sorted(self.nodes.items())
         ]
         turns = {lun: list(turn) for lun, turn in self.turns.items()}
+        turns |= {_ROSTER + lun: [json.dumps(rosters.written(members)), 0] for lun, members in self.rosters.items()}
         fenced = [[*boot, *fact] for boot, fact in sorted(self.fenced.items())]
         body = {"v": VERSION, "leases": leases, "nodes": nodes, "turns": turns, "fenced": fenced}
         if self.cleans:
@@ -83,12 +90,15 @@ def load(document: bytes) -> Records:
         if body["v"] != VERSION:
             raise ValueError(f"version {body['v']}")
         entries = [_entry(raw) for raw in body["nodes"]]
+        turns = {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()}
+        hidden = {name: text for name, (text, _) in turns.items() if name.startswith(_ROSTER)}
         return Records(
             tuple(terms.out_of_facts(_lease(raw)) for raw in body["leases"]),
             {entry.holder.node: entry for entry in entries},
-            {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()},
+            {lun: turn for lun, turn in turns.items() if lun not in hidden},
             {(str(node), str(boot)): (str(by), str(at)) for node, boot, by, at in body["fenced"]},
             tuple(filter(None, map(clean_release.read, body.get("cleans", ())))),
+            {name.removeprefix(_ROSTER): rosters.read(json.loads(text)) for name, text in hidden.items()},
         )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         what = f"the records on the shared disk cannot be read: {type(error).__name__}: {error}"

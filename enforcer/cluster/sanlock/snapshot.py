@@ -14,7 +14,7 @@ from enforcer.cluster.sanlock.area import Delta
 from enforcer.cluster.sanlock.client import HostState
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.model.errors import BadConfiguration, LeaseLost
-from enforcer.model.lease import HeldLease, Holder
+from enforcer.model.lease import Guarantee, HeldLease, Holder, Lease, Liveness
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,11 +24,23 @@ class Moment:
     records: Records
     witness: Witness
     token: int = 0  # under which a write of this step goes
+    still: frozenset[int] = frozenset()  # host ids whose renewals have stopped (``standstill.py``)
+    reader: str = ""  # the boot id of who has read this
 
     def held(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         found = (lease for lease in self.records.leases if lun is None or lease.resource.lun == lun)
-        told = map(self.witness.held, found)
+        told = map(self._held, found)
         return tuple(sorted(told, key=lambda h: (h.lease.resource, h.lease.holder.node)))
+
+    def _held(self, lease: Lease) -> HeldLease:
+        held = self.witness.held(lease)
+        if lease.guarantee is not Guarantee.RESERVATION or lease.holder.boot_id == self.reader:
+            return held
+        entry = self.records.nodes.get(lease.holder.node)
+        stopped = held.liveness is Liveness.LIVE and entry is not None and entry.host_id in self.still
+        # A clone may have the holder's initiator name too, and then the storage cannot tell the two apart.
+        left = held.liveness is Liveness.STRANDED and not held.namesake
+        return HeldLease(lease, Liveness.PREEMPTIBLE) if stopped or left else held
 
 
 def registered(now: Moment, me: Holder, host_id: int, *, joined: bool) -> Records:

@@ -14,9 +14,12 @@ disk as well: an area that was set back, by a snapshot of the LUN, is not believ
 **Reading** takes no lease: nobody held it before and after, under the same ``lver``, so nobody wrote in between.
 
 **Liveness** is sanlock's. A node is gone if its host id has left the lock space, or was not renewed until its watchdog
-must have fired (DEAD). Whether it did, nobody here can know, so no lease bears a guarantee: gone is stranded, and a
+must have fired (DEAD). Whether it did, nobody here can know, so no lease promises a time: gone is stranded, and a
 takeover needs a fencing fact or the same machine in a later boot. We never leave the lock space: what was mounted stays
 mounted when enforcerd ends.
+
+**A reservation** is the only guarantee. Such a lease is preemptible as soon as its host has stopped renewing
+(``standstill.py``). The store never takes it over for that: the daemon evicts the holder, through the roster.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from enforcer.cluster.claims import Witness, check_fence, judge, refusal, under_token
+from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
@@ -39,12 +42,15 @@ from enforcer.cluster.sanlock import records as sanlock_records
 from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image
 from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
 from enforcer.cluster.sanlock.records import NodeEntry, Records
+from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
+from enforcer.cluster.sanlock.standstill import Standstill
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.lease_names import is_name
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import Mode, ResourceId
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -62,12 +68,22 @@ class SanlockStore:
 
     name = "sanlock"
 
-    def __init__(self, holder: Holder, space: Space, state_dir: Path, *, socket: str = SOCKET) -> None:
+    def __init__(
+        self,
+        holder: Holder,
+        space: Space,
+        state_dir: Path,
+        *,
+        socket: str = SOCKET,
+        guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
+    ) -> None:
+        """``guarantee``: what a lease of these resources, granted now, may promise. Only a reservation counts."""
         self.ttl_s: float | None = None  # nobody is taken over by time
         self.gone_after_s = float(space.dead_after_s)
         self.holder = holder
         self.trouble = "has not begun to join"  # why this host is not in the lock space; "": it is
-        self._space = space
+        self._space, self._guarantee = space, guarantee
+        self._standstill = Standstill(space.host_id, space.io_timeout_s)
         self._area = Area(space.device, space.name)
         self._daemon = SanlockDaemon(socket)
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
@@ -84,9 +100,9 @@ class SanlockStore:
         """
         self._tokens.load()
         try:
-            image = await self._within(lambda end: self._in_thread(self._area.read), CALL_S)
+            image, still = await self._within(lambda end: self._in_thread(self._read), CALL_S)
             joined = await self._daemon.join(self._space, budget_s=CALL_S) == 0
-            registered(await self._moment(image), self.holder, self._space.host_id, joined=joined)
+            registered(await self._moment(image, still), self.holder, self._space.host_id, joined=joined)
         except BadConfiguration:
             await self.close()
             raise
@@ -99,6 +115,10 @@ class SanlockStore:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._thread.shutdown(wait=False)
+
+    def rosters(self) -> SanlockRosters:
+        """See HasRosters."""
+        return SanlockRosters(self.holder, self._look, self._change)
 
     async def _stay(self) -> None:
         """In the lock space, from the moment at which the daemon answers."""
@@ -128,7 +148,7 @@ class SanlockStore:
             fresh = ruling.fresh(self._told)
             if token := ruling.permit(self._sure):
                 return Granted(token, tuple(ruling.mine[r] for r in ruling.wanted), fresh), now.records
-            new = ruling.leases(now.token, utc_now(), Guarantee.NONE, trim_facts(facts))
+            new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), trim_facts(facts))
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = tuple(lease for lease in now.records.leases if lease not in gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
@@ -146,6 +166,12 @@ class SanlockStore:
             for known in (self._told, self._sure):
                 known.update((lease.resource, answer.token) for lease in answer.leases)
         return answer
+
+    def _promised(self, claims: frozenset[Claim], mine: Collection[Lease]) -> Guarantee:
+        """The guarantee of a grant. What is in use already never comes to promise more; a reader wrote nothing."""
+        offered = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
+        before = {lease.guarantee for lease in mine if lease.mode is not Mode.PR}
+        return Guarantee.RESERVATION if {offered, *before} == {Guarantee.RESERVATION} else Guarantee.NONE
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         await self._release(resources, token, ())
@@ -221,6 +247,7 @@ class SanlockStore:
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         def work(now: Moment) -> tuple[None, Records]:
             known = [lease.holder for lease in now.records.leases] + [e.holder for e in now.records.nodes.values()]
+            known += [Holder(*member.boot, "") for members in now.records.rosters.values() for member in members]
             check_fence(now.witness, known, self.holder, node, boot_id, force=force)
             fenced = {(node, boot_id): (by[:256], utc_now()), **now.records.fenced}
             nodes = dict(now.records.nodes)
@@ -258,7 +285,12 @@ class SanlockStore:
             old = tuple(x for x in now.records.leases if x.holder.node == node and follows(x.holder.boot_id))
             kept = tuple(x for x in now.records.leases if x not in old)
             fenced = {who: fact for who, fact in now.records.fenced.items() if who[0] != node or not follows(who[1])}
-            return old, replace(now.records, leases=kept, fenced=fenced)
+            rosters = {  # other nodes cannot tell that these boots are over, least of all without the fencing facts
+                lun: stay
+                for lun, members in now.records.rosters.items()
+                if (stay := tuple(each for each in members if each.node != node or not follows(each.boot_id)))
+            }
+            return old, replace(now.records, leases=kept, fenced=fenced, rosters=rosters)
 
         return await self._change(work, CALL_S)
 
@@ -270,11 +302,11 @@ class SanlockStore:
         async def look(end: float) -> Moment:
             async with self._turn:
                 for _ in range(5):
-                    before, image, after = await self._in_thread(
-                        lambda: (self._area.leader(), self._area.read(), self._area.leader())
+                    before, (image, still), after = await self._in_thread(
+                        lambda: (self._area.leader(), self._read(), self._area.leader())
                     )
                     if before == after and not after.held:
-                        return await self._moment(image)
+                        return await self._moment(image, still)
                     await asyncio.sleep(random.uniform(0, 0.02))
             return await self._step(lambda now: (now, now.records), end)
 
@@ -294,13 +326,13 @@ class SanlockStore:
         async with self._turn:
             hold = await self._hold(end)
             try:
-                lease, image = await self._in_thread(lambda: (self._area.leader(), self._area.read()))
+                lease, (image, still) = await self._in_thread(lambda: (self._area.leader(), self._read()))
                 if lease.host_id != self._space.host_id or not lease.held:
                     raise self._unavailable("gave this node a lease that the disk gives to another one")
                 token = image.geometry.first_token + lease.lver
                 if token <= image.sequence:
                     raise self._unavailable(f"gave its lease under number {token}, and {image.sequence} was written")
-                now = await self._moment(image, token)
+                now = await self._moment(image, still, token)
                 here = registered(now, self.holder, self._space.host_id, joined=True)
                 present = {**now.witness.present, self.holder.node: self.holder}
                 answer, after = work(replace(now, records=here, witness=Witness(present, here.fenced.keys())))
@@ -334,7 +366,12 @@ class SanlockStore:
             await asyncio.sleep(random.uniform(0, pause_s))
             pause_s = min(pause_s * 2, MOST_PAUSE_S)
 
-    async def _moment(self, image: Image, token: int = 0) -> Moment:
+    def _read(self) -> tuple[Image, frozenset[int]]:
+        """Read the area, and tell which hosts have stopped renewing. Only the disk's thread calls it."""
+        began_ns, image = boot_ns(), self._area.read()
+        return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
+
+    async def _moment(self, image: Image, still: frozenset[int], token: int = 0) -> Moment:
         """Raises StoreUnavailable for an area that was set back."""
         self._believe()
         known = self._tokens.known.get("", 0)
@@ -357,7 +394,7 @@ class SanlockStore:
         present = {name: e.holder for name, e in records.nodes.items() if not gone(e, image.deltas, states)}
         if not self.trouble:
             present[self.holder.node] = self.holder
-        return Moment(records, Witness(present, records.fenced.keys()), token)
+        return Moment(records, Witness(present, records.fenced.keys()), token, still, self.holder.boot_id)
 
     async def _within(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         """Answer in time; what has begun goes on behind it, because a disk cannot be told to stop."""

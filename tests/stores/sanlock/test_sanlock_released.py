@@ -3,16 +3,44 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 from lab_asking import play
 from lab_cluster import Cluster
 from lab_sanlock import Disk, SanlockHosts
-from released_versions import Version, each_version
+from released_versions import V0_2, Version, each_version
 
 from enforcer.cluster.sanlock.area import Area
 from enforcer.cluster.sanlock.records import load
+from enforcer.model.lease import Guarantee
+from enforcer.model.roster import Member, Role
+
+# The archive holds the modules that this program loads, from ``git archive --format=zip 92dfc30``.
+OLD_CODE = V0_2.place / "stores/sanlock-node.zip"
+OLD_NODE = """
+import asyncio, pathlib, sys, enforcer
+from enforcer.cluster.sanlock.client import Space
+from enforcer.cluster.sanlock.store import SanlockStore
+from enforcer.model.lease import Claim, Holder
+from enforcer.model.resource import ResourceId
+
+async def main(name, device, state, socket):
+    me = Holder("old", "boot-of-old", "s1")
+    store = SanlockStore(me, Space(name, device, 2, 1), pathlib.Path(state), socket=socket)
+    await store.open()
+    while store.trouble:
+        await asyncio.sleep(0.05)
+    for lun in ("wwn-0xa", "wwn-0xb"):
+        print(type(await store.acquire(frozenset({Claim(ResourceId(lun))}), {}, budget_s=30)).__name__)
+    print(enforcer.__file__)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
 
 
 def unpack(version: Version, place: Path) -> str:
@@ -45,3 +73,26 @@ def test_a_node_goes_on_with_its_leases(version: Version, tmp_path: Path, sanloc
         assert taken.token > max(lease.token for lease in held), "a fenced node's lease is taken over"
 
     play(Cluster("sanlock", tmp_path, disk=Disk(sanlock_hosts, tmp_path, name="c1"), cluster="c1"), scenario)
+
+
+def test_a_released_node_that_writes_keeps_rosters_and_guarantees(tmp_path: Path, sanlock_hosts: SanlockHosts) -> None:
+    disk = Disk(sanlock_hosts, tmp_path)
+
+    async def scenario(cluster: Cluster) -> None:
+        node = await cluster.boot("node-1")
+        member = Member("node-1", node.holder.boot_id, 1 << 63 | 5, Role.WRITER, ("iqn.2026-01.test:one",))
+        await node.must_take("wwn-0xa")
+        await node.store.rosters().change("wwn-0xa", lambda roster: roster.entering(member))
+        command = [sys.executable, "-S", "-P", "-c", OLD_NODE, disk.name, disk.device, tmp_path]
+        said = await asyncio.to_thread(
+            subprocess.check_output,
+            [*command, sanlock_hosts.host(2).socket],
+            env={**os.environ, "PYTHONPATH": str(OLD_CODE)},
+            text=True,
+        )
+        assert said.split() == ["Denied", "Granted", f"{OLD_CODE}/enforcer/__init__.py"]
+        assert await node.store.rosters().all() == {"wwn-0xa": (member,)}
+        assert [held.lease.guarantee for held in await node.store.leases()] == [Guarantee.RESERVATION, Guarantee.NONE]
+        assert set(await node.store.last_grants()) == {"wwn-0xa", "wwn-0xb"}
+
+    play(Cluster("sanlock", tmp_path, disk=disk, promises=Guarantee.RESERVATION), scenario)

@@ -165,11 +165,15 @@ STORES = {
 def test_protection_that_would_not_be_there_is_refused(kind: str, asked: str) -> None:
     """Whoever wrote it relies on it. What asks for nothing passes, so that all defaults can be written out."""
     text = f"[lost]\n{asked}\n[store]\nkind = '{kind}'\n{STORES[kind]}"
+    key = asked.partition(" ")[0]
+    if (kind, key) == ("sanlock", "reservation"):
+        assert parse(text, "f").lost.reservation == ("wwn-*",)
+        return
     with pytest.raises(SettingsErrors) as caught:
         parse(text, "f")
-    key = asked.partition(" ")[0]
+    stores = "etcd or sanlock" if key == "reservation" else "etcd"
     [problem] = caught.value.problems
-    assert (problem.line, problem.message) == (2, f'"{key}" has no effect with the {kind} store, only with etcd')
+    assert (problem.line, problem.message) == (2, f'"{key}" has no effect with the {kind} store, only with {stores}')
     assert problem.remedy.startswith("Remove it: ")
     parse(text.replace(asked, "cut = '0s'\nhypervisor_pauses = 'no'\nwatchdog_timeout = '20s'"))
     with pytest.raises(SettingsErrors) as mistyped:
