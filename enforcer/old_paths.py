@@ -16,6 +16,7 @@ from types import ModuleType
 from enforcer import old_names
 
 NOW_AT = {
+    "revoker.filesystems": "lost.filesystems",
     "cli.sides": "cli.layer_table",
     "cli.sightings": "cli.witness_table",
     "cluster.conflicts": "cluster.claims",
@@ -86,6 +87,7 @@ NOW_AT = {
     "workflow.conflicting": "workflow.leasing.conflicts",
     "workflow.consent": "workflow.requests.consent",
     "workflow.devices": "workflow.disks.devices",
+    "workflow.disks.lease_reservations": "workflow.reservations.lease_reservations",
     "workflow.earlier": "workflow.disks.reserved_luns",
     "workflow.fencing": "workflow.leasing.fencing",
     "workflow.freshness": "workflow.disks.freshness",
@@ -100,7 +102,7 @@ NOW_AT = {
     "workflow.partitions": "workflow.disks.partitions",
     "workflow.patience": "storage.disk_access",
     "workflow.promises": "workflow.leasing.promises",
-    "workflow.reserving": "workflow.disks.lease_reservations",
+    "workflow.reserving": "workflow.reservations.lease_reservations",
     "workflow.resolver": "workflow.requests.resolver",
     "workflow.sharing": "workflow.leasing.sharing",
     "workflow.turns": "workflow.leasing.lun_locks",

@@ -92,7 +92,12 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
         grid.add_row("not here", cell(f"disks named in the settings: {', '.join(missing)}"))
     grid.add_row("counters", cell(", ".join(f"{name} {_plain(value)}" for name, value in counters.items())))
     kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
-    warnings = (*texts(data, "warnings"), *texts(data, "wrong_paths"), *kept_leases)
+    warnings = (
+        *texts(data, "warnings"),
+        *texts(data, "wrong_paths"),
+        *texts(data, "reservation_warnings"),
+        *kept_leases,
+    )
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
 
 

@@ -81,6 +81,7 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guaran
             session=lambda: read_session(Path(settings.paths.run_dir))[0],
             ttl_s=store.ttl_s,
             guarantee=guarantees.of,
+            preempts=False,
         )
     if store.kind is StoreKind.EXTERNAL:
         from enforcer.cluster.external.store import ExternalStore

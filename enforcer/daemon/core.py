@@ -32,6 +32,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,7 @@ class Core:
     leases: Leases
     session: OwnSession
     uncounted: UncountedUses
+    reservations: Reservations
 
 
 @contextmanager
@@ -105,9 +107,8 @@ def opened_base(
     machine.remember()  # before this boot has any lease
     with recording(settings, me, pinned=start.pinned, judged=judged) as recorder:
         disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
-        reserved = ReservedLuns(
-            settings.lost.reservation if settings.store.renews else (), Path(paths.run_dir), me.boot_id
-        )
+        named = settings.lost.reservation if settings.store.renews else ()
+        reserved = ReservedLuns(named, Path(paths.run_dir), me.boot_id, volatile=settings.lost.reservation_volatile)
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
         yield Base(
             start=start,

@@ -58,6 +58,14 @@ class Lost:
             "kind": "strings",
         },
     )
+    reservation_volatile: bool = field(
+        default=False,
+        metadata={
+            "help": "Whether LUNs are reserved even if their storage forgets that when it loses power",
+            "key": "",
+            "kind": "boolean",
+        },
+    )
 
     @property
     def most(self) -> Tiers:

@@ -15,6 +15,7 @@ entry                             means
 ``about-disk:BYTES:MODEL:LUN``    size and model of a LUN; the model may be empty
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
 ``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
+``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
 ================================  ====================================================================================
 
@@ -35,6 +36,7 @@ MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
+_INITIATOR = f"{_DISK}initiator:"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
 
@@ -58,6 +60,7 @@ class Published:
     version: str = ""  # of its daemon, if it says
     old_maps: frozenset[str] = field(default=frozenset(), compare=False)  # only for people
     kept: Mapping[str, str] = field(default_factory=dict, compare=False)  # the same: TOKEN:RESOURCE -> why
+    initiators: frozenset[str] = frozenset()
 
     @property
     def older(self) -> bool:
@@ -71,6 +74,7 @@ class Published:
         said += [f"{_VERSION}{self.version}"] if self.version else []
         said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
         said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
+        said += [_INITIATOR + name for name in self.initiators]
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -100,6 +104,7 @@ def read(entries: Collection[str]) -> Published:
     names = {entry for entry in entries if not entry.startswith((_NAMES, _FORMER, _DISK, _VERSION, _OLD_MAP))}
     kept = dict(entry.removeprefix(_KEPT).partition(" ")[::2] for entry in entries if entry.startswith(_KEPT))
     old = frozenset(entry.removeprefix(_OLD_MAP) for entry in entries if entry.startswith(_OLD_MAP))
+    initiators = frozenset(entry.removeprefix(_INITIATOR) for entry in entries if entry.startswith(_INITIATOR))
     version = next((entry.removeprefix(_VERSION) for entry in entries if entry.startswith(_VERSION)), "")
     for entry in entries:
         said = entry.partition(":")[2]
@@ -111,4 +116,4 @@ def read(entries: Collection[str]) -> Published:
             size, model, lun = said.split(":", 2)
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
-    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old, kept)
+    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old, kept, initiators)

@@ -23,12 +23,11 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.linux.presence import exists
-from enforcer.lost import files, groups
+from enforcer.lost import files, filesystems, groups
 from enforcer.lost.files import BEAT_NS, Beat, Deadline, Promise
 from enforcer.lost.named import NAMED, read_named
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
-from enforcer.revoker import filesystems
 from enforcer.revoker.disks import COUNTS, Disk
 
 log = logging.getLogger("enforcer-revoker")

@@ -1,10 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Persistent reservations at one LUN, through the block layer (include/uapi/linux/pr.h): tried with SCSI.
+"""Our reservation keys, and reservations of one bare SCSI disk through the block layer (include/uapi/linux/pr.h).
 
-The reservation is *Write Exclusive* and not "registrants only": a key is registered by whoever likes to, so a node that
-was paused before it had registered could come back, register, and write beside its successor. With this type the
-storage takes writes of the one holder alone, and the holder changes by PREEMPT only, which names the key of the holder
-that it means: a compare-and-set at the storage.
+The daemon needs only the keys, and sends its commands by ``ports.py``. The rest is for programs written against 0.2.0.
 
 Two traps of the ioctls: a refusal is the SCSI status as a *positive* return value, which fcntl.ioctl() passes on only
 for a mutable buffer; and the first key of PREEMPT is one's own (sd_pr_preempt, drivers/scsi/sd.c).
@@ -14,6 +11,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import os
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -67,6 +65,11 @@ def key_of(lease: Lease, *, kept: bool = False) -> int:
     ``kept``: somebody was preempted, so the reservation is never given up.
     """
     return key_of_node(lease.holder.node) | int(kept) * _KEPT | lease.token & (1 << _TOKEN_BITS) - 1
+
+
+def new_key(node: str, *, kept: bool = False) -> int:
+    """A key of the same form for a member of a roster. It is random, because a restored store repeats numbers."""
+    return key_of_node(node) | int(kept) * _KEPT | int.from_bytes(os.urandom(4)) % ((1 << _TOKEN_BITS) - 1) + 1
 
 
 def key_of_node(node: str) -> int:

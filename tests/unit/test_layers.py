@@ -71,9 +71,10 @@ FOLDERS = {
     "workflow": {
         "disks": set(),
         "inspection": set(),
-        "leasing": {"disks"},
+        "leasing": {"disks", "reservations"},
         "preparing": set(),
-        "requests": {"disks", "leasing", "preparing", "volumes"},
+        "requests": {"disks", "leasing", "preparing", "reservations", "volumes"},
+        "reservations": {"disks"},
         "volumes": {"disks", "leasing"},
     },
 }

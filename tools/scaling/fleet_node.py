@@ -23,7 +23,6 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.system import SystemDevices
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -32,6 +31,7 @@ from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.reservations.lease_reservations import Reservations
 from tools.scaling.machine import BlankDisks
 from tools.scaling.no_kernel import DictTables
 from tools.scaling.traffic import CountingClient

@@ -14,6 +14,7 @@ key below ``/enforcer/CLUSTER/``          TTL      value (JSON)
 ``conflict/NODE``                         none     boot_id, session, uses: what it uses of others' (etcd/board.py)
 ``mount/NODE/ID``                         none     a guarded mount of it, for people (etcd/mount_board.py)
 ``clean/LUN/PATH``                        none     the state of its filesystem at its last release (etcd/cleans.py)
+``roster/LUN``                            none     members: who has a key at the storage (etcd/rosters.py)
 ``join/NODE``                             none     boot_id, joined, asked?: question and answer (etcd/joining.py)
 ``epoch``                                 none     base, id, stopped, clusters: after a restore (etcd/epochs.py)
 ``report/NODE``                           none     stop, boot_id, cluster, highest: it has reported (etcd/rebuild.py)
@@ -68,6 +69,7 @@ class Layout:
         self.conflicts = self.root + "conflict/"
         self.mounts = self.root + "mount/"
         self.cleans = self.root + "clean/"
+        self.rosters = self.root + "roster/"
         self.joins = self.root + "join/"
         self.reports = self.root + "report/"
         self.names_turn = self.root + "turn-of-names"
@@ -103,6 +105,9 @@ class Layout:
 
     def clean(self, resource: ResourceId) -> str:
         return self.cleans_of(resource.lun) + _quote("/".join(resource.path))
+
+    def roster(self, lun: str) -> str:
+        return self.rosters + _quote(lun)
 
     def join(self, name: str) -> str:
         return self.joins + _quote(name)

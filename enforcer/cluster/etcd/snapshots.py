@@ -51,6 +51,8 @@ class Snapshot:
     present: Mapping[KeyValue, Holder]  # node/ records, read
     witness: Witness
     cleans: tuple[OnLun, ...] = ()
+    more: tuple[KeyValue, ...] = ()  # other records that were asked for
+    nodes: frozenset[str] = frozenset()  # those that ``around`` has asked about
 
     @cached_property
     def sessions(self) -> Mapping[str, KeyValue]:
@@ -113,12 +115,21 @@ class Snapshots:
         self._holders: dict[str, set[str]] = {}  # by LUN, as it was last read
         self._last: tuple[Records, Overview] | None = None
 
-    async def around(self, luns: Sequence[str], node: str, *, budget_s: float, to_grant: bool = False) -> Snapshot:
+    async def around(
+        self,
+        luns: Sequence[str],
+        node: str,
+        *,
+        budget_s: float,
+        to_grant: bool = False,
+        nodes: Iterable[str] = (),
+        keys: Sequence[str] = (),
+    ) -> Snapshot:
         """The leases on these LUNs, with what is known of their holders and of ``node``. Raises StoreUnavailable.
 
-        ``to_grant``: with the records of clean releases.
+        ``to_grant``: with the records of clean releases. ``nodes`` and ``keys``: what else to read.
         """
-        layout, who = self._layout, {node}.union(*(self._holders.get(lun, ()) for lun in luns))
+        layout, who = self._layout, {node, *nodes}.union(*(self._holders.get(lun, ()) for lun in luns))
         disks = [lun for lun in luns if to_grant and not is_name(lun)]
         end = asyncio.get_running_loop().time() + budget_s
         while True:  # until everybody who holds something is among those who were asked for
@@ -127,8 +138,8 @@ class Snapshots:
             ops += [get_prefix(layout.fences_of(name)) for name in names]
             ops += [get_prefix(layout.subtree(lun)) for lun in luns]
             asked_ns, left_s = boot_ns(), max(0.0, end - asyncio.get_running_loop().time())
-            answer = await self._etcd.read([*ops, *cleans.reads(layout, disks)], budget_s=left_s)
-            ranges = answer.ranges
+            answer = await self._etcd.read([*map(get, keys), *ops, *cleans.reads(layout, disks)], budget_s=left_s)
+            asked, ranges = tuple(_flat(answer.ranges[: len(keys)])), answer.ranges[len(keys) :]
             sessions, fences, more = ranges[: len(names)], ranges[len(names) : 2 * len(names)], ranges[len(ops) :]
             stored = tuple(read_lease(layout, pair) for pair in _flat(ranges[2 * len(names) : len(ops)]))
             if who.issuperset(s.lease.holder.node for s in stored):
@@ -137,7 +148,7 @@ class Snapshots:
                 facts = [read_fence(layout, pair) for pair in _flat(fences)]
                 witness = self._witness(asked_ns, stored, present, facts)
                 released = tuple(map(cleans.read, disks, more[::2], more[1::2]))
-                return Snapshot(answer.revision, stored, present, witness, released)
+                return Snapshot(answer.revision, stored, present, witness, released, asked, frozenset(who))
             who.update(s.lease.holder.node for s in stored)
 
     def _note_holders(self, luns: Sequence[str], leases: Iterable[Lease]) -> None:

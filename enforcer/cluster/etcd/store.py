@@ -81,6 +81,7 @@ from enforcer.cluster.etcd.records import (
     write_seen,
     write_value,
 )
+from enforcer.cluster.etcd.rosters import EtcdRosters
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.retiring import check_retire
@@ -120,8 +121,12 @@ class EtcdStore:
         session: Callable[[], SessionFacts | None],
         ttl_s: float,
         guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
+        preempts: bool = True,
     ) -> None:
-        """``guarantee``: what a lease of these resources, granted now, may promise to whoever waits for its end."""
+        """``guarantee``: what a lease of these resources, granted now, may promise to whoever waits for its end.
+
+        ``preempts``: grant a preemptible lease at once. The daemon does not want that: it evicts the holder first.
+        """
         self.ttl_s: float | None = ttl_s
         self.gone_after_s = ttl_s
         self.holder, self._client = holder, client
@@ -129,7 +134,7 @@ class EtcdStore:
         self._layout = Layout(cluster)
         self._copy = RecordCopy(self._etcd, self._layout)
         self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s)
-        self._session, self._guarantee = session, guarantee
+        self._session, self._guarantee, self._preempts = session, guarantee, preempts
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
         self._same = client if isinstance(client, SameCluster) and client.grants else None
@@ -153,6 +158,10 @@ class EtcdStore:
     def board(self) -> EtcdBoard:
         """Where this node tells what it uses of others'."""
         return EtcdBoard(self._client, self._layout.cluster, self.holder, self._copy)
+
+    def rosters(self) -> EtcdRosters:
+        """See HasRosters."""
+        return EtcdRosters(self._etcd, self._layout, self._snapshots, self.holder)
 
     def mount_board(self) -> EtcdMountBoard:
         """Where this node tells what it has mounted."""
@@ -182,7 +191,7 @@ class EtcdStore:
             self._reached()
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
-            ruling = judge(claims, self.holder, now.held, preempts=promised is Guarantee.RESERVATION)
+            ruling = judge(claims, self.holder, now.held, preempts=self._preempts and promised is Guarantee.RESERVATION)
             written = (lease for lease in ruling.mine.values() if lease.mode is not Mode.PR)  # a reader wrote nothing
             if any(lease.guarantee is not promised for lease in written):
                 promised = Guarantee.NONE  # what is in use already never comes to promise more
@@ -359,6 +368,8 @@ class EtcdStore:
                 return
             known = [read_holder(self._layout, self._layout.conflicts, kv) for kv in seen.conflicts]
             known += [each.holder for each in await seen.nodes()]  # one that was preempted has no lease any more
+            if not any((each.node, each.boot_id) == (node, boot_id) for each in known):
+                known += [Holder(*m.boot, "") for members in (await self.rosters().all()).values() for m in members]
             check_fence(
                 now.witness, [*known, *(s.lease.holder for s in now.stored)], self.holder, node, boot_id, force=force
             )

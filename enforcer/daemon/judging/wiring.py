@@ -24,6 +24,7 @@ from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
+from enforcer.workflow.requests.path_stage import PathStage
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.preparation import Preparation
@@ -65,6 +66,7 @@ async def wired(
         agreement,
         of_volumes,
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach)),
+        paths=PathStage(core.reservations, policy).admit,
     )
     in_time = AnswerInTime(judge, preparation, policy, devices, base.store.name, core.leases.covered)
     reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)

@@ -20,7 +20,6 @@ from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
 from enforcer.settings import StoreKind
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.inspection.layers import HOST
@@ -28,6 +27,8 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.watch import Watch
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,7 +43,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
-    reservations = Reservations(devices, store, me, disks, base.reserved, uses.of)
+    reservations = Reservations(devices, store, me, disks, base.reserved, uses.writing, notice=notice)
     promises = Promises(devices, base.run_dir, store=base.store_state, reserved=reservations.promised)
     host = os.uname().nodename
     alone = base.settings.store.kind is StoreKind.SQLITE
@@ -57,7 +58,9 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths)
+    watch = Watch(reservations, lambda: (lease for lease, _ in leases.held()), notice, disks.root)
     uncounted = UncountedUses(devices, uses, disks)
+    every_s = base.settings.store.deadlines().renew_s
     return Leasing(
         core=Core(
             tables=tables,
@@ -67,9 +70,14 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
             leases=leases,
             session=session,
             uncounted=uncounted,
+            reservations=reservations,
         ),
         promises=promises,
         news=news,
-        status=(partial(status.of_leases, leases), session.status),
-        loops=(leases.run, promises.run, partial(news.run, client.session.live)),
+        status=(
+            partial(status.of_leases, leases),
+            partial(status.of_reservations, reservations, watch),
+            session.status,
+        ),
+        loops=(leases.run, promises.run, partial(news.run, client.session.live), partial(watch.run, every_s)),
     )

@@ -22,6 +22,8 @@ from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.pending import PendingRequests
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.watch import Watch
 
 Section = dict[str, object]
 MOST_WAITING = 32  # callers that are named
@@ -81,6 +83,12 @@ def of_leases(leases: Leases) -> Section:
         {"resource": str(lease.resource), "cause": str(cause), "why": why} for lease, (cause, why) in leases.kept.here()
     ]
     return {"kept": kept, "wrong_paths": leases.paths.warnings()}
+
+
+def of_reservations(reservations: Reservations, watch: Watch) -> Section:
+    """The alarms about reservations, and the LUNs that the settings name and that could not be reserved."""
+    unreserved = [f"{lun}: no reservation is used: {why}" for lun, why in sorted(reservations.trouble.items()) if why]
+    return {"reservation_warnings": [*watch.alarms(), *unreserved]} if reservations.wanted else {}
 
 
 def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:

@@ -44,6 +44,7 @@ class Neighbours:
         old_maps: Callable[[], frozenset[str]] = frozenset,
         kept: KeptLeases | None = None,
         former: FormerNames | None = None,
+        initiators: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -57,7 +58,7 @@ class Neighbours:
         self._to_remember = False
         self.old_maps = old_maps
         self._kept = kept
-        self._former = former
+        self._former, self._initiators = former, initiators
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -66,6 +67,7 @@ class Neighbours:
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
+        mine = replace(mine, initiators=self._initiators())
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, digest, self._session())  # the record hangs on the session
         if wanted == self._published:

@@ -19,11 +19,11 @@ class VolumeMaps:
 
     disks: DiskAccess
     whole_groups: tuple[str, ...] = ()  # masks
-    reserved: Callable[[str], bool] = lambda _lun: False  # the storage lets only one node write to such a LUN
+    reserved: Callable[[str], bool] = lambda _lun: False  # a lease of all of such a LUN lets only one node write
 
     def leased_whole(self, group: str, disks: Iterable[ResourceId]) -> bool:
-        """Whether a group of this name is, on these disks."""
-        return any(fnmatchcase(group, mask) for mask in self.whole_groups) or any(self.reserved(r.lun) for r in disks)
+        """Whether a group of this name is, on whichever disks."""
+        return any(fnmatchcase(group, mask) for mask in self.whole_groups)
 
     def leased_alone(self, name: str, uuid: str, disks: Iterable[ResourceId]) -> bool:
         """True if the map with this name and uuid is a volume's, and has a lease of its own on these disks."""

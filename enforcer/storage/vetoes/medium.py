@@ -16,18 +16,20 @@ from contextlib import contextmanager
 from typing import Final, Protocol
 
 from enforcer.model.resource import DevNum
+from enforcer.storage import nvme_commands
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.initiators import of_host
 from enforcer.storage.paths import readable
-from enforcer.storage.vetoes.reservation import PersistentReserveIn
+from enforcer.storage.vetoes.reservation import THIS_NODE, PersistentReserveIn, Registrant, answer_to
 
 COMMAND_MS: Final = 2000  # a target that takes longer over one command is not answering
 ANSWER_BYTES: Final = 8192
 TRIES: Final = 3  # a unit attention is told once to each initiator, whatever it asks
 
 _SG_IO = 0x2285  # include/scsi/sg.h
-_FROM_DEVICE = -3  # SG_DXFER_FROM_DEV
+_TO_DEVICE, _FROM_DEVICE = -2, -3  # SG_DXFER_TO_DEV, SG_DXFER_FROM_DEV
 _ILLEGAL_REQUEST, _UNIT_ATTENTION = 5, 6
-_NO_SCSI = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP})
+NO_SCSI = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP})
 
 
 class Medium(Protocol):
@@ -51,13 +53,13 @@ class Disk:
         return self._disk.read(offset, length)
 
     def reserve_in(self, action: PersistentReserveIn) -> bytes | None:
-        """PERSISTENT RESERVE IN through SG_IO, at most TRIES times COMMAND_MS."""
+        """PERSISTENT RESERVE IN through SG_IO, at most TRIES times COMMAND_MS. NVMe answers in the same form."""
         for _ in range(TRIES):
             try:
                 status, sense, data = self._command(bytes((0x5E, action, 0, 0, 0, 0, 0)))
             except OSError as error:
-                if error.errno in _NO_SCSI:
-                    return None
+                if error.errno in NO_SCSI:
+                    return self._of_nvme(action)
                 raise
             if not status:
                 return data
@@ -67,16 +69,33 @@ class Disk:
                 break
         raise OSError(errno.EIO, f"PERSISTENT RESERVE IN failed with status {status:#x}")
 
+    def _of_nvme(self, action: PersistentReserveIn) -> bytes | None:
+        namespace = nvme_commands.namespace(self._disk)
+        status = namespace.status() if namespace is not None else None
+        if namespace is None or status is None:
+            return None
+        own = namespace.host_identifier() if action is PersistentReserveIn.READ_FULL_STATUS else None
+        hosts = [
+            Registrant(h.key, h.holds, THIS_NODE if h.identifier == own else of_host(h.identifier))
+            for h in status.hosts
+        ]
+        return answer_to(action, status.type, hosts)
+
     def _command(self, cdb: bytes) -> tuple[int, int, bytes]:
         return data_in(self._disk, cdb + ANSWER_BYTES.to_bytes(2, "big") + b"\0", ANSWER_BYTES, COMMAND_MS)
 
 
 def data_in(disk: OpenDisk, cdb: bytes, length: int, timeout_ms: int) -> tuple[int, int, bytes]:
     """Send a SCSI command that reads. Returns its status, its sense key and its data. Raises OSError."""
-    command = (ctypes.c_ubyte * len(cdb)).from_buffer_copy(cdb)
-    answer, sense = (ctypes.c_ubyte * length)(), (ctypes.c_ubyte * 64)()
-    header = SgIo(ord("S"), _FROM_DEVICE, len(cdb), 64, 0, length)
-    header.dxferp, header.cmdp, header.sbp = map(ctypes.addressof, (answer, command, sense))
+    return command(disk, cdb, bytes(length), timeout_ms, sends=False)
+
+
+def command(disk: OpenDisk, cdb: bytes, data: bytes, timeout_ms: int, *, sends: bool) -> tuple[int, int, bytes]:
+    """The same for any command. It ``sends`` the data, or reads as many bytes."""
+    length, block = len(data), (ctypes.c_ubyte * len(cdb)).from_buffer_copy(cdb)
+    answer, sense = (ctypes.c_ubyte * length).from_buffer_copy(data), (ctypes.c_ubyte * 64)()
+    header = SgIo(ord("S"), _TO_DEVICE if sends else _FROM_DEVICE, len(cdb), 64, 0, length)
+    header.dxferp, header.cmdp, header.sbp = map(ctypes.addressof, (answer, block, sense))
     header.timeout = timeout_ms
     disk.ioctl(_SG_IO, header)
     status = header.status or header.host_status or header.driver_status & 0x7

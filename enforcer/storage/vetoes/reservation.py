@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""SCSI-3 persistent reservations: whether the storage itself would take a write from this node.
+"""Persistent reservations of SCSI-3 and NVMe: whether the storage itself would take a write from this node.
 
 Format: PERSISTENT RESERVE IN, SPC-4 6.15, big-endian; TransportID, SPC-4 7.6.4. READ RESERVATION tells whether there is
 one; READ FULL STATUS, which a target need not know, tells by which initiators it was registered. An initiator of this
@@ -12,14 +12,16 @@ middle of a journal's replay. It has to be preempted or released first.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from enum import IntEnum
 from typing import NamedTuple
 
 from enforcer.model.escape import from_bytes
+from enforcer.storage.initiators import NVME
 from enforcer.storage.vetoes.marks import Damaged, Mark
 
 LAYER = "scsi-pr"
+THIS_NODE = "this node"  # stands for an NVMe host identifier that the path itself has
 
 
 class PersistentReserveIn(IntEnum):
@@ -33,6 +35,8 @@ class PersistentReserveIn(IntEnum):
 #: Parameter data of a service action, or None if the device knows no such command. Raises OSError.
 ReserveIn = Callable[[PersistentReserveIn], bytes | None]
 
+_SCSI_REMEDY = "sg_persist --in --read-full-status shows it; the holder releases it, or sg_persist --out --preempt"
+_NVME_REMEDY = "nvme resv-report --eds shows it; the holder releases it, or nvme resv-acquire preempts it"
 _HOLDER_ONLY = {1: "Write Exclusive", 3: "Exclusive Access"}
 _REGISTRANTS = {
     5: "Write Exclusive, registrants only",
@@ -40,6 +44,7 @@ _REGISTRANTS = {
     7: "Write Exclusive, all registrants",
     8: "Exclusive Access, all registrants",
 }
+_ALL_REGISTRANTS = 7  # this type and the next
 
 
 class Reservation(NamedTuple):
@@ -68,19 +73,20 @@ def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]]) -> tuple[Ma
         return ()
     answer = reserve_in(PersistentReserveIn.READ_FULL_STATUS)
     registered = registrants(answer) if answer is not None else ()
-    own = initiators()
+    own = {THIS_NODE, *initiators()}
     ours = [each for each in registered if each.initiator in own]
     if any(each.holds for each in ours) or (ours and found.type in _REGISTRANTS):
         return ()
     holders = ", ".join(dict.fromkeys(each.initiator for each in registered if each.holds))
+    nvme = any(each.initiator.startswith(NVME) for each in registered)
     return (
         Mark(
             LAYER,
             "",
             holders or f"key {found.key:#x}",
-            f"its SCSI reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
+            f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
             excusable=False,
-            remedy="sg_persist --in --read-full-status shows it; the holder releases it, or sg_persist --out --preempt",
+            remedy=_NVME_REMEDY if nvme else _SCSI_REMEDY,
         ),
     )
 
@@ -129,6 +135,22 @@ def transport_id(data: bytes) -> str:
     if protocol == 5 and len(data) > 4:
         return from_bytes(data[4:]).partition(",i,0x")[0].lower()
     return data.hex()
+
+
+def answer_to(action: PersistentReserveIn, type_: int, registered: Sequence[Registrant]) -> bytes:
+    """The answer that a SCSI disk with this reservation would give. Initiators are named as those of iSCSI."""
+    if action is PersistentReserveIn.READ_KEYS:
+        body = b"".join(struct.pack(">Q", each.key) for each in registered)
+    elif action is PersistentReserveIn.READ_RESERVATION:
+        holder = next((each.key for each in registered if each.holds and type_ < _ALL_REGISTRANTS), 0)
+        body = struct.pack(">Q5xB2x", holder, type_) if type_ else b""
+    else:
+        names = [b"\5\0\0\0" + each.initiator.encode() for each in registered]
+        body = b"".join(
+            struct.pack(">Q4xB7xI", each.key, each.holds, len(name)) + name
+            for each, name in zip(registered, names, strict=True)
+        )
+    return struct.pack(">II", 0, len(body)) + body
 
 
 def _body(data: bytes) -> bytes:

@@ -26,7 +26,9 @@ AGAIN_S = 60.0  # until a storage is asked again that did not answer
 class ReservedLuns:
     """``patterns``: names of LUNs in the settings, as ``wwn-0x5000c5*``; ``place``: a directory for what is noted."""
 
-    def __init__(self, patterns: Sequence[str], place: Path, boot_id: str) -> None:
+    def __init__(self, patterns: Sequence[str], place: Path, boot_id: str, *, volatile: bool = False) -> None:
+        """``volatile``: a storage may be reserved although it forgets that when it loses power."""
+        self.place, self.volatile = place, volatile
         self._patterns, _ = spellings.masks(tuple(patterns))  # people copy a WWN from lsblk here, too
         self._file, self._boot_id = place / FILE, boot_id
         self._over: set[str] | None = None
@@ -37,6 +39,11 @@ class ReservedLuns:
     def none(self) -> bool:
         """True if the settings want no LUN to be reserved."""
         return not self._patterns
+
+    @property
+    def noted(self) -> bool:
+        """True if this boot may have registered something somewhere."""
+        return bool(self._known())
 
     def named(self, lun: str) -> bool:
         """True if the settings want the LUN to be reserved."""

@@ -88,6 +88,12 @@ class Uses:
         """True if the device is in use, or if a count of an open inside the kernel was left over."""
         return self.permitted(dev) > 0 or self._opened_by_kernel(dev)
 
+    def writing(self, dev: DevNum) -> tuple[int, int]:
+        """As :meth:`of`, but without readers, and without callers that wait or were refused."""
+        if not self.seems_used(dev) or self.readers.get(dev.to_kernel()) is not None:
+            return 0, 0
+        return self.permitted(dev), int(self._opened_by_kernel(dev))
+
     async def used(self, dev: DevNum) -> bool:
         """True if the device is in use. If only an open inside the kernel is counted, somebody must have it open."""
         return self.permitted(dev) > 0 or (self._opened_by_kernel(dev) and not await self.unopened([dev]))

@@ -29,7 +29,7 @@ from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
-from enforcer.storage.vetoes import local, marks, medium, ocfs2
+from enforcer.storage.vetoes import local, marks, medium, ocfs2, reservation
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
@@ -106,7 +106,13 @@ class Vetoes:
         return Look(media, here, [Question(MARKS, paths[0].dev, ask(self._read, paths, here)) for paths in media])
 
     async def against(
-        self, wanted: Collection[ResourceId], look: Look, answers: Sequence[Any], *, shared: bool = False
+        self,
+        wanted: Collection[ResourceId],
+        look: Look,
+        answers: Sequence[Any],
+        *,
+        shared: bool = False,
+        joined: bool = False,
     ) -> Denied | None:
         """Why ``wanted``, whose leases are ours and which nobody uses here, cannot be used. Raises nothing.
 
@@ -114,8 +120,10 @@ class Vetoes:
 
         Takes one look; a second one, WATCH_S later, only if there is a mark that moves when its owner lives and that
         would be no objection otherwise. ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
+        ``joined``: the storage has just taken this node as a writer, whether it names its initiators or not.
         """
         theirs = frozenset({ocfs2.LAYER}) if shared else frozenset[str]()
+        theirs |= {reservation.LAYER} if joined else set()
         try:
             if not answers or look.media != self._media(wanted):  # another partition table was on the disk
                 look = self.look(wanted)

@@ -26,7 +26,6 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import Hold, most_specific, reaches
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
@@ -42,6 +41,7 @@ from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, STALE_READER, UMOUNT_FIRST, Sharing, Want, covers, want_in_use
 from enforcer.workflow.portions import PORTION, in_portions
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
@@ -213,8 +213,9 @@ class Leases:
                 await self._vacancy.used_uncounted(devices)
 
     async def release_left_over(self, device: Device, want: Want) -> None:
-        """Give back the device's leases in another mode, if nothing uses them. Raises nothing."""
-        for resource in self._sharing.left_over(device.resources, want):
+        """Give back the device's leases in another mode, or from before an eviction, if unused. Raises nothing."""
+        evicted = self._held.on(*filter(self._ledger.reservations.deposed, {r.lun for r in device.resources}))
+        for resource in self._sharing.left_over(device.resources, want).union(evicted):
             with contextlib.suppress(EnforcerError, OSError, TimeoutError):
                 await self._releases.try_release(resource)
 
@@ -236,9 +237,7 @@ class Leases:
             left_s = budget_s - (boot_ns() - asked_ns) / 1e9
             if not need.in_use and (denied := await self.paths.against(need.device, left_s)):
                 return denied
-            await self._ledger.reservations.look(wanted, in_use=need.in_use)
-            left_s = budget_s - (boot_ns() - asked_ns) / 1e9
-            outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s)
+            outcome = await self._ask_and_evict(wanted, need, asked_ns, budget_s)
             if isinstance(outcome, Denied):
                 self._learn(outcome)
             else:
@@ -252,6 +251,25 @@ class Leases:
         """Say which use on this node keeps another from its lease. One that has begun needs it whatever readers do."""
         denied = self._sharing.in_the_way(need.device, need.want)
         return denied or (None if need.in_use else self._sharing.of_readers(need.device, need.want))
+
+    async def _ask_and_evict(
+        self, wanted: frozenset[ResourceId], need: _Need, asked_ns: int, budget_s: float
+    ) -> Granted | Denied:
+        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that."""
+
+        def left_s() -> float:
+            return budget_s - (boot_ns() - asked_ns) / 1e9
+
+        reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
+        if writes and (denied := await reservations.look(wanted, in_use=need.in_use)):
+            return denied
+        outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
+        if isinstance(outcome, Granted) or need.in_use or not writes:
+            return outcome
+        if denied := await reservations.evict(outcome, wanted, left_s()):
+            return denied
+        self._learn(outcome)  # the marks of these holders are excused when their leases have gone
+        return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
 
     async def _ask_store(
         self, wanted: frozenset[ResourceId], need: _Need, *, asked_ns: int, left_s: float
@@ -288,9 +306,7 @@ class Leases:
             return denied
         self._permit(outcome.leases, need)
         granted = {lease.resource for lease in outcome.leases}
-        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(
-            outcome.leases, counted=want.counted
-        )
+        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(outcome.leases)
         denied = denied or (await want.check() if want.check else None)
         denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
@@ -404,16 +420,16 @@ class Leases:
         """
         now = now or self._store
         everything = await now.leases()
-        stored, theirs = dict[ResourceId, int](), list[HeldLease]()
+        stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
         async for known in in_portions(everything):
             if not _is_disk(known.lease.resource):
                 continue
             if self._client.is_mine(known):
-                stored[known.lease.resource] = known.lease.token
+                stored[known.lease.resource] = known.lease.token, known.lease.guarantee
             else:
                 theirs.append(known)
         for resource in stored.keys() ^ self._held.keys() | {
-            r for r, held in self._held.items() if stored.get(r) != held.lease.token
+            r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
         }:
             await self._reconcile(resource)
         turns = await now.last_grants()
@@ -470,8 +486,9 @@ class Leases:
             trouble, marks = await self._freshness.renew(lun, granted, ours, more)
             if trouble:
                 return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
-        shared = want.mode is Mode.CW
-        denied = await self._vetoes.against(stale, look, marks, shared=shared) if stale and not in_use else None
+        shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
+        looks = stale and not in_use
+        denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None
         for resource in () if denied else stale:
             self._held.happened(resource, lifecycle.Freshened())
         return denied

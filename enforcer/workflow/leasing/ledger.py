@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.resource import Mode, ResourceId, Resources
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.leasing.holdings import Held, Holdings
 from enforcer.workflow.leasing.lun_locks import Turns
 from enforcer.workflow.leasing.others_leases import OthersLeases
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 #: Hears of all that is held, and what of it has changed, before the guard's table does.
 Tell = Callable[[Mapping[ResourceId, Held], Collection[ResourceId]], None]

@@ -177,9 +177,10 @@ class Releases:
 
     async def _release(self, resource: ResourceId, held: Held) -> None:
         """End the reservation, and then the lease. Raises EnforcerError, OSError."""
-        cause, what = Cause.RESERVATION, "the storage has not ended its reservation"
+        cause, what = Cause.RESERVATION, "its reservation has not ended"
         try:
-            await self._ledger.reservations.give_up(held.lease)
+            others = [self._held[r].lease for r in self._held.on(resource.lun) if r != resource]
+            await self._ledger.reservations.give_up(held.lease, others)
             cause, what = Cause.STORE, "the lease store has not taken it back"
             if self._cleans is not None:
                 await self._cleans.release(held.lease, unused=held.stale)

@@ -46,6 +46,8 @@ class Judge:
         agreement: Agreement,
         volumes: VolumeStages,
         readers: ReaderStage | None = None,
+        *,
+        paths: Stage = _go_on,
     ) -> None:
         # The first column is the name under which the audit record tells how long these stages took.
         self._stages: tuple[tuple[str, Stage], ...] = (
@@ -54,6 +56,7 @@ class Judge:
             ("classify", resolver.find),  # which devices does it touch?
             ("classify", resolver.await_path),  # do they have a live path?
             ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
+            ("classify", paths),  # does it bring an unregistered path into the map of a reserved LUN?
             ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
             ("classify", volumes.recognise),  # is it the table of a logical volume?
             ("policy", policy.decide),  # what does the policy say?

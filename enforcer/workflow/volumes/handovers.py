@@ -145,7 +145,10 @@ class Handovers:
         return not is_change(lease.resource) and (lease.handover is None or (held is not None and held.unsaid))
 
     def _is_reserved(self, lease: Lease) -> bool:
-        return lease.guarantee is Guarantee.RESERVATION or self._reserved(lease.resource)
+        whole = (
+            lease.guarantee is Guarantee.RESERVATION and not lease.resource.path
+        )  # the members of a LUN share its parts
+        return whole or self._reserved(lease.resource)
 
     def _not_reserved(self, resources: Collection[ResourceId]) -> None:
         """Raises EnforcerError. The heir would take the reservation, and the guest could not write here any more."""

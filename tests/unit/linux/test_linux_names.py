@@ -12,7 +12,7 @@ from lab_groups import make_group
 
 from enforcer.cli.verbs import drain, mount
 from enforcer.lost import groups
-from enforcer.revoker.filesystems import reachable
+from enforcer.lost.filesystems import reachable
 from enforcer.storage import mounts
 from enforcer.umount.never import around_caller
 from enforcer.workflow.requests import callers

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from lab_waiting import HANG_S, LONG_S, wait_for
 
-from enforcer.lost import files
+from enforcer.lost import files, filesystems
 from enforcer.lost.files import Promise
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration
-from enforcer.revoker import cut, filesystems, main
+from enforcer.revoker import cut, main
 from enforcer.revoker.cut import Revoker
 from enforcer.revoker.disks import Disk
 

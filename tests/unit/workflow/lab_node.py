@@ -27,13 +27,13 @@ from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks import use_counts, veto_checks
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing import leases as leases_module
 from enforcer.workflow.leasing import releases, session_life
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.reservations.lease_reservations import Reservations
 from tools.scaling.no_kernel import DictTables
 
 T = TypeVar("T")

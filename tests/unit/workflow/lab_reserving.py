@@ -22,8 +22,8 @@ from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.storage.reservations import CONFLICT, PREEMPT_ABORT, REGISTER, RESERVE, WRITE_EXCLUSIVE
 from enforcer.storage.vetoes.reservation import PersistentReserveIn, Reservation
 from enforcer.workflow.disks import lease_reservations
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 T = TypeVar("T")
 

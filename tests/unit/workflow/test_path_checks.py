@@ -25,12 +25,12 @@ from enforcer.storage.vetoes.medium import SgIo
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks import path_checks
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.reservations.lease_reservations import Reservations
 from tools.scaling.no_kernel import DictTables
 
 SDA, SDB, SDD = DevNum(8, 0), DevNum(8, 16), DevNum(8, 48)  # the first two are paths of one LUN

@@ -22,8 +22,8 @@ from enforcer.model.lease import Claim, Denied, Guarantee, Lease, Standing
 from enforcer.model.resource import DevNum, Mode
 from enforcer.storage.companions import Companions
 from enforcer.storage.usage import Usage
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 BESIDE = replace(SAN, read_beside_writer=True)
 

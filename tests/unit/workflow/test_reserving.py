@@ -18,7 +18,7 @@ from enforcer.model.lease import Denied, Guarantee, Holder, Lease
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.reservations import WRITE_EXCLUSIVE, is_kept, key_of
 from enforcer.workflow.disks import lease_reservations
-from enforcer.workflow.disks.lease_reservations import Reservations
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 
 def every_order(

@@ -17,9 +17,9 @@ from lab_waiting import HANG_S, pass_s, until
 from enforcer.model.lease import Guarantee
 from enforcer.storage.reservations import key_of
 from enforcer.workflow.disks import lease_reservations
-from enforcer.workflow.disks.lease_reservations import Reservations
 from enforcer.workflow.disks.lun_commands import Commands
 from enforcer.workflow.disks.reserved_luns import FILE
+from enforcer.workflow.reservations.lease_reservations import Reservations
 
 
 async def answered(node: Reservations) -> None:

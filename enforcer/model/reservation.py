@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A persistent reservation as the storage reports it, in the numbers of SPC-4 for SCSI and NVMe alike."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import IntEnum
+
+
+class Kind(IntEnum):
+    """The types that we make. Each admits more writers than the one before."""
+
+    WE = 1  # Write Exclusive: one SCSI path, or all paths of one NVMe host
+    WERO = 5  # the same, registrants only: every registered path writes; it ends with the holder's registration
+    WEAR = 7  # the same, all registrants: it lasts until the last key goes
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The registered keys, and the reservation. ``type`` is 0 without one; ``holder`` is 0 if all keys hold it."""
+
+    type: int = 0
+    holder: int = 0
+    keys: frozenset[int] = frozenset()
+
+    def held_by(self, key: int) -> bool:
+        """True if the reservation stands for as long as this key is registered."""
+        return bool(self.type) and key in self.keys and (self.type == Kind.WEAR or self.holder == key)
+
+    def refuses(self, key: int) -> bool:
+        """True if the storage takes no write of whoever had this key."""
+        return bool(self.type) and (key not in self.keys or (self.type < Kind.WERO and self.holder != key))
+
+
+@dataclass(frozen=True, slots=True)
+class Abilities:
+    """The storage's own word on what it can do."""
+
+    kinds: frozenset[Kind]
+    can_persist: bool  # over a loss of power
+    persists: bool  # that is switched on now

@@ -1,0 +1,138 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""NVMe commands by passthrough, and the reservation report (NVM Express Base Specification 2.0, 7.5).
+
+The ioctls of the block layer will not do: they read reservations only since Linux 6.19, and cannot replace a key.
+A command that times out makes the driver reset its controller. So each gets the driver's own time limit.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import struct
+from typing import NamedTuple
+
+from enforcer.storage.disk_access import OpenDisk
+
+IOCTL_ID, IOCTL_ADMIN, IOCTL_IO = 0x4E40, 0xC0484E41, 0xC0484E43  # include/uapi/linux/nvme_ioctl.h
+IDENTIFY, GET_FEATURES, REPORT = 0x06, 0x0A, 0x0E
+SPC_TYPES = {0: 0, 1: 1, 2: 3, 3: 5, 4: 6, 5: 7, 6: 8}  # NVMe's number of a reservation type -> SCSI's
+_HOST_IDENTIFIER = 0x81
+_UNKNOWN = (0x01, 0x02)  # Invalid Opcode, Invalid Field
+_SHORT_IDENTIFIERS = 0x18  # Host Identifier Inconsistent Format
+_NO_NVME = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP, errno.ENOSYS})
+_PAGE = 4096
+
+
+class Passthrough(ctypes.Structure):
+    """struct nvme_passthru_cmd."""
+
+    _fields_ = [
+        ("opcode", ctypes.c_uint8),
+        ("flags", ctypes.c_uint8),
+        ("reserved", ctypes.c_uint16),
+        ("nsid", ctypes.c_uint32),
+        ("cdw2_3", ctypes.c_uint64),
+        ("metadata", ctypes.c_uint64),
+        ("addr", ctypes.c_uint64),
+        ("metadata_len", ctypes.c_uint32),
+        ("data_len", ctypes.c_uint32),
+        ("cdw", ctypes.c_uint32 * 6),  # 10 to 15
+        ("timeout_ms", ctypes.c_uint32),
+        ("result", ctypes.c_uint32),
+    ]
+
+
+class Host(NamedTuple):
+    """One registrant."""
+
+    key: int
+    holds: bool
+    identifier: bytes
+
+
+class Status(NamedTuple):
+    """A reservation report. ``type``: SCSI's number, 0 without a reservation."""
+
+    type: int
+    persists: bool
+    hosts: tuple[Host, ...]
+
+
+class Namespace:
+    """An open namespace. All methods raise OSError."""
+
+    def __init__(self, disk: OpenDisk, number: int) -> None:
+        self._disk, self._number = disk, number
+
+    def send(self, opcode: int, cdw10: int, data: bytes) -> int:
+        """Send an I/O command with data. Returns its status."""
+        return self._command(IOCTL_IO, opcode, self._number, (cdw10, 0), data)[0]
+
+    def status(self) -> Status | None:
+        """None if the namespace knows no reservations."""
+        extended, size = True, _PAGE
+        while True:
+            code, data = self._command(IOCTL_IO, REPORT, self._number, (size // 4 - 1, extended), bytes(size))
+            if extended and code in (_SHORT_IDENTIFIERS, *_UNKNOWN):
+                extended = False
+            elif code in _UNKNOWN:
+                return None
+            elif code:
+                raise OSError(errno.EIO, f"the reservation report failed with status {code:#x}")
+            elif (needed := report_bytes(data, extended=extended)) > size:
+                size = -(-needed // _PAGE) * _PAGE
+            else:
+                return parse_report(data, extended=extended)
+
+    def capabilities(self) -> int:
+        """The field RESCAP of Identify Namespace."""
+        code, data = self._command(IOCTL_ADMIN, IDENTIFY, self._number, (0, 0), bytes(_PAGE))
+        if code:
+            raise OSError(errno.EIO, f"Identify Namespace failed with status {code:#x}")
+        return data[31]
+
+    def host_identifier(self) -> bytes:
+        """The identifier under which this path registers; empty if the controller does not tell."""
+        for extended, size in ((1, 16), (0, 8)):
+            code, data = self._command(IOCTL_ADMIN, GET_FEATURES, 0, (_HOST_IDENTIFIER, extended), bytes(size))
+            if not code:
+                return data
+        return b""
+
+    def _command(self, request: int, opcode: int, nsid: int, words: tuple[int, int], data: bytes) -> tuple[int, bytes]:
+        buffer = ctypes.create_string_buffer(data, len(data))
+        command = Passthrough(opcode=opcode, nsid=nsid, addr=ctypes.addressof(buffer), data_len=len(data))
+        command.cdw[0], command.cdw[1] = words
+        return int(self._disk.ioctl(request, command)) & 0x7FF, buffer.raw
+
+
+def namespace(disk: OpenDisk) -> Namespace | None:
+    """None for a disk that is no NVMe namespace. Raises OSError."""
+    try:
+        number = int(disk.ioctl(IOCTL_ID))
+    except OSError as error:
+        if error.errno in _NO_NVME:
+            return None
+        raise
+    return Namespace(disk, number) if number > 0 else None
+
+
+def report_bytes(data: bytes, *, extended: bool) -> int:
+    """The length of the whole report that begins so. Its header is as long as one entry."""
+    return (64 if extended else 24) * (1 + int.from_bytes(data[5:7], "little"))
+
+
+def parse_report(data: bytes, *, extended: bool) -> Status:
+    """Raises OSError for a report that is cut short, or has an unknown type."""
+    end, step = report_bytes(data, extended=extended), 64 if extended else 24
+    if len(data) < end or data[4] not in SPC_TYPES:
+        raise OSError(errno.EPROTO, "the reservation report cannot be read")
+    hosts = []
+    for at in range(step, end, step):
+        if extended:
+            flags, key, identifier = struct.unpack_from("<2xB5xQ16s", data, at)
+        else:
+            flags, identifier, key = struct.unpack_from("<2xB5x8sQ", data, at)
+        hosts.append(Host(key, bool(flags & 1), identifier))
+    return Status(SPC_TYPES[data[4]], bool(data[9] & 1), tuple(hosts))

@@ -1,0 +1,186 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reservation commands by one path: SG_IO to a SCSI disk, passthrough to an NVMe namespace.
+
+No command goes to a multipath map. Its ioctls unregister the good paths if one is dead, which ends the reservation.
+"""
+
+from __future__ import annotations
+
+import errno
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Protocol
+
+from enforcer.model.reservation import Abilities, Kind, Report
+from enforcer.model.resource import DevNum
+from enforcer.storage import nvme_commands
+from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.nvme_commands import SPC_TYPES, Namespace, Status
+from enforcer.storage.paths import readable
+from enforcer.storage.vetoes import medium, reservation
+from enforcer.storage.vetoes.marks import Damaged
+
+COMMAND_MS = 30_000  # as for any other I/O: a command that times out starts the error handler, which stalls the host
+TRIES = 8  # each unit attention is told once, and several may wait
+SG_SCSI_RESET, _LUN_ONLY = 0x2284, 0x101  # SG_SCSI_RESET_DEVICE | SG_SCSI_RESET_NO_ESCALATE, include/scsi/sg.h
+_RESERVE_IN, _RESERVE_OUT = 0x5E, 0x5F
+_READ_KEYS, _READ_RESERVATION, _REPORT_CAPABILITIES = 0, 1, 2
+_REGISTER, _RESERVE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 4, 5, 6
+_SCSI_CONFLICT, _ILLEGAL_REQUEST, _UNIT_ATTENTION = 0x18, 5, 6
+_NVME_REGISTER, _NVME_ACQUIRE, _NVME_CONFLICT = 0x0D, 0x11, 0x83
+_NVME_TYPES = {spc: nvme for nvme, spc in SPC_TYPES.items()}
+
+
+def unsupported(what: str = "it knows no reservations") -> OSError:
+    return OSError(errno.ENOTSUP, what)
+
+
+class Port(Protocol):
+    """One open path. False stands for a reservation conflict. All raise OSError; ENOTSUP for an unknown command.
+
+    Each change of a registration says anew whether the whole LUN keeps its reservation over a loss of power.
+    """
+
+    def report(self) -> Report: ...
+
+    def abilities(self) -> Abilities: ...
+
+    def register(self, key: int, *, persist: bool) -> None:
+        """Give the path this key, whichever it had."""
+
+    def rekey(self, old: int, new: int, *, persist: bool) -> bool:
+        """Change the path's key, if it is ``old``. The new key 0 unregisters."""
+
+    def reserve(self, key: int, kind: Kind) -> bool: ...
+
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
+        """Remove every registration of ``victim``, and take its reservation. ``abort``: wait for its commands."""
+
+    def reset(self) -> None:
+        """End the commands of all hosts that are inside the storage."""
+
+
+class ScsiPort:
+    """A SCSI disk (SPC-4 6.15 and 6.16). With CAP_SYS_RAWIO it may be open for reading only."""
+
+    def __init__(self, disk: OpenDisk) -> None:
+        self._disk = disk
+
+    def report(self) -> Report:
+        for _ in range(TRIES):
+            keys, held = self._read(_READ_KEYS), self._read(_READ_RESERVATION)
+            if keys[:4] != held[:4]:
+                continue  # the generation: a key has changed between the two
+            try:
+                found = reservation.reservation(held) or reservation.Reservation(0, 0)
+                return Report(found.type, found.key, frozenset(reservation.keys(keys)))
+            except Damaged as error:
+                raise OSError(errno.EPROTO, str(error)) from error
+        raise OSError(errno.EAGAIN, "its keys change again and again")
+
+    def abilities(self) -> Abilities:
+        data = self._read(_REPORT_CAPABILITIES).ljust(8, b"\0")
+        told = bool(data[3] & 0x80)  # TMV: the mask of types is valid
+        kinds = frozenset(kind for kind in Kind if not told or data[4] >> kind & 1)
+        return Abilities(kinds, bool(data[2] & 1), bool(data[3] & 1))
+
+    def register(self, key: int, *, persist: bool) -> None:
+        if not self._change(_REGISTER_AND_IGNORE, 0, 0, key, persist=persist):
+            raise OSError(errno.EBUSY, "the key was not registered")
+
+    def rekey(self, old: int, new: int, *, persist: bool) -> bool:
+        return self._change(_REGISTER, 0, old, new, persist=persist)
+
+    def reserve(self, key: int, kind: Kind) -> bool:
+        return self._change(_RESERVE, kind, key, 0)
+
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
+        return self._change(_PREEMPT_AND_ABORT if abort else _PREEMPT, kind, key, victim)
+
+    def reset(self) -> None:
+        self._disk.ioctl(SG_SCSI_RESET, struct.pack("i", _LUN_ONLY))
+
+    def _read(self, action: int) -> bytes:
+        cdb = struct.pack(">BB5xHx", _RESERVE_IN, action, medium.ANSWER_BYTES)
+        data = self._command(cdb, bytes(medium.ANSWER_BYTES), sends=False)
+        if data is None:
+            raise unsupported("it is reserved in the old way of SCSI-2")
+        return data
+
+    def _change(self, action: int, kind: int, key: int, other: int, *, persist: bool = False) -> bool:
+        data = struct.pack(">QQ4xB3x", key, other, persist)
+        return (
+            self._command(struct.pack(">BBB2xIx", _RESERVE_OUT, action, kind, len(data)), data, sends=True) is not None
+        )
+
+    def _command(self, cdb: bytes, data: bytes, *, sends: bool) -> bytes | None:
+        """None for a conflict."""
+        for _ in range(TRIES):
+            try:
+                status, sense, answer = medium.command(self._disk, cdb, data, COMMAND_MS, sends=sends)
+            except OSError as error:
+                raise unsupported() if error.errno in medium.NO_SCSI else error from None
+            if status in (0, _SCSI_CONFLICT):
+                return None if status else answer
+            if sense == _ILLEGAL_REQUEST:
+                raise unsupported("it refuses a reservation command") if sends else unsupported()
+            if sense != _UNIT_ATTENTION:
+                break
+        raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
+
+
+class NvmePort:
+    """An NVMe namespace. A registration is that of the host, so it covers all paths and reconnections."""
+
+    def __init__(self, namespace: Namespace) -> None:
+        self.namespace = namespace
+
+    def report(self) -> Report:
+        found = self._status()
+        holder = next((host.key for host in found.hosts if host.holds), 0) if 0 < found.type < Kind.WEAR else 0
+        return Report(found.type, holder, frozenset(host.key for host in found.hosts))
+
+    def abilities(self) -> Abilities:
+        bits = self.namespace.capabilities()
+        kinds = frozenset(kind for kind in Kind if bits >> _NVME_TYPES[kind] & 1)
+        return Abilities(kinds, bool(bits & 1), self._status().persists)
+
+    def register(self, key: int, *, persist: bool) -> None:
+        new, replace_any = 0, 2 | 1 << 3
+        if not (self._register(new, 0, key, persist) or self._register(replace_any, 0, key, persist)):
+            raise OSError(errno.EBUSY, "the key was not registered")
+
+    def rekey(self, old: int, new: int, *, persist: bool) -> bool:
+        return self._register(2 if new else 1, old, new, persist)
+
+    def reserve(self, key: int, kind: Kind) -> bool:
+        return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8, key, 0)
+
+    def preempt(self, key: int, victim: int, kind: Kind, *, abort: bool) -> bool:
+        return self._send(_NVME_ACQUIRE, _NVME_TYPES[kind] << 8 | (2 if abort else 1), key, victim)
+
+    def reset(self) -> None:
+        raise unsupported("NVMe has no reset that waits for another host's commands")
+
+    def _status(self) -> Status:
+        if (found := self.namespace.status()) is None:
+            raise unsupported()
+        return found
+
+    def _register(self, action: int, old: int, new: int, persist: bool) -> bool:
+        return self._send(_NVME_REGISTER, action | (3 << 30 if persist else 0), old, new)
+
+    def _send(self, opcode: int, cdw10: int, key: int, other: int) -> bool:
+        status = self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other))
+        if status not in (0, _NVME_CONFLICT):
+            raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
+        return not status
+
+
+@contextmanager
+def opened(disks: DiskAccess, dev: DevNum) -> Iterator[Port]:
+    """The port of a path. Raises OSError."""
+    with readable(disks, dev) as disk:
+        namespace = nvme_commands.namespace(disk)
+        yield NvmePort(namespace) if namespace is not None else ScsiPort(disk)

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stage for a multipath map on a reserved LUN: a path is registered before a table may bring it into use."""
+
+from __future__ import annotations
+
+import errno
+
+from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.reservations.lease_reservations import Reservations
+
+
+class PathStage:
+    """Any other request goes on."""
+
+    def __init__(self, reservations: Reservations, policy: CurrentPolicy) -> None:
+        self._reservations, self._policy = reservations, policy
+
+    async def admit(self, request: Request) -> Verdict | None:
+        found, table = request.found, request.found.named
+        if table is None or found.fstype != "multipath" or found.device is None:
+            return GO_ON
+        if not any(self._reservations.concerns(r.lun) for r in found.device.resources):
+            return GO_ON
+        request.unfinished = True  # at the deadline, the kernel must not let the table pass
+        if reason := await self._reservations.admit(table.dev, (found.device, *found.others)):
+            generation = self._policy.now.generation
+            return Verdict(
+                Effect.REFUSE, errno.EBUSY, Source.STORE, reason, generation=generation, remedy="enforcer status"
+            )
+        request.unfinished = False
+        return GO_ON

@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the reasons for which no reservation can be promised on a LUN."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from enforcer.model.escape import for_terminal
+from enforcer.model.reservation import Kind
+from enforcer.storage import initiators
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.multipathd import MultipathdSocket
+from enforcer.storage.ports import NvmePort, Port
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.reservations.joining import foreign
+from enforcer.workflow.reservations.lun_ports import LOOK_S, LunPorts, why
+from enforcer.workflow.reservations.membership import VOLATILE, Membership
+
+
+class Fitness:
+    """Asks the storage, multipathd, and what the other nodes have published."""
+
+    def __init__(self, devices: Devices, disks: DiskAccess, multipathd: MultipathdSocket) -> None:
+        self._devices, self._disks, self._multipathd = devices, disks, multipathd
+        self._map_keys: dict[str, str] = {}  # LUN -> multipathd's last answer
+        self._of_node: tuple[int, frozenset[str]] | None = None  # and after how many changes of devices it was read
+
+    def initiators(self) -> frozenset[str]:
+        """All initiators of this node, for the other nodes to compare with theirs."""
+        if self._of_node is None or self._of_node[0] != self._devices.changes:
+            self._of_node = self._devices.changes, initiators.of_node(self._disks.root)
+        return self._of_node[1]
+
+    async def against(self, member: Membership, kind: Kind, *, volatile: bool) -> str:
+        """The first reason, or "". ``volatile``: the storage may forget. It notes the member's initiators."""
+        ports = member.ports
+        if len(names := sorted({r.lun for path in ports.paths() for r in path.resources})) > 1:
+            # giving back the one would end the reservation of the other
+            return f"it is leased under {len(names)} names, {' and '.join(names)}"
+        try:
+            if reason := foreign(await ports.report()):
+                return reason
+            abilities = await ports.abilities()
+            if kind not in abilities.kinds:
+                return f"it does not know reservations of the type {kind.name}"
+            if not (abilities.can_persist or volatile):
+                return VOLATILE
+            member.initiators = await self._initiators(ports)
+        except OSError as error:
+            return why(error)
+        return member.unable or self._against_initiators(member) or await self._against_multipathd(ports)
+
+    async def _initiators(self, ports: LunPorts) -> tuple[str, ...]:
+        names = [path.name for path in ports.paths()]
+        found = await asyncio.to_thread(
+            lambda: {x for name in names for x in initiators.of_disk(self._disks.root, name)}
+        )
+        return tuple(sorted(found)) if found or not ports.nvme else (await ports.by_any(_host),)
+
+    def _against_initiators(self, member: Membership) -> str:
+        mine = member.initiators
+        if any(map(initiators.is_zero, mine)):
+            return "its NVMe host identifier is zero; give this node one of its own in /etc/nvme/hostid"
+        if member.ports.nvme and len(mine) > 1:
+            return "its paths have different NVMe host identifiers; connect all with that of /etc/nvme/hostid"
+        for other in self._devices.others.neighbours or ():
+            if other.active and (same := sorted(other.published.initiators.intersection(mine))):
+                file = "/etc/nvme/hostid" if member.ports.nvme else "/etc/iscsi/initiatorname.iscsi"
+                both = f"both are {for_terminal(same[0])}"
+                return f"the storage cannot tell this node from {other.node}: {both}; give each its own {file}"
+        return ""
+
+    async def _against_multipathd(self, ports: LunPorts) -> str:
+        """With a key of its own, multipathd registers paths again, also after this node was preempted."""
+        for each in ports.maps():
+            with contextlib.suppress(OSError):  # it is busy: its last answer stands
+                try:
+                    answer = await self._multipathd.ask(f"getprkey map {each.name}", LOOK_S)
+                except ConnectionRefusedError:
+                    answer = "none"
+                if answer != "timeout":
+                    self._map_keys[ports.lun] = answer
+            if ports.lun not in self._map_keys:
+                return "multipathd has not said whether it has a reservation_key for it"
+            if self._map_keys[ports.lun].startswith("0x"):
+                return "multipathd has a reservation_key for it; remove that from multipath.conf"
+        return ""
+
+
+def _host(port: Port) -> str:
+    """A controller on PCIe has no host identifier in sysfs."""
+    return initiators.of_host(port.namespace.host_identifier() if isinstance(port, NvmePort) else b"")

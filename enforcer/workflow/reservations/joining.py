@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The rules by which a node joins a LUN, or evicts another from it. No I/O: tools/model explores this very code.
+
+A node reads the storage, then changes the roster by :func:`advance`, then does the step, and begins again. So:
+
+A. Nothing is permitted until the storage lists only keys of members, and the store has said "ours" after that.
+B. A path is registered only while it cannot carry a write. Under two of our three types, a registered path may write.
+C. Only a key that was read before the store's word is preempted, and by name. A late command finds that key gone.
+D. A lease is freed only when its holder's writes are known to have ended. A missing key does not prove that.
+E. The reservation stays while a deposed boot may still write (``leaving.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+
+from enforcer.cluster.claims import fence_command, may_take_over
+from enforcer.model.lease import Guarantee, Holder, Liveness
+from enforcer.model.reservation import Kind, Report
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.roster import Boot, Member, Role, Roster, boot_of
+from enforcer.storage.reservations import is_key, key_of_node, same_node
+
+PATIENCE = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
+IN_USE = "it was in use here before it was leased"
+DEPOSED = "this node was evicted from it, and a use from before has not ended"
+
+
+@dataclass(frozen=True, slots=True)
+class Goal:
+    """The aim of one run. With ``leases``, this node becomes a writer. Otherwise it only evicts the ``victims``."""
+
+    me: Member  # idle, with a key that was never used; it enters the roster if this boot is no member
+    kind: Kind  # the type that this node's paths and leases need
+    leases: frozenset[tuple[ResourceId, int]] = frozenset()  # with their tokens
+    alone: bool = False  # they are for the whole LUN, and exclusive
+    victims: frozenset[Boot] = frozenset()
+    force: bool = False  # evict them even if they live
+    nvme: bool = False
+    in_use: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The steps that one run has done. The sets hold keys."""
+
+    registered: int = 0  # the key
+    reserved: bool = False
+    preempted: frozenset[int] = frozenset()  # whatever the answer was
+    aborted: frozenset[int] = frozenset()  # the storage has answered with success
+    reset: frozenset[int] = frozenset()  # of barred members, gone from the storage before a reset that was answered
+    patience: int = PATIENCE
+
+
+class End(Enum):
+    """The end of a run."""
+
+    DONE = auto()
+    REFUSED = auto()
+    UNFIT = auto()  # the LUN must not be reserved now, and may be used without
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The commands to send next, in the order of the fields, unless the run ends."""
+
+    end: End | None = None
+    why: str = ""
+    wait: bool = False
+    register: bool = False
+    reserve: bool = False
+    preempt: tuple[int, ...] = ()
+    convert: bool = False  # preempt its own key, which changes the type
+    reset: frozenset[int] = frozenset()  # the LUN, for the members with these keys
+    kind: Kind = Kind.WE
+
+
+def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Progress:
+    """The progress after a step under ``key``. ``aborted``: the preemptions that were answered with success."""
+    return Progress(
+        0 if step.convert else key if step.register else progress.registered,  # a conversion unregisters other paths
+        progress.reserved or step.reserve,
+        progress.preempted.union(step.preempt),
+        progress.aborted.union(aborted),
+        progress.reset | step.reset,
+        progress.patience - 1 if step.wait else 0,
+    )
+
+
+def foreign(report: Report) -> str:
+    """Say which key or reservation is none of ours; "" if there is none."""
+    if strange := sorted(key for key in report.keys if not is_key(key)):
+        return f"the key {strange[0]:#x} is registered there, which is none of ours"
+    return f"it has a reservation of type {report.type}, which is none of ours" if report.type not in (0, *Kind) else ""
+
+
+def advance(roster: Roster, report: Report, goal: Goal, progress: Progress) -> tuple[Roster, Step]:
+    """The roster to write, and the step to do after that. ``report`` must be older than ``roster``."""
+    if refusal := _against(roster, report, goal):
+        return roster, refusal
+    after = _barring(roster, report, goal)
+    due = [m for m in after.members if m.role is Role.BARRED and _in_the_way(after, m, goal)]
+    if not goal.leases and not due:
+        return after, Step(End.DONE)
+    if progress.patience and any(m.aborts and m == roster.member(m.boot) for m in due):
+        return roster, Step(wait=True)
+    if refusal := _against_reserving(after, report, goal, progress, due):
+        return roster, refusal
+    mine = after.member(goal.me.boot) or goal.me
+    after = _displacing(after.entering(mine), report, goal)
+    shared = report.type == Kind.WEAR or any(m.role is Role.WRITER for m in after.without(mine.boot).members)
+    step = Step(
+        register=mine.role is Role.IDLE and (progress.registered != mine.key or mine.key not in report.keys),
+        reserve=not report.type,
+        preempt=_to_preempt(after, report, goal, progress, due),
+        kind=Kind.WEAR if shared else goal.kind,
+    )
+    if step.register and goal.in_use:
+        return roster, Step(End.REFUSED, IN_USE)
+    if step.register or step.reserve or step.preempt:
+        for member in due:  # without a reservation, it could write by paths that no abort of its key reaches
+            sent = (member.key in step.preempt) + 2 * step.reserve
+            after = after.entering(replace(member, aborts=member.aborts + sent))
+        return after, step
+    if due:
+        after, step = _proving(after, report, goal, progress, due)
+        if step.end is not End.DONE or not goal.leases:
+            return after, step
+    if mine.role is Role.IDLE and report.holder == mine.key and report.type < goal.kind:
+        return after, Step(convert=True, kind=goal.kind)
+    if not report.held_by(mine.key):
+        return roster, Step(End.REFUSED, f"the key {report.holder:#x} still holds its reservation")
+    return after.entering(replace(mine, role=Role.WRITER)), Step(End.DONE)
+
+
+def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
+    """Find a reason not to touch the storage at all."""
+    me, mine = goal.me, roster.member(goal.me.boot)
+    if mine is not None and mine.deposed:
+        return Step(End.REFUSED, DEPOSED)
+    if not goal.leases <= {(h.lease.resource, h.lease.token) for h in roster.leases_of(me.boot)}:
+        return Step(End.REFUSED, "the lease was taken over meanwhile")
+    if why := foreign(report):
+        return Step(End.UNFIT, why)
+    if mine is not None and mine.role is Role.WRITER and not report.held_by(mine.key):
+        return Step(End.REFUSED, "this node's reservation has vanished")
+    for other in roster.without(me.boot).members:
+        same = sorted(set(other.initiators) & set(me.initiators))
+        if same and (other.role is not Role.IDLE or other.node != me.node):
+            why = f"the storage cannot tell this node from {other.node} (boot id {other.boot_id}): both are {same[0]}"
+            return Step(End.REFUSED, f"{why}; if that boot is over: {fence_command(Holder(*other.boot, ''))}")
+    for victim in sorted(goal.victims):
+        leases, member = roster.leases_of(victim), roster.member(victim)
+        barred = member is not None and member.role is Role.BARRED
+        if goal.force:
+            if (member is None or member.role is Role.IDLE) and any(
+                h.lease.guarantee is not Guarantee.RESERVATION for h in leases
+            ):
+                return Step(End.REFUSED, f"{victim[0]} uses it without a reservation")
+        elif any(h.lease.mode is Mode.CW for h in leases):
+            return Step(End.REFUSED, f"{victim[0]} has a cluster filesystem on it, so its cluster must fence it")
+        elif leases and not barred and not any(h.liveness is Liveness.PREEMPTIBLE for h in leases):
+            return Step(End.REFUSED, f"{victim[0]} is back")
+    return None
+
+
+def _barring(roster: Roster, report: Report, goal: Goal) -> Roster:
+    """Bar the victims, and whoever may write without a lease. Free the leases of a victim that never began to write."""
+    for member in roster.without(goal.me.boot).members:
+        leased, wanted = bool(roster.leases_of(member.boot)), member.boot in goal.victims
+        writes = member.role is Role.WRITER and (wanted or not leased)
+        unproven = member.role is Role.EVICTED and (not report.type or (wanted and leased))
+        if writes or unproven:
+            roster = roster.entering(replace(member, role=Role.BARRED, aborts=0 if writes else 2))
+    for victim in sorted(goal.victims):
+        entry = roster.member(victim)
+        leases = [h for h in roster.leases_of(victim) if h.lease.guarantee is Guarantee.RESERVATION]
+        if not leases or (entry is not None and entry.role is not Role.IDLE):
+            continue
+        # Version 0.2.0 reserves whole SCSI disks without a roster, and a restored store may have lost an entry.
+        node = key_of_node(victim[0])
+        keys = sorted((key for key in report.keys if same_node(key, node)), key=lambda key: key != report.holder)
+        if entry is None and (keys or (not goal.nvme and any(not h.lease.resource.path for h in leases))):
+            roster = roster.entering(Member(*victim, keys[0] if keys else node, Role.BARRED))
+        else:
+            roster = roster.without(victim).freeing(leases)
+    return roster
+
+
+def _in_the_way(roster: Roster, barred: Member, goal: Goal) -> bool:
+    """As long as a barred member has its leases, they keep other nodes off its sectors."""
+    return barred.boot in goal.victims or not roster.leases_of(barred.boot)
+
+
+def _against_reserving(
+    roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]
+) -> Step | None:
+    """Find a node that writes by right, and that our reservation would shut out, or whose own we would take."""
+    others = roster.without(goal.me.boot, *(member.boot for member in due))
+    anew = not report.type or progress.reserved
+    for held in roster.leases:
+        lease, member = held.lease, roster.member(boot_of(held.lease.holder))
+        if boot_of(lease.holder) == goal.me.boot or lease.mode is Mode.PR or may_take_over(held):
+            continue
+        if member is None and lease.mode is Mode.EX and not lease.resource.path:
+            return Step(End.REFUSED, f"{lease.holder.node} has its lease now")
+        if anew and lease.guarantee is not Guarantee.RESERVATION and (member is None or member.role is Role.IDLE):
+            return Step(End.UNFIT, f"{lease.holder.node} uses it without a reservation")
+    for member in others.members:
+        if member.role is Role.WRITER and not report.type and member.key not in report.keys:
+            return Step(End.UNFIT, f"the reservation of {member.node} has vanished")
+        if member.role in (Role.WRITER, Role.BARRED) and report.type not in (0, Kind.WEAR):
+            return Step(End.REFUSED, f"{member.node} has reserved all of it until its uses there have ended")
+    return None
+
+
+def _displacing(roster: Roster, report: Report, goal: Goal) -> Roster:
+    """Remove the idle members whose keys a new writer has to preempt."""
+    idle = (m for m in roster.without(goal.me.boot).members if m.role is Role.IDLE)
+    return roster.without(*(m.boot for m in idle if goal.leases and (goal.alone or m.key == report.holder)))
+
+
+def _to_preempt(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[int, ...]:
+    """The holder comes last: nvmet lets a holder preempt nobody. Under WE, a key that stays can do no harm."""
+    entitled = {m.key for m in roster.members if m.role is not Role.EVICTED and m not in due}
+    registered = {m.boot for m in roster.members if m.key in report.keys}
+    # A restored store may have lost the entry of a node that writes. That node enters itself again.
+    unlisted = {
+        key_of_node(h.lease.holder.node)
+        for h in roster.leases
+        if h.liveness is Liveness.LIVE and h.lease.mode is not Mode.PR and report.type == Kind.WEAR
+        if boot_of(h.lease.holder) not in {goal.me.boot, *registered, *goal.victims}
+    }
+    keys = {key for key in report.keys - entitled if not any(same_node(key, node) for node in unlisted)}
+    if report.type == Kind.WE:
+        keys -= progress.preempted - {report.holder}
+    return tuple(sorted(keys, key=lambda key: (key == report.holder, key)))
+
+
+def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[Roster, Step]:
+    """Record the evictions that are proven, and free their leases.
+
+    On SCSI only the first abort is proof. After one without an answer, the victim may register one more path. A second
+    abort then succeeds at once, while a write by the old paths still lies inside the storage.
+    """
+    unproven = []
+    for member in due:
+        aborted = member.key in progress.aborted and (goal.nvme or member.aborts == 1)
+        if member.key not in report.keys and (aborted or member.key in progress.reset):
+            roster = roster.entering(replace(member, role=Role.EVICTED)).freeing(roster.leases_of(member.boot))
+        else:
+            unproven.append(member)
+    if not unproven:
+        return roster, Step(End.DONE)
+    if not goal.nvme:
+        return roster, Step(reset=frozenset(member.key for member in unproven))
+    why = f"no abort has shown that the writes of {unproven[0].node} have ended"
+    return roster, Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*unproven[0].boot, ''))}")

@@ -1,0 +1,320 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The reservations behind this node's leases.
+
+A node joins a LUN between the grant and the permit, and leaves it before its last lease there goes. So a lease that
+promises ``reservation`` means: nothing is written under it before the storage knows this node's key. Whoever wants such
+a lease of a node without a session evicts that node first. The eviction frees the lease, and the store then grants it
+as any other. ``joining.py`` has the rules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from functools import cached_property, partial
+
+from enforcer.cluster.rosters import HasRosters, Rosters
+from enforcer.cluster.store import LeaseStore
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, Liveness, Standing
+from enforcer.model.reservation import Report
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId
+from enforcer.model.roster import Boot, Role, Roster, boot_of
+from enforcer.storage import caches
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.multipathd import MultipathdSocket
+from enforcer.storage.paths import is_down
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.disks.unused import CACHES
+from enforcer.workflow.reservations import leaving
+from enforcer.workflow.reservations.fitness import Fitness
+from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
+from enforcer.workflow.reservations.lun_ports import LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
+from enforcer.workflow.reservations.map_paths import MapPaths
+from enforcer.workflow.reservations.membership import TRIES, Membership
+
+__all__ = ["IN_USE", "LAYER", "LOOK_S", "MOVE_S", "TRIES", "UNANSWERED", "Reservations"]
+
+log = logging.getLogger(__name__)
+LAYER = "scsi-pr"
+SHOWS = "enforcer who DEVICE shows its keys"
+
+
+class Reservations:
+    """One node's. ``luns``: which it may reserve; ``uses``: the kernel's counts of what may write to a device."""
+
+    def __init__(
+        self,
+        devices: Devices,
+        store: LeaseStore,
+        me: Holder,
+        disks: DiskAccess,
+        luns: ReservedLuns,
+        uses: Callable[[DevNum], tuple[int, int]],
+        *,
+        notice: Callable[[str, str], None] = lambda *_: None,
+        multipathd: MultipathdSocket | None = None,
+    ) -> None:
+        self._devices, self._store, self.me = devices, store, me
+        self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
+        multipathd = multipathd or MultipathdSocket()
+        self.fitness = Fitness(devices, disks, multipathd)
+        self.paths = MapPaths(disks, multipathd, luns.place, self._used)
+        self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
+        self._members: dict[str, Membership] = {}
+        self._evictions: dict[str, asyncio.Task[Step]] = {}
+        self._untidy: set[str] = set()
+        self._counted = 0
+
+    @cached_property
+    def rosters(self) -> Rosters:
+        assert isinstance(self._store, HasRosters), "only a node that wants reservations asks"
+        return self._store.rosters()
+
+    @property
+    def wanted(self) -> bool:
+        """True if the settings name a LUN, or this boot has reserved one under earlier settings."""
+        return (not self._luns.none or self._luns.noted) and isinstance(self._store, HasRosters)
+
+    def member(self, lun: str) -> Membership:
+        if lun not in self._members:
+            ports, in_use = LunPorts(lun, self._devices, self._disks), partial(self._in_use, lun)
+            self._members[lun] = Membership(ports, self.rosters, boot_of(self.me), self._luns, in_use)
+        return self._members[lun]
+
+    def members(self) -> list[Membership]:
+        return list(self._members.values())
+
+    def writes(self, lun: str) -> bool:
+        """True if the storage has taken this node as a writer."""
+        return lun in self._members and self._members[lun].role is Role.WRITER
+
+    def deposed(self, lun: str) -> bool:
+        """True if this node knows that it was evicted. It can join again once all its leases there have gone."""
+        return lun in self._members and self._members[lun].deposed
+
+    def promised(self, resources: Iterable[ResourceId]) -> bool:
+        """True if leases of these, granted now, will be reserved before they are used; as :meth:`look` found it."""
+        luns = {r.lun for r in resources}
+        return bool(luns) and all(not self.trouble[x] if x in self.trouble else self.writes(x) for x in luns)
+
+    async def look(self, resources: Iterable[ResourceId], *, in_use: bool = False) -> Denied | None:
+        """Learn, before the store is asked, whether these LUNs can be reserved. Refuses one that has evicted this node.
+
+        ``in_use``: something here used them before there was a lease. It may have written, so nothing is promised.
+        """
+        wanted = list(resources)
+        for lun in sorted({r.lun for r in wanted}) if self.wanted else ():
+            named = any(map(self._luns.named, self._names(lun))) and not self._devices.watched(lun)
+            if not named and not self._luns.may_be_ours(lun):
+                self.trouble.pop(lun, None)
+                continue
+            member = self.member(lun)
+            if member.in_use() and (in_use or not member.known) and not member.lock.locked():
+                try:
+                    async with member.lock:
+                        await member.change(lambda roster: (roster, None))
+                except EnforcerError as error:
+                    return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+            if member.deposed and member.in_use():
+                return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy="umount it here; enforcer uses DEVICE")
+            if not named:
+                self.trouble.pop(lun, None)
+            elif in_use or (member.in_use() and member.role is not Role.WRITER):
+                self._troubled(lun, IN_USE)
+            else:
+                kind = member.ports.kind(shared=any(r.path for r in wanted if r.lun == lun))
+                self._troubled(lun, await self.fitness.against(member, kind, volatile=self._luns.volatile))
+        return None
+
+    async def take(self, leases: Iterable[Lease], *, counted: int = 0) -> Denied | None:
+        """Join the LUNs of these leases, before their first use. Why they cannot be used, or None. Raises nothing.
+
+        ``counted``: files of the asker's own that ``uses`` counts as open already.
+        """
+        on_luns: dict[str, list[Lease]] = {}
+        for lease in leases if self.wanted else ():
+            joins = lease.guarantee is Guarantee.RESERVATION or self.promised([lease.resource])
+            if joins and lease.mode is not Mode.PR:
+                on_luns.setdefault(lease.resource.lun, []).append(lease)
+        self._counted = counted
+        try:
+            for lun, ours in sorted(on_luns.items()):
+                if trouble := await self._join(self.member(lun), ours):
+                    reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
+                    return Denied(Standing.UNKNOWN, reason, remedy=SHOWS)
+        finally:
+            self._counted = 0
+        return None
+
+    async def evict(self, denied: Denied, wanted: Collection[ResourceId], budget_s: float) -> Denied | None:
+        """Evict the holders that a refusal names, if all of them can be. None if their leases are free now.
+
+        An eviction goes on after its caller has given up, because the answer to an abort is its proof.
+        """
+        blocking = denied.blocking
+        if not blocking or any(held.liveness is not Liveness.PREEMPTIBLE for held in blocking):
+            return denied
+        end = asyncio.get_running_loop().time() + budget_s
+        for lun in sorted({held.lease.resource.lun for held in blocking}):
+            trouble = self.trouble.get(lun, "[lost] reservation does not name it on this node")
+            if not trouble:
+                eviction = self._eviction(lun, blocking, shared=any(r.path for r in wanted if r.lun == lun))
+                await asyncio.wait({eviction}, timeout=max(0.0, end - asyncio.get_running_loop().time()))
+                trouble = eviction.result().why if eviction.done() else "the storage has not ended its writes yet"
+            if trouble:
+                return replace(denied, reason=f"{denied.reason}; it was not evicted: {trouble}")
+        return None
+
+    async def evict_now(self, lun: str, victims: Collection[Boot], *, shared: bool, force: bool = False) -> Step:
+        """Evict these boots from a LUN that :meth:`look` has found fit. Raises nothing."""
+        member = self.member(lun)
+        goal = Goal(member.newcomer(), member.ports.kind(shared=shared), nvme=member.ports.nvme)
+        async with member.lock:
+            step = await member.pursue(replace(goal, victims=frozenset(victims), force=force))
+        if step.end is End.DONE:
+            self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
+        return step
+
+    async def give_up(self, lease: Lease, others: Collection[Lease] = ()) -> None:
+        """Leave the LUN of a lease that nothing uses any more, unless this node has ``others`` there.
+
+        Raises StoreUnavailable: then the lease must stay.
+        """
+        lun = lease.resource.lun
+        if not self.wanted or any(each.mode is not Mode.PR for each in others):
+            return
+        member = self._members.get(lun)
+        unsure = self._luns.may_be_ours(lun) and (member is None or not member.known)
+        if lease.guarantee is Guarantee.RESERVATION or unsure or (member is not None and member.entry is not None):
+            member = self.member(lun)
+            async with member.lock:
+                if not member.in_use():
+                    await member.leave()
+
+    def tidy_soon(self, lun: str) -> None:
+        """Have :meth:`end_earlier` called for a LUN."""
+        self._untidy.add(lun)
+
+    def left_by_earlier_boots(self) -> set[ResourceId]:
+        """The LUNs for :meth:`end_earlier`: each once in a boot, and those on which this node may be left over."""
+        if not self.wanted:
+            return set()
+        untidy, self._untidy = self._untidy, set()
+        first = (lun for lun in self._devices.luns() if self._luns.named(lun) and self._luns.due(lun))
+        return set(map(ResourceId, (*first, *untidy)))
+
+    async def end_earlier(
+        self, lun: str, turn: AbstractAsyncContextManager[None], held: Collection[ResourceId]
+    ) -> None:
+        """Leave a LUN of which nothing is used or ``held`` here, in the name of earlier boots too. Raises nothing."""
+        if not self.wanted or not (self._luns.named(lun) or lun in self._members):
+            return
+        member = self.member(lun)
+        async with turn:
+            if any(r.lun == lun for r in held) or member.in_use() or member.lock.locked():
+                return
+            try:
+                async with member.lock:
+                    roster, report = await self._leave(member)
+                if report is None:
+                    self._luns.later(lun)
+                    return
+                self._luns.over(lun)
+            except (OSError, EnforcerError) as error:
+                log.warning("%s: this node may still be registered there: %s", lun, why(error))
+                self._luns.later(lun)
+                return
+            deposed = [each.boot for each in roster.members if each.deposed]
+            if deposed and not report.type and not await self.look([ResourceId(lun)]) and self.trouble.get(lun) == "":
+                self._notice("alarm", f"{lun}: the storage has lost the reservation that held {deposed[0][0]} back")
+                self._evictions[lun] = asyncio.create_task(self.evict_now(lun, deposed, shared=True))
+
+    async def admit(self, mapped: DevNum | None, paths: Collection[Device]) -> str:
+        """Say why a multipath map must not get a table with these paths, or ""."""
+        for lun in sorted({r.lun for path in paths for r in path.resources}):
+            if self.concerns(lun) and (reason := await self.paths.admit(self.member(lun), mapped, paths)):
+                return reason
+        return ""
+
+    def concerns(self, lun: str) -> bool:
+        """True if this boot may have a key on the LUN."""
+        return self.wanted and self._luns.may_be_ours(lun)
+
+    def used_on(self, lun: str) -> list[DevNum]:
+        """The devices by which something here may write to a LUN."""
+        return [each.dev for each in self._devices.on_lun(lun) if self._used(each.dev) or each.in_use]
+
+    async def _join(self, member: Membership, leases: list[Lease]) -> str:
+        alone = any(not lease.resource.path and lease.mode is Mode.EX for lease in leases)
+        tokens = frozenset((lease.resource, lease.token) for lease in leases)
+        goal = Goal(member.newcomer(), member.ports.kind(shared=not alone), tokens, alone, nvme=member.ports.nvme)
+        try:
+            async with member.lock:
+                step = await member.pursue(goal)
+                if step.end is End.UNFIT:
+                    await self._do_without(member, step.why)
+        except EnforcerError as error:
+            return why(error)
+        trouble = step.why if step.end is End.REFUSED else await self.paths.withhold(member)
+        # The guard has no entry for a map that has just got another table, and would refuse the use.
+        if loading := [each.dev for each in member.ports.maps() if self._devices.classifier.is_loading(each.dev)]:
+            await self._devices.look_at(loading)
+        return trouble
+
+    async def _do_without(self, member: Membership, reason: str) -> None:
+        """The use goes on, so its lease must not promise a reservation. Raises StoreUnavailable."""
+        self._troubled(member.lun, reason)
+        if member.role is not Role.WRITER:
+            await member.change(partial(_lowered, member.me))
+            await member.leave()
+
+    async def _leave(self, member: Membership) -> tuple[Roster, Report | None]:
+        """Leave without a lease, whose release would have written the cache back. Raises OSError, StoreUnavailable."""
+        if self._luns.may_be_ours(member.lun) and not (member.known and member.role in (None, Role.IDLE)):
+            for device in self._devices.on_lun(member.lun)[::-1]:
+                try:
+                    await self._disks.ask(CACHES, device.dev, partial(caches.drop_caches, self._disks, device.dev))
+                except OSError as error:
+                    if not (is_down(error) or isinstance(error, FileNotFoundError)):
+                        raise
+        return await member.leave()
+
+    def _eviction(self, lun: str, blocking: Iterable[HeldLease], *, shared: bool) -> asyncio.Task[Step]:
+        if lun not in self._evictions or self._evictions[lun].done():
+            victims = {boot_of(held.lease.holder) for held in blocking if held.lease.resource.lun == lun}
+            self._evictions[lun] = asyncio.create_task(self.evict_now(lun, victims, shared=shared))
+        return self._evictions[lun]
+
+    def _troubled(self, lun: str, trouble: str) -> None:
+        if trouble and trouble != self.trouble.get(lun):
+            log.warning("%s: no reservation is used: %s", lun, trouble)
+            self._notice("unreserved", f"{lun}: no reservation is used: {trouble}")
+        self.trouble[lun] = trouble
+
+    def _used(self, dev: DevNum) -> bool:
+        return sum(self._uses(dev)) > 0
+
+    def _in_use(self, lun: str) -> bool:
+        """A doubt is a use: a device whose LUN nobody can tell may lie on this one."""
+        devices = self._devices.on_lun(lun)
+        if sum(sum(self._uses(each.dev)) for each in devices) > self._counted:
+            return True
+        unknown = not self.member(lun).ports.paths() and any(map(self._used, self._devices.lost()))
+        return unknown or self._devices.used_uncounted(each.dev for each in devices)
+
+    def _names(self, lun: str) -> set[str]:
+        """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
+        disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
+        return {lun, *(r.lun for disk in disks for r in (*disk.resources, *disk.former))}
+
+
+def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
+    """Raises EnforcerError if the lease was taken over."""
+    if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.deposed):
+        raise EnforcerError("the lease was taken over meanwhile")
+    return leaving.lowered(roster, me), None

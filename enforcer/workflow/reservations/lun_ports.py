@@ -1,0 +1,153 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Sends reservation commands to a LUN by its paths, of which any may be dead or silent."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable, Collection
+from typing import TypeVar
+
+from enforcer.model.reservation import Abilities, Kind, Report
+from enforcer.model.resource import Device, DevNum
+from enforcer.storage import ports
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.ports import Port
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.disks.lun_commands import Commands
+
+T = TypeVar("T")
+LOOK_S = 4.0  # for a path's answer; a slower path counts as dead until it has answered
+MOVE_S = 8.0  # for the storage to change the holder
+ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
+UNANSWERED = "it has not answered an earlier command"
+
+
+def why(error: Exception) -> str:
+    """One clause for what went wrong. A TimeoutError says nothing by itself."""
+    return getattr(error, "strerror", None) or str(error) or "no answer"
+
+
+class LunPorts:
+    """The paths of one LUN. All commands raise OSError, also TimeoutError."""
+
+    def __init__(self, lun: str, devices: KnownDevices, disks: DiskAccess) -> None:
+        self.lun, self._devices, self._disks = lun, devices, disks
+        self._commands = Commands()
+        self._late: set[DevNum] = set()  # paths on which a command was given up
+        self._moving: DevNum | None = None  # the path of the last command that may move the reservation
+        self._good: DevNum | None = None  # the path that answered last
+        self._abilities: Abilities | None = None
+
+    def paths(self) -> list[Device]:
+        """The disks that lead to the LUN, the one that answered last first."""
+        found = [d for d in self._devices.beside_volumes(self.lun) if not d.below and not d.name.startswith("dm-")]
+        return sorted(found, key=lambda path: path.dev != self._good)
+
+    def maps(self) -> list[Device]:
+        """The multipath maps of the whole LUN."""
+        whole = (d for d in self._devices.beside_volumes(self.lun) if not any(r.path for r in d.resources))
+        return [each for each in whole if each.carrier and each.name.startswith("dm-")]
+
+    @property
+    def nvme(self) -> bool:
+        return any(path.name.startswith("nvme") for path in self.paths())
+
+    def kind(self, *, shared: bool) -> Kind:
+        """The type that this node needs. A map with one path may get a second."""
+        if shared:
+            return Kind.WEAR
+        return Kind.WE if self.nvme or (len(self.paths()) == 1 and not self.maps()) else Kind.WERO
+
+    @property
+    def unanswered(self) -> bool:
+        """True while a command that was given up may still move the reservation."""
+        return self._moving is not None and self._silent(self._moving)
+
+    async def report(self) -> Report:
+        return await self.by_any(lambda port: port.report())
+
+    async def abilities(self, *, anew: bool = False) -> Abilities:
+        if anew or self._abilities is None:
+            self._abilities = await self.by_any(lambda port: port.abilities())
+        return self._abilities
+
+    async def register(self, key: int) -> set[DevNum]:
+        """Register every live path, and return those."""
+        persist, paths = (await self.abilities()).can_persist, self.paths()
+        if self.nvme:
+            await self.by_any(lambda port: port.register(key, persist=persist))
+            return {path.dev for path in paths}
+        asked = (self.by(path.dev, lambda port: port.register(key, persist=persist)) for path in paths)
+        answers = dict(zip(paths, await asyncio.gather(*asked, return_exceptions=True), strict=True))
+        registered = {path.dev for path, error in answers.items() if error is None}
+        if not registered:
+            raise next(filter(None, answers.values()), _no_path())
+        self._good = self._good if self._good in registered else min(registered)
+        return registered
+
+    async def rekey(self, path: DevNum, old: int, new: int) -> bool:
+        persist = (await self.abilities()).can_persist
+        return await self.by(path, lambda port: port.rekey(old, new, persist=persist))
+
+    async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
+        """Send a command that may move the reservation, once, by one of these paths."""
+        self._moving = next((p.dev for p in self.paths() if p.dev in among and not self._silent(p.dev)), None)
+        if self._moving is None:
+            raise _no_path()
+        return await self.by(self._moving, command, within_s)
+
+    async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> None:
+        """Remove these keys of this node, also from dead paths and from logins that are over.
+
+        No path can unregister another. So one path takes the ``spare`` key, preempts the others, and unregisters.
+        """
+        persist, nvme = (await self.abilities()).can_persist, self.nvme
+
+        def command(port: Port) -> None:
+            if nvme and any(port.rekey(key, 0, persist=persist) for key in keys):
+                return
+            port.register(spare, persist=persist)
+            for key in keys:
+                port.preempt(spare, key, kind, abort=False)
+            port.rekey(spare, 0, persist=persist)
+
+        await self.move(command, [path.dev for path in self.paths()])
+
+    async def by_any(self, command: Callable[[Port], T]) -> T:
+        """Send a command that may be repeated, by one path after the other."""
+        failed: OSError = _no_path()
+        for path in self.paths():
+            try:
+                return await self.by(path.dev, command)
+            except OSError as error:
+                if error.errno == errno.ENOTSUP:
+                    raise
+                failed = error
+        raise failed
+
+    async def by(self, path: DevNum, command: Callable[[Port], T], within_s: float = LOOK_S) -> T:
+        """Send a command by one path. It never overtakes an earlier one there."""
+        if self._silent(path):
+            raise OSError(errno.EBUSY, UNANSWERED)
+        self._late.discard(path)
+
+        def send() -> T:
+            with ports.opened(self._disks, path) as port:
+                return command(port)
+
+        try:
+            async with asyncio.timeout(within_s):
+                answer = await self._commands.run(str(path), send)
+        except (TimeoutError, asyncio.CancelledError):
+            self._late.add(path)
+            raise
+        self._good = path
+        return answer
+
+    def _silent(self, path: DevNum) -> bool:
+        return path in self._late and self._commands.unanswered(str(path))
+
+
+def _no_path() -> OSError:
+    return OSError(errno.ENOLINK, "it has no live path")

@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps unregistered paths out of a writer's multipath map.
+
+multipathd uses a path as soon as it is back. If the path is not registered, its first write aborts the filesystem. So a
+path that is dead at the grant leaves the map. Each way back is a table load, which the gate holds while the path is
+registered. In no table the path cannot write, so it does no harm if this node has been evicted meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from enforcer.linux import atomic_file
+from enforcer.model.errors import EnforcerError
+from enforcer.model.reservation import Kind
+from enforcer.model.resource import Device, DevNum
+from enforcer.model.roster import Member, Role
+from enforcer.storage import dmtable
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.multipathd import MultipathdSocket
+from enforcer.workflow.reservations.joining import DEPOSED
+from enforcer.workflow.reservations.lun_ports import MOVE_S, LunPorts, why
+from enforcer.workflow.reservations.membership import Membership
+
+FILE = "withheld-paths"  # in the run directory, a line each: LUN, disk. multipathd has forgotten them.
+
+
+class MapPaths:
+    """``used(dev)``: something here may write through this very device."""
+
+    def __init__(
+        self, disks: DiskAccess, multipathd: MultipathdSocket, run_dir: Path, used: Callable[[DevNum], bool]
+    ) -> None:
+        self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
+        self.withheld: set[tuple[str, str]] = set()
+        with contextlib.suppress(OSError, ValueError):
+            self.withheld = {line.partition(" ")[::2] for line in self._file.read_text().splitlines()}
+
+    async def withhold(self, member: Membership) -> str:
+        """Take the unregistered paths out of a writer's map. Says why one is still there, or "".
+
+        The caller must not hold the member's lock: multipathd loads a table for this, and the gate asks about that.
+        """
+        entry, ports = member.entry, member.ports
+        if entry is None or entry.role is not Role.WRITER or ports.nvme or not ports.maps():
+            return ""
+        try:
+            mapped = await self._mapped(ports)
+            unsure = [path for path in ports.paths() if path.dev in mapped - member.registered]
+            found = await asyncio.gather(*(_is_registered(member, entry, path.dev) for path in unsure))
+            unregistered = [path for path, registered in zip(unsure, found, strict=True) if not registered]
+            if unregistered and mapped.isdisjoint(member.registered):
+                return "no path of its map is registered"
+            for path in unregistered:
+                self._note(self.withheld | {(ports.lun, path.name)})
+                await self._multipathd.ask(f"del path {path.name}", MOVE_S)
+                if path.dev in await self._mapped(ports):
+                    return f"multipathd keeps {path.name} in the map, and that path cannot be registered"
+        except OSError as error:
+            return f"a path that cannot be registered is still in its map: {why(error)}"
+        return ""
+
+    async def offer(self, ports: LunPorts) -> None:
+        """Give multipathd the withheld paths that answer again. Raises nothing."""
+        paths = {path.name: path for path in ports.paths()}
+        for withheld in sorted(each for each in self.withheld if each[0] == ports.lun):
+            with contextlib.suppress(OSError):
+                if path := paths.get(withheld[1]):
+                    await ports.by(path.dev, lambda port: port.report())
+                    await self._multipathd.ask(f"add path {path.name}", MOVE_S)
+                if path is None or not ports.maps() or path.dev in await self._mapped(ports):
+                    self._note(self.withheld - {withheld})
+
+    async def admit(self, member: Membership, mapped: DevNum | None, paths: Collection[Device]) -> str:
+        """Register the paths that a table brings into a map. Says why the table must be refused, or ""."""
+        ports = member.ports
+        try:
+            live = await asyncio.to_thread(self._paths_of, mapped, dmtable.targets_of) if mapped else set()
+            new = [path for path in paths if path.dev not in live]
+            if ports.nvme or not new:
+                return ""
+            if member.joining:
+                async with member.lock:
+                    pass
+            entry = member.entry if member.known or not member.in_use() else (await member.read()).member(member.me)
+            if entry is None or entry.role is Role.IDLE or (entry.deposed and not member.in_use()):
+                return ""
+            if entry.deposed:
+                return DEPOSED
+            for path in new:
+                if reason := await self._admit(member, entry, path):
+                    return f"{path.name}: {reason}"
+        except (OSError, EnforcerError) as error:
+            return f"a new path cannot be registered: {why(error)}"
+        return ""
+
+    async def _admit(self, member: Membership, entry: Member, path: Device) -> str:
+        ports, key = member.ports, entry.key
+        member.registered.discard(path.dev)
+        before = await ports.by(path.dev, lambda port: port.report())
+        if not before.type:
+            return ""  # it has vanished; the watch raises the alarm
+        if before.refuses(key):
+            return DEPOSED
+        if before.type == Kind.WE or self._used(path.dev):
+            registered = await _is_registered(member, entry, path.dev)
+            return "" if registered else "it cannot be registered while the LUN is in use without a map"
+        persist = (await ports.abilities()).can_persist
+        try:
+            await ports.by(path.dev, lambda port: port.register(key, persist=persist))
+            # If nobody has preempted the key until now, a later preemption removes this registration too.
+            after = await ports.by(path.dev, lambda port: port.report())
+            if after.held_by(key) and (after.type != Kind.WEAR or (await member.read()).member(member.me) == entry):
+                member.registered.add(path.dev)
+                return ""
+            return DEPOSED
+        finally:
+            if path.dev not in member.registered:
+                with contextlib.suppress(OSError):  # the key goes when this node leaves the LUN
+                    await ports.rekey(path.dev, key, 0)
+
+    async def _mapped(self, ports: LunPorts) -> set[DevNum]:
+        maps = [each.dev for each in ports.maps()]
+        return await asyncio.to_thread(lambda: {p for dev in maps for p in self._paths_of(dev, dmtable.all_targets)})
+
+    def _paths_of(
+        self, mapped: DevNum, read: Callable[[DiskAccess, DevNum], tuple[dmtable.DmTarget, ...]]
+    ) -> set[DevNum]:
+        table = dmtable.DmTable("", "", mapped, read(self._disks, mapped))
+        return {lower.dev for lower in dmtable.lower_devices(table) if lower.dev is not None}
+
+    def _note(self, withheld: set[tuple[str, str]]) -> None:
+        """Raises OSError."""
+        atomic_file.write(self._file, "".join(f"{lun} {disk}\n" for lun, disk in sorted(withheld)))
+        self.withheld = withheld
+
+
+async def _is_registered(member: Membership, entry: Member, path: DevNum) -> bool:
+    """A path can change its key to the same one only if it has that."""
+    with contextlib.suppress(OSError):
+        if await member.ports.rekey(path, entry.key, entry.key):
+            member.registered.add(path)
+    return path in member.registered

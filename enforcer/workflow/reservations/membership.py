@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""This node on one reserved LUN. It carries out what ``joining.py`` and ``leaving.py`` decide."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from enforcer.cluster.rosters import Rosters
+from enforcer.model.errors import EnforcerError
+from enforcer.model.reservation import Kind, Report
+from enforcer.model.resource import DevNum
+from enforcer.model.roster import Boot, Member, Role, Roster
+from enforcer.storage.ports import Port
+from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.reservations import joining, leaving
+from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
+from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, why
+
+T = TypeVar("T")
+TRIES = 8  # of a loop that only a race makes go round more than three times
+WAIT_S = 0.4  # between two looks at another node's eviction
+NO_ABORT = "it does not know PREEMPT AND ABORT"
+VOLATILE = "it forgets reservations when it loses power; reservation_volatile = true in [lost] accepts that"
+
+
+class Membership:
+    """Whoever calls a method that sends commands holds ``lock``. ``in_use()``: something here may write to the LUN."""
+
+    def __init__(
+        self, ports: LunPorts, rosters: Rosters, me: Boot, luns: ReservedLuns, in_use: Callable[[], bool]
+    ) -> None:
+        self.lun, self.ports, self.me, self.in_use = ports.lun, ports, me, in_use
+        self._rosters, self._luns = rosters, luns
+        self.lock = asyncio.Lock()
+        self.entry: Member | None = None  # this boot's, as the store has told it last
+        self.known = False  # whether the store has told this process
+        self.registered: set[DevNum] = set()  # paths that are known to have the entry's key
+        self.initiators: tuple[str, ...] = ()
+        self.unable = ""  # a lack that only a registered node can find
+        self.left_keys = False  # keys of this node may be at the storage although it has no use of the LUN
+        self.joining = False  # it is about to become a writer
+        self._tried = False
+
+    @property
+    def role(self) -> Role | None:
+        return self.entry.role if self.entry is not None else None
+
+    @property
+    def deposed(self) -> bool:
+        return self.entry is not None and self.entry.deposed
+
+    def newcomer(self, *, kept: bool = False) -> Member:
+        """An idle entry with a new key."""
+        return Member(*self.me, new_key(self.me[0], kept=kept), Role.IDLE, self.initiators)
+
+    async def read(self) -> Roster:
+        """The roster now. Raises StoreUnavailable."""
+        return await self._rosters.change(self.lun, lambda roster: roster)
+
+    async def change(self, decide: Callable[[Roster], tuple[Roster, T]]) -> tuple[Roster, T]:
+        """Change the roster, and return it with the rest of the decision. Raises StoreUnavailable."""
+        decided: list[T] = []
+
+        def change(roster: Roster) -> Roster:
+            after, more = decide(roster)
+            decided[:] = [more]
+            return after
+
+        self.known = False  # a write without an answer may have been done
+        roster = await self._rosters.change(self.lun, change)
+        before, self.entry, self.known = self.entry, roster.member(self.me), True
+        if before is None or self.entry is None or before.key != self.entry.key:
+            self.registered = set()
+        return roster, decided[0]
+
+    async def pursue(self, goal: Goal) -> Step:
+        """Run until the goal is reached or refused, and return the last step. Raises nothing."""
+        if self.ports.unanswered:
+            return Step(End.REFUSED, UNANSWERED)
+        progress, self.joining = Progress(), bool(goal.leases)
+        try:
+            self._luns.over(self.lun)
+            self.left_keys = True
+            for _ in range(TRIES + joining.PATIENCE):
+                report = await self.ports.report()
+                now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
+                _, step = await self.change(partial(joining.advance, report=report, goal=now, progress=progress))
+                if step.end is not None:
+                    return step
+                progress = await self._do(step, progress)
+        except (OSError, EnforcerError) as error:
+            return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
+        finally:
+            self.joining = False
+        return Step(End.REFUSED, "it changes hands again and again")
+
+    async def leave(self) -> tuple[Roster, Report | None]:
+        """Leave the LUN, which nothing uses here. Returns what was read. Raises StoreUnavailable.
+
+        A storage that does not answer keeps no lease: any node may preempt the key of an idle member.
+        """
+        self.left_keys = True
+        try:
+            report = None if self.ports.unanswered else await self.ports.report()
+        except OSError as error:
+            report = Report() if error.errno == errno.ENOTSUP else None
+        roster, keys = await self.change(partial(leaving.leave, report=report, me=self.me))
+        if report is not None and keys:
+            kind = Kind(report.type) if report.type in tuple(Kind) else Kind.WE
+            try:
+                await self.ports.unregister(keys, kind, self.newcomer().key)
+            except OSError:
+                return roster, None
+        node = key_of_node(self.me[0])
+        self.left_keys = report is None or any(same_node(key, node) for key in report.keys.difference(keys))
+        return roster, report
+
+    async def _do(self, step: Step, progress: Progress) -> Progress:
+        """Raises OSError."""
+        key, kind, aborted = self.entry.key if self.entry is not None else 0, step.kind, []
+        if step.wait:
+            await asyncio.sleep(WAIT_S)
+        if step.register:
+            self.registered = await self.ports.register(key)
+            await self._try_once(key, kind)
+        # After a restart, the paths of a writer's map are all registered, and only those.
+        paths = self.registered or {dev for each in self.ports.maps() for dev in each.below}
+        paths = paths or {path.dev for path in self.ports.paths()}
+        if step.reserve:
+            await self.ports.move(lambda port: port.reserve(key, kind), paths)
+        for victim in step.preempt:
+            if await self.ports.move(partial(_abort, key, victim, kind), paths, ABORT_S):
+                aborted.append(victim)
+        if step.convert:
+            await self.ports.move(lambda port: port.preempt(key, key, kind, abort=False), paths)
+        if step.reset:
+            await self.ports.move(lambda port: port.reset(), paths, ABORT_S)
+        return joining.done(progress, step, key, aborted)
+
+    async def _try_once(self, key: int, kind: Kind) -> None:
+        """Find out what the storage shows only to a registered node. Raises OSError."""
+        if self._tried:
+            return
+        if not self._luns.volatile and not (await self.ports.abilities(anew=True)).persists:
+            self.unable = VOLATILE
+        elif not self.ports.nvme:  # NVMe must know it
+            try:  # nobody has this key
+                await self.ports.move(partial(_abort, key, key_of_node(self.me[0]), kind), self.registered)
+            except OSError as error:
+                if error.errno != errno.ENOTSUP:
+                    raise
+                self.unable = NO_ABORT
+        if self.unable:
+            raise OSError(errno.ENOTSUP, self.unable)
+        self._tried = True
+
+
+def _abort(key: int, victim: int, kind: Kind, port: Port) -> bool:
+    return port.preempt(key, victim, kind, abort=True)

@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reads the reservations of this node again and again: another node may have evicted it, or the storage may forget."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from enforcer.lost import filesystems
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.reservation import Report
+from enforcer.model.resource import DevNum
+from enforcer.model.roster import Member, Role
+from enforcer.storage.reservations import is_kept
+from enforcer.workflow.reservations import leaving
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.leaving import Standing
+from enforcer.workflow.reservations.membership import Membership
+from enforcer.workflow.ticks import tick
+
+log = logging.getLogger(__name__)
+_ALARMS = {
+    Standing.DEPOSED: "this node was evicted, and its filesystems there are shut down; umount them",
+    Standing.VANISHED: "the storage has lost this node's reservation; its leases promise nothing until their uses end",
+}
+
+
+class Watch:
+    """``held()``: this node's leases. ``notice(kind, sentence)`` writes to the audit log."""
+
+    def __init__(
+        self,
+        reservations: Reservations,
+        held: Callable[[], Iterable[Lease]],
+        notice: Callable[[str, str], None],
+        root: Path = Path("/"),
+    ) -> None:
+        self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
+        self._alarms: dict[str, Standing] = {}
+        self._looks: dict[str, asyncio.Task[None]] = {}
+        self._told: Mapping[str, tuple[Member, ...]] | None = None  # None: the store has not answered
+
+    def alarms(self) -> list[str]:
+        """The alarms that stand, for people."""
+        return [f"{lun}: {_ALARMS[standing]}" for lun, standing in sorted(self._alarms.items())]
+
+    async def run(self, every_s: float) -> None:
+        """For ever, unless this node reserves nothing. A LUN that hangs delays no other."""
+        while self._reservations.wanted:
+            await self.begin()
+            await tick(every_s)
+
+    async def begin(self) -> list[asyncio.Task[None]]:
+        """Begin one look at each LUN that concerns this node."""
+        reservations, node = self._reservations, self._reservations.me.node
+        try:
+            self._told = await reservations.rosters.all()
+        except EnforcerError:
+            self._told = None
+        leases = list(self._held())
+        promised = {lease.resource.lun for lease in leases if lease.guarantee is Guarantee.RESERVATION}
+        listed = {lun for lun, members in (self._told or {}).items() if any(m.node == node for m in members)}
+        own = {member.lun for member in reservations.members() if member.entry or member.left_keys}
+        held = {lease.resource.lun for lease in leases}
+        self._looks = {lun: look for lun, look in self._looks.items() if not look.done()}
+        for lun in promised | listed | own | set(self._alarms) | {lun for lun, _ in reservations.paths.withheld}:
+            if lun not in self._looks:
+                self._looks[lun] = asyncio.create_task(self._look(reservations.member(lun), leased=lun in held))
+        return list(self._looks.values())
+
+    async def _look(self, member: Membership, *, leased: bool) -> None:
+        paths = self._reservations.paths
+        try:
+            if not member.lock.locked():
+                async with member.lock:
+                    standing = await self._standing(member, leased=leased)
+                if standing is Standing.SOUND and (trouble := await paths.withhold(member)):
+                    log.warning("%s: %s", member.lun, trouble)
+                await self._react(member, standing, leased=leased)
+            if not member.deposed:
+                await paths.offer(member.ports)
+        except Exception:
+            log.exception("%s: the look at its reservation failed; it is tried again", member.lun)
+
+    async def _standing(self, member: Membership, *, leased: bool) -> Standing | None:
+        """None if nothing can be told, or nothing is at stake."""
+        report: Report | None = None
+        with contextlib.suppress(OSError):
+            report = await member.ports.report()
+        entry, told = member.entry, self._told.get(member.lun, ()) if self._told is not None else None
+        if not (member.in_use() or (leased and member.role is Role.WRITER)):
+            if not (leased or _has_to_stay(entry, told, report)):
+                self._reservations.tidy_soon(member.lun)
+            return None
+        if entry is not None and (told is None or entry in told):
+            if entry.deposed:
+                return Standing.DEPOSED
+            if entry.role is Role.IDLE or report is None:
+                return None
+            if report.held_by(entry.key):
+                return Standing.SOUND
+        remembered = entry or replace(member.newcomer(), key=0)
+        try:
+            if report is not None:
+                return (await member.change(partial(leaving.examine, report=report, me=remembered)))[1]
+            await member.change(lambda roster: (roster, None))
+        except EnforcerError:
+            if report is not None and entry is not None and entry.role is Role.WRITER:
+                return leaving.standing(report, entry.key)
+        return Standing.DEPOSED if member.deposed else None
+
+    async def _react(self, member: Membership, standing: Standing | None, *, leased: bool) -> None:
+        lun = member.lun
+        if standing not in _ALARMS:
+            if not (leased or member.in_use()):
+                self._alarms.pop(lun, None)
+        elif self._alarms.get(lun) is not standing:
+            self._alarms[lun] = standing
+            log.critical("%s: %s", lun, _ALARMS[standing])
+            self._notice("alarm", f"{lun}: {_ALARMS[standing]}")
+            if standing is Standing.DEPOSED:
+                await asyncio.to_thread(self._shut_down, self._reservations.used_on(lun))
+
+    def _shut_down(self, devices: list[DevNum]) -> None:
+        """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""
+        for dev, path in filesystems.reachable(map(str, devices), self._root):
+            with contextlib.suppress(OSError):
+                filesystems.shut_down(dev, path)
+
+
+def _has_to_stay(entry: Member | None, told: tuple[Member, ...] | None, report: Report | None) -> bool:
+    """True for an idle member that holds a deposed boot back, as before. Also if there is nobody to ask."""
+    if told is None or (entry is None and report is None and not told):
+        return True
+    if entry is None or entry.role is not Role.IDLE or entry not in told:
+        return False
+    return report is None or (report.held_by(entry.key) and (is_kept(entry.key) or any(m.deposed for m in told)))
