@@ -32,7 +32,7 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.bench import figures, machines
+from tools.bench import figures, machines, reserved
 from tools.scaling import audit, daemon, first_lease, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
@@ -148,6 +148,8 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--volumes", type=_at_least(2), metavar="N", help=f"so many volumes {sizes}")
     rounds = f"repeat each command on volumes so often, instead of {volumes.ROUNDS} times"
     made.add_argument("--rounds", type=_at_least(1), default=volumes.ROUNDS, metavar="N", help=rounds)
+    plugs = f"pull the plug so often for each ttl of the part takeover, instead of {reserved.RUNS} times"
+    made.add_argument("--plugs", type=_at_least(1), default=reserved.RUNS, metavar="N", help=plugs)
     return made
 
 
@@ -178,7 +180,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if "lease" in parts:
         found["lease"] = _first_lease()
     if set(parts) & set(machines.PARTS):
-        run = machines.Run(options.kernel, parts, options.volumes, options.rounds, with_floor=not options.no_floor)
+        run = machines.Run(
+            options.kernel, parts, options.volumes, options.rounds, with_floor=not options.no_floor, plugs=options.plugs
+        )
         found |= run.measure()
     line = json.dumps(found)
     print(line)

@@ -6,14 +6,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 
-from tools.bench import figures, floor, path_length, peer
+from tools.bench import figures, floor, path_length, peer, reserved
 from tools.bench.figures import Figure
 from tools.lab.cluster import Cluster
+from tools.lab.san.reserved import ReservedSan
 from tools.lab.vm import Node
 from tools.scaling import volumes
 
 ON_PAIR = (*floor.PARTS, "memory", "tmpfs", "start", "idle")
-PARTS = (*ON_PAIR, "instructions", "volumes", "peer")
+PARTS = (*ON_PAIR, "instructions", "volumes", "peer", "takeover")
 MANY, SOME = 500, 100  # volumes in a group
 
 
@@ -25,10 +26,17 @@ class Run:
     """One lab after the other. ``count``: volumes in each group, if not the usual numbers."""
 
     def __init__(
-        self, series: str, parts: Collection[str], count: int | None, rounds: int, *, with_floor: bool
+        self,
+        series: str,
+        parts: Collection[str],
+        count: int | None,
+        rounds: int,
+        *,
+        with_floor: bool,
+        plugs: int = reserved.RUNS,
     ) -> None:
         self._series, self._parts, self._count, self._rounds = series, parts, count, rounds
-        self._with_floor = with_floor
+        self._with_floor, self._plugs = with_floor, plugs
         self._machine: dict[str, str] = {}
 
     def measure(self) -> dict[str, object]:
@@ -40,6 +48,7 @@ class Run:
             (["instructions"], lambda: path_length.measure(self._series).figures()),
             (["volumes"], self._volumes),
             (["peer"], self._peer),
+            (["takeover"], self._takeover),
         ]
         found: list[Figure] = []
         for parts, take in labs:
@@ -118,3 +127,9 @@ class Run:
         with self._lab(Cluster(self._series, disks=[shared], save=False)) as cluster:
             _say(f"{count} volumes with the gate, and with {peer.NAME}")
             return peer.measure(cluster, shared, count, self._rounds)
+
+    def _takeover(self) -> list[Figure]:
+        san = ReservedSan(self._series, ttl_s=reserved.USUAL_TTL_S)
+        with self._lab(san):
+            usual = reserved.usual(san, self._plugs, _say)
+        return [*usual, *reserved.shortest(self._series, self._plugs, _say)]
