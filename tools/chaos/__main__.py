@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.chaos [--san | --proofs] [--seed N] [--steps N]``: a run of chaos in the lab, and its verdict.
+"""``python -m tools.chaos [--san [--reserve] | --proofs] [--seed N] [--steps N]``: a run of chaos, and its verdict.
 
 Exit code 0 if every write was the holder's and every cell was reached, 1 if not, 2 if a virtual machine was lost or
 the host's clock was set meanwhile: then nothing is proven either way.
@@ -16,6 +16,8 @@ from collections.abc import Sequence
 
 from tools.chaos import proofs, report, session
 from tools.chaos.plan import FAULTS, cells, plan
+from tools.chaos.reserve import plan as reserve_plan
+from tools.chaos.reserve import session as reserve_session
 from tools.chaos.san import plan as san_plan
 from tools.chaos.san import session as san_session
 from tools.lab.san.record import RecordError
@@ -32,14 +34,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--san", action="store_true", help="on the SAN, with faults of its paths")
     kind.add_argument("--proofs", action="store_true", help=f"restores of etcd, and clones ({proofs.STEPS} steps)")
+    parser.add_argument("--reserve", action="store_true", help="with --san: reservations, and takeovers by them")
+    faults = list(reserve_plan.FAULTS)
+    only = f"with --reserve: no other faults than these, of {', '.join(faults)}"
+    parser.add_argument("--only", nargs="+", default=(), choices=faults, metavar="FAULT", help=only)
     parser.add_argument("--kernel", default="6.12", help="series of the guests' kernel (default: 6.12)")
     parser.add_argument("--list", action="store_true", help="print the plan and do nothing")
     options = parser.parse_args(arguments)
+    if (options.reserve and not options.san) or (options.only and not options.reserve):
+        parser.error("--reserve needs --san, and --only needs --reserve")
     seed = random.randrange(1 << 20) if options.seed is None else options.seed
     if options.steps is None:
         options.steps = san_plan.STEPS if options.san else proofs.STEPS if options.proofs else STEPS
     if options.list:
-        steps = (san_plan.plan if options.san else proofs.plan if options.proofs else plan)(seed, options.steps)
+        planner = san_plan.plan if options.san else proofs.plan if options.proofs else plan
+        steps = (
+            reserve_plan.plan(seed, options.steps, options.only) if options.reserve else planner(seed, options.steps)
+        )
         print("\n".join(f"{step.number:4} {step}" for step in steps))
         return 0
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background jobs begin with it ignored
@@ -50,7 +61,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     say(f"seed {seed}, {options.steps} steps")
     try:
-        if options.san:
+        if options.reserve:
+            problems = reserve_session.run(seed, options.steps, options.kernel, say, options.only)
+        elif options.san:
             problems = san_session.run(seed, options.steps, options.kernel, say)
         elif options.proofs:
             problems = proofs.run(seed, options.steps, options.kernel, say)

@@ -71,7 +71,8 @@ def plan(seed: int, steps: int) -> list[Step]:
     return list(islice(_steps(random.Random(seed)), steps))
 
 
-def _dealt(rng: random.Random, deck: Mapping[T, int]) -> Iterator[T]:
+def dealt(rng: random.Random, deck: Mapping[T, int]) -> Iterator[T]:
+    """Deal the cards of a deck, and shuffle it anew at its end."""
     cards = [card for card, times in deck.items() for _ in range(times)]
     while True:
         yield from rng.sample(cards, len(cards))
@@ -79,10 +80,10 @@ def _dealt(rng: random.Random, deck: Mapping[T, int]) -> Iterator[T]:
 
 def _steps(rng: random.Random) -> Iterator[Step]:
     stacks = {
-        fault: _dealt(rng, {n: 1 for n, (_, by) in enumerate(STACKS) if ONLY_FOR.get(fault, by) == by})
+        fault: dealt(rng, {n: 1 for n, (_, by) in enumerate(STACKS) if ONLY_FOR.get(fault, by) == by})
         for fault in FAULTS
     }
-    for number, fault, second in zip(count(1), _dealt(rng, FAULTS), _dealt(rng, SECOND_FAULTS), strict=False):
+    for number, fault, second in zip(count(1), dealt(rng, FAULTS), dealt(rng, SECOND_FAULTS), strict=False):
         outlasts = second not in NO_COMMANDS and rng.random() < 0.35
         node, umounts, portal = rng.choice((1, 2)), rng.random() < 0.4, rng.choice((1, 2))
         yield Step(number, node, next(stacks[fault]), fault, second, outlasts, umounts, portal)

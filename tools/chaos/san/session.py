@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from tools.chaos import check
 from tools.chaos.history import Write, tenures
@@ -42,7 +42,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> list[
             except KeyboardInterrupt:  # what was done is judged all the same
                 problems.append("interrupted")
             san.lab.etcd.resume()
-            writes = _writes(san, runner, mark)
+            writes = writes_since(san, runner.boots, mark)
             watch.catch_up()
             held, clock = tenures(watch.changes(), RES), watch.clock(SLACK_S)
     verdict = check.check(held, writes, clock)
@@ -57,11 +57,12 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> list[
     return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *runner.problems, *problems]
 
 
-def _writes(san: ChaosSan, runner: Runner, mark: int) -> list[Write]:
+def writes_since(san: ChaosSan, boots: Mapping[str, list[float]], mark: int) -> list[Write]:
+    """Read the array's record for ``check``. ``boots``: when each boot of a node began."""
     volumes = (*(stack.volume for stack in san.stacks), *(spare for pair in san.spares.values() for spare in pair))
     luns, found = {volume.name: volume.lun for volume in volumes}, []
     for each in san.array.writes(since=mark):
-        booted_s = max(at_s for at_s in runner.boots[each.node] if at_s <= each.at_s)
+        booted_s = max(at_s for at_s in boots[each.node] if at_s <= each.at_s)
         node = each.node.replace("node", "node-")
         found.append(Write(each.at_s, luns[each.volume], node, booted_s, each.offset, each.count))
     return found

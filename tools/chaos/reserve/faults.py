@@ -1,0 +1,327 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The faults of a run with reservations. Each is a whole step, up to the uses that ``Scene.close`` ends.
+
+Only ``lost-abort`` and ``forgets-and-dies`` confirm a fencing. Nothing else repairs anything.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from tools.chaos.reserve.scene import LIMIT_S, Scene
+from tools.chaos.san.machines import PORTALS
+from tools.chaos.san.runner import NotLive
+from tools.lab import pace, ways
+from tools.lab.san.fabric import ISCSI
+from tools.lab.vm import Node, Spawned
+
+BOTH_WRITE_S = 1.0  # a deposed node that goes on has so long to write beside its successor
+HELD_S = 3.0  # an abort has reached the array by then, and a grant that does not wait for it has been made
+_RESET_NVME = "for each in /sys/class/nvme/*; do echo 1 >$each/reset_controller & done; wait"
+
+
+def _portals(scene: Scene, *portals: int, on: bool) -> None:
+    for portal in portals:
+        scene.san.array.portal(scene.volume.transport, portal, on=on, nodes=(scene.step.node,))
+
+
+def _lose_a_path(scene: Scene) -> None:
+    _portals(scene, scene.step.portal, on=False)
+    initiator, left = scene.san.initiators[scene.node], [each for each in PORTALS if each != scene.step.portal]
+    pace.until(LIMIT_S, lambda: initiator.portals(scene.volume) == left, "a dead path is not noticed", every_s=0.5)
+
+
+def _restart_daemon(scene: Scene, node: Node) -> None:
+    scene.san.stop_daemon(node, "KILL")
+    scene.san.ready(node, daemon=scene.san.start_daemon(node))
+
+
+def _boot(scene: Scene) -> None:
+    scene.uses = [use for use in scene.uses if use.node is not scene.node]
+    scene.tally.boots[scene.node.name].append(time.time())
+    scene.san.boot(scene.node)
+    ways.bring(scene.node, ways.build(scene.san.lab.workdir, "stamp"))
+
+
+def _move(scene: Scene, giver: Node, taker: Node) -> None:
+    """The filesystem goes to the other node in order."""
+    scene.end(giver, stack=scene.stack)
+    scene.use(taker, scene.stack)
+
+
+# -- takeovers
+
+
+def _silence(scene: Scene, fault: str) -> None:
+    scene.deposed.append(scene.node)
+    scene.inflict(fault)
+
+
+def _evict_in_background(scene: Scene) -> Spawned:
+    """Have the rival try to mount, and return when it has barred the node."""
+    scene.wait_silent()
+    attempt = scene.rival.spawn(scene.stack.mount)
+
+    def barred() -> bool:
+        return scene.member(scene.node).get("role") in ("barred", "evicted")
+
+    pace.until(LIMIT_S, barred, lambda: f"the rival bars nobody: {attempt.output()}", every_s=0.02)
+    return attempt
+
+
+def _mounted_by(attempt: Spawned) -> bool:
+    if (status := attempt.wait(LIMIT_S)) is None:
+        raise NotLive("the rival's mount hangs")
+    return status == 0
+
+
+def _take_over(scene: Scene) -> None:
+    began_s = time.monotonic()
+    if scene.step.waits:
+        scene.mount(scene.rival, scene.stack)
+    else:
+        scene.wait_silent()
+    scene.use(scene.rival, scene.stack, mounted=scene.step.waits)
+    scene.tally.takeovers_s.append(time.monotonic() - began_s)
+
+
+def _go_on(scene: Scene, alarms: int, lift: Callable[[], None]) -> None:
+    """The deposed node comes back with its filesystems mounted. ``alarms``: how many it had raised before."""
+    scene.only_keys_of_users()
+    if scene.step.rival_leaves:
+        scene.end(scene.rival)
+        pace.until(LIMIT_S, lambda: not scene.leases(scene.rival), "the rival keeps its leases")
+        if scene.san.reserved(scene.rival, scene.volume).type is None:
+            raise NotLive("the reservation has gone while the deposed node can still write")
+    lift()
+    time.sleep(BOTH_WRITE_S)
+    scene.wait_for_alarm(scene.node, alarms)
+    scene.recover()
+    scene.end(scene.node, deposed=True)
+    _move(scene, scene.rival, scene.node)
+
+
+def _depose(scene: Scene, fault: str, mend: Callable[[], None] = lambda: None) -> None:
+    """Silence the writing node, take over, and let it go on. ``mend`` brings its paths back."""
+
+    def lift() -> None:
+        mend()
+        scene.lift(fault)
+        if scene.step.waits:
+            scene.san.let_callers_wait(False)
+
+    if scene.step.waits:
+        scene.san.let_callers_wait()
+    alarms = scene.alarms(scene.node)
+    _silence(scene, fault)
+    _take_over(scene)
+    _go_on(scene, alarms, lift)
+
+
+def _deposed(fault: str, scene: Scene) -> None:
+    scene.begin()
+    _depose(scene, fault)
+
+
+def _power_off(scene: Scene) -> None:
+    scene.begin()
+    _silence(scene, "power-off")
+    _take_over(scene)
+    scene.only_keys_of_users()
+    _boot(scene)
+    _move(scene, scene.rival, scene.node)
+
+
+def _queued_writes(scene: Scene) -> None:
+    """The node loses the array and the store. Its writes wait in its own queues until the paths return."""
+    scene.begin()
+    _portals(scene, *PORTALS, on=False)
+    _depose(scene, "cut-link", lambda: _portals(scene, *PORTALS, on=True))
+
+
+def _kill_evictor(scene: Scene) -> None:
+    scene.begin()
+    alarms = scene.alarms(scene.node)
+    _silence(scene, "cut-link")
+    attempt = _evict_in_background(scene)
+    _restart_daemon(scene, scene.rival)
+    scene.use(scene.rival, scene.stack, mounted=_mounted_by(attempt))
+    _go_on(scene, alarms, lambda: scene.lift("cut-link"))
+
+
+def _evict_over_a_held_write(scene: Scene, fault: str) -> Spawned:
+    """Keep a write of the node inside the array, and check that the rival gets no lease meanwhile."""
+    array = scene.san.array
+    array.hold(scene.volume)
+    time.sleep(1.0)  # the writer has sent its next block by then
+    _silence(scene, fault)
+    attempt = _evict_in_background(scene)
+    time.sleep(HELD_S)
+    if scene.leases(scene.rival):
+        raise NotLive("the rival has a lease while a write of the old holder is inside the array")
+    return attempt
+
+
+def _held_write(scene: Scene) -> None:
+    scene.begin()
+    alarms = scene.alarms(scene.node)
+    attempt = _evict_over_a_held_write(scene, "cut-link")
+    scene.san.array.let_go(scene.volume)
+    scene.use(scene.rival, scene.stack, mounted=_mounted_by(attempt))
+    _go_on(scene, alarms, lambda: scene.lift("cut-link"))
+
+
+def _only_with_a_confirmation(scene: Scene, why: str) -> None:
+    scene.refused(scene.rival, why)
+    scene.confirm()
+    scene.use(scene.rival, scene.stack)
+    _boot(scene)
+    _move(scene, scene.rival, scene.node)
+
+
+def _lost_abort(scene: Scene) -> None:
+    """The rival's controllers are reset while its abort waits for the held write."""
+    scene.san.array.enable_anew(scene.volume)
+    scene.begin()
+    attempt = _evict_over_a_held_write(scene, "power-off")
+    scene.rival.run(_RESET_NVME, 120)
+    scene.san.array.let_go(scene.volume)
+    if _mounted_by(attempt):
+        raise NotLive("the rival has mounted, although its abort had no answer")
+    scene.recover()
+    _only_with_a_confirmation(scene, "its abort had no answer")
+
+
+# -- paths
+
+
+def _leave_a_key_behind(scene: Scene) -> None:
+    """The node gives the LUN up while a path is dead, so that path stays registered."""
+    scene.begin()
+    _lose_a_path(scene)
+    scene.end(scene.node)
+    pace.until(LIMIT_S, lambda: not scene.leases(scene.node), "a dead path keeps the lease")
+
+
+def _old_key(scene: Scene) -> None:
+    _leave_a_key_behind(scene)
+    scene.use(scene.rival, scene.stack)
+    _portals(scene, scene.step.portal, on=True)
+    scene.recover()
+    scene.refused(scene.node, "the rival has it mounted")
+    scene.only_keys_of_users()
+
+
+def _old_key_deposed(scene: Scene) -> None:
+    """The node takes the LUN again with a new key. The dead path returns after that key was preempted."""
+    _leave_a_key_behind(scene)
+    scene.use(scene.node, scene.stack)
+    _depose(scene, "cut-link", lambda: _portals(scene, scene.step.portal, on=True))
+
+
+def _paths_are_admitted(scene: Scene) -> None:
+    """Wait for all paths. A path of iSCSI that is in the map without a key would fail the next write that takes it."""
+    scene.recover()
+    scene.only_keys_of_users()
+    key = int(scene.member(scene.node).get("key", "0"), 16)
+    if scene.volume.transport == ISCSI and scene.san.reserved(scene.node, scene.volume).keys.count(key) < len(PORTALS):
+        raise NotLive(f"a path of {scene.node.name} is in its map without a key")
+
+
+def _dead_at_grant(scene: Scene) -> None:
+    _lose_a_path(scene)
+    scene.begin()
+    _portals(scene, scene.step.portal, on=True)
+    _paths_are_admitted(scene)
+
+
+def _new_login(scene: Scene) -> None:
+    scene.begin()
+    initiator = scene.san.initiators[scene.node]
+    initiator.logout(scene.volume.transport, scene.step.portal)
+    initiator.login(scene.volume.transport, scene.step.portal)
+    _paths_are_admitted(scene)
+
+
+# -- faults that must not cost the node its LUN
+
+
+def _hand_over(scene: Scene) -> None:
+    scene.begin()
+    scene.refused(scene.rival, "the holder is healthy")
+    _move(scene, scene.node, scene.rival)
+    scene.only_keys_of_users()
+
+
+def _kill_enforcerd(scene: Scene) -> None:
+    scene.begin()
+    _restart_daemon(scene, scene.node)
+    scene.refused(scene.rival, "the holder has only restarted its daemon")
+    scene.wait_for_guarantee("reservation")
+    scene.only_keys_of_users()
+
+
+def _store_away(scene: Scene) -> None:
+    """The node loses its session, and nobody wants its LUN."""
+    scene.begin()
+    scene.inflict("cut-link")
+    scene.wait_silent()
+    scene.lift("cut-link")
+    scene.recover()
+    scene.only_keys_of_users()
+
+
+# -- the array
+
+
+def _array_restores(scene: Scene) -> None:
+    scene.begin()
+    scene.san.array.forget_reservations(scene.volume, restore=True)
+    mark = scene.san.array.mark()
+    pace.until(LIMIT_S, lambda: scene.san.array.writes(scene.volume, scene.node, since=mark), "no write", every_s=1)
+    scene.recover()
+    scene.only_keys_of_users()
+    scene.wait_for_guarantee("reservation")
+
+
+def _forget(scene: Scene) -> None:
+    scene.begin()
+    alarms = scene.alarms(scene.node)
+    scene.san.array.forget_reservations(scene.volume)
+    scene.wait_for_alarm(scene.node, alarms)
+    scene.wait_for_guarantee("none")
+    scene.recover()
+
+
+def _array_forgets(scene: Scene) -> None:
+    _forget(scene)
+    scene.refused(scene.rival, "the holder is healthy")
+
+
+def _forgets_and_dies(scene: Scene) -> None:
+    _forget(scene)
+    _silence(scene, "power-off")
+    scene.wait_silent()
+    _only_with_a_confirmation(scene, "the lease has no guarantee")
+
+
+ACTS: dict[str, Callable[[Scene], None]] = {
+    **{fault: partial(_deposed, fault) for fault in ("pause-node", "cut-link", "stop-keeper")},
+    "power-off": _power_off,
+    "queued-writes": _queued_writes,
+    "held-write": _held_write,
+    "lost-abort": _lost_abort,
+    "kill-evictor": _kill_evictor,
+    "old-key": _old_key,
+    "old-key-deposed": _old_key_deposed,
+    "dead-at-grant": _dead_at_grant,
+    "new-login": _new_login,
+    "kill-enforcerd": _kill_enforcerd,
+    "store-away": _store_away,
+    "hand-over": _hand_over,
+    "array-restores": _array_restores,
+    "array-forgets": _array_forgets,
+    "forgets-and-dies": _forgets_and_dies,
+}
