@@ -13,6 +13,7 @@ import pytest
 
 from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
+from tools.lab.san import keys
 from tools.lab.san.fabric import ISCSI, NVME, PORTALS
 from tools.lab.san.record import RecordError
 from tools.lab.vm import LostVM
@@ -146,3 +147,41 @@ def test_a_node_that_boots_again_finds_its_volumes_guarded(san):
     for volume in (san.lun, san.namespace):
         device = san.initiators[one].device(volume)
         pace.until(30, lambda device=device: san.state_of(one, device).get("state") == "free", device)
+
+
+def reserve(san, node, volume):
+    """Register the key 7 by one path, to last over a restart where the array can, and reserve."""
+    initiator = san.initiators[node]
+    if volume.transport == ISCSI:
+        out = f"sg_turs {initiator.disks(volume)[0]}; sg_persist --out {initiator.disks(volume)[0]}"
+        command = f"{out} --register --param-sark=7 --param-aptpl && {out} --reserve --param-rk=7 --prout-type=5"
+    else:
+        device = initiator.device(volume)
+        command = f"nvme resv-register {device} --nrkey 7 && nvme resv-acquire {device} --crkey 7 --rtype 1"
+    node.run(command, check=True)
+    return keys.Reserved("WERO" if volume.transport == ISCSI else "WE", 7, (7,))
+
+
+def test_the_array_forgets_a_reservation_and_lio_restores_one(san, volume):
+    one, two = san.nodes
+    made, device = reserve(san, one, volume), two.run(f"realpath {san.initiators[two].device(volume)}").out
+    assert keys.read(san.initiators[two], volume) == made
+    if volume.transport == ISCSI:
+        san.array.forget_reservations(volume, restore=True)
+        assert keys.read(san.initiators[two], volume) == made
+    san.array.forget_reservations(volume)
+    assert keys.read(san.initiators[two], volume) == keys.Reserved(None, None, ())
+    write(san, two, volume)
+    assert two.run(f"realpath {san.initiators[two].device(volume)}").out == device
+
+
+def test_a_write_stays_in_the_array_until_it_is_let_go(san, volume):
+    one, mark = san.nodes[0], san.array.mark()
+    san.array.hold(volume)
+    writer = one.spawn(f"echo held | dd of={san.initiators[one].device(volume)} bs=4k conv=sync,notrunc oflag=direct")
+    pace.until(30, lambda: bool(san.array.writes(volume, since=mark)), "the write does not arrive")
+    assert writer.runs_after(1)
+    assert san.array.read(volume, 0, 4) != b"held"
+    san.array.let_go(volume)
+    assert writer.wait(30) == 0
+    assert san.array.read(volume, 0, 4) == b"held"
