@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import os
 import struct
@@ -23,9 +22,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import caches, dmtable, read_only
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.superblocks import decode_dev
-from enforcer.storage.vetoes import medium
 from enforcer.storage.vetoes.look import HEAD_BYTES
-from enforcer.storage.vetoes.reservation import PersistentReserveIn
 
 SIZE = 16 << 20  # bytes, all of them holes at first
 SECTOR = 512
@@ -49,11 +46,8 @@ class Does(Enum):
 class Target(Protocol):
     """What is behind a disk that knows reservations."""
 
-    def reserve_in(self, action: PersistentReserveIn) -> bytes | None:
-        """The answer to PERSISTENT RESERVE IN."""
-
-    def reserve_out(self, request: int, argument: bytes) -> int:
-        """The answer to an ioctl of include/uapi/linux/pr.h."""
+    def ioctl(self, request: int, argument: Any) -> int:
+        """The answer to an ioctl that the disk itself does not know (``lab_array.py``)."""
 
 
 class LabDisks(DiskAccess):
@@ -65,6 +59,7 @@ class LabDisks(DiskAccess):
         self.first: dict[tuple[Does, DevNum], Callable[[], object]] = {}  # what happens before it is done
         self.targets: dict[DevNum, Target] = {}
         self.linear: dict[DevNum, tuple[int, int]] = {}  # maps of one piece: where it begins, how long it is
+        self.multipath: dict[DevNum, list[DevNum]] = {}  # maps, and their paths
         self.opens: dict[DevNum, int] = {}  # maps, and how many times they are open
         self._files: dict[DevNum, int] = {}
         weakref.finalize(self, _close, self._files)
@@ -145,7 +140,7 @@ class LabDisks(DiskAccess):
 
     @contextlib.contextmanager
     def device_mapper(self) -> Iterator[OpenDisk]:
-        yield _Mapper(self.linear, self.opens)
+        yield _Mapper(self.linear, self.opens, self.multipath)
 
 
 class _LabDisk(OpenDisk):
@@ -172,29 +167,29 @@ class _LabDisk(OpenDisk):
             return self.disks.does(Does.SETRO, self.dev)
         if request == caches.BLKRRPART:
             return self.disks.does(Does.REREAD, self.dev)
-        target = self.disks.targets.get(self.dev)
-        if target is not None and isinstance(argument, medium.SgIo):
-            answer = target.reserve_in(PersistentReserveIn(ctypes.string_at(argument.cmdp, 2)[1]))
-            if answer is not None:
-                ctypes.memmove(argument.dxferp, answer, len(answer))
-                argument.resid = argument.dxfer_len - len(answer)
-                return 0
-        elif target is not None:
-            return target.reserve_out(request, bytes(argument))
+        if (target := self.disks.targets.get(self.dev)) is not None:
+            return target.ioctl(request, argument)
         raise OSError(errno.ENOTTY, os.strerror(errno.ENOTTY))
 
 
 class _Mapper(OpenDisk):
-    """Device-mapper, which knows maps of one linear target (include/uapi/linux/dm-ioctl.h)."""
+    """Device-mapper, which knows maps of one linear or multipath target (include/uapi/linux/dm-ioctl.h)."""
 
-    def __init__(self, linear: dict[DevNum, tuple[int, int]], opens: dict[DevNum, int]) -> None:
+    def __init__(
+        self, linear: dict[DevNum, tuple[int, int]], opens: dict[DevNum, int], multipath: dict[DevNum, list[DevNum]]
+    ) -> None:
         super().__init__(-1)
-        self.linear, self.opens = linear, opens
+        self.linear, self.opens, self.multipath = linear, opens, multipath
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
         dev = decode_dev(struct.unpack_from("=Q", argument, 40)[0])
         if request == dmtable.DM_DEV_STATUS and dev in self.opens:
             struct.pack_into("=i", argument, 24, self.opens[dev])  # open_count
+            return 0
+        if request == dmtable.DM_TABLE_STATUS and dev in self.multipath:
+            struct.pack_into("=I", argument, 20, 1)
+            paths = " ".join(map(str, self.multipath[dev])).encode()
+            struct.pack_into("=QQiI16s200s", argument, 312, 0, SIZE // SECTOR, 0, 0, b"multipath", paths)
             return 0
         if request != dmtable.DM_TABLE_STATUS or dev not in self.linear:
             raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))

@@ -46,7 +46,7 @@ def test_everything(tmp_path: Path) -> None:
         '[daemon]\ngroup = "g"\non_conflict = "alert"\nprotect = false\n'
         '[keeper]\nrestart = ["x", "y"]\nprogress_timeout = "2s"\n'
         '[lost]\ncut = "1s"\nhypervisor_pauses = "no"\nwatchdog = "/dev/watchdog1"\nwatchdog_timeout = "20s"\n'
-        'reservation = ["wwn-*"]\n'
+        'reservation = ["wwn-*"]\nreservation_volatile = true\n'
         '[fencing]\non_demand = true\nreservation_tools = ["/opt/pr"]\n[fencing.node-2]\nagent = "fence_ipmilan"\n'
     )
     settings = load(file)

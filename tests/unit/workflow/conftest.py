@@ -13,6 +13,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_court import BROKEN, LOCAL, Court
 from lab_node import Node, disk, make_node
 from lab_preparing import SOURCE, VOLUME, WAL, WAL_SOURCE, Site
+from lab_reserving import World
 
 from enforcer.model.resource import Device, ResourceId
 from enforcer.storage import dmtable, sources
@@ -23,6 +24,11 @@ from enforcer.workflow.requests import callers, preparation, resolver
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return make_node(tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> World:
+    return World(tmp_path)
 
 
 @pytest.fixture

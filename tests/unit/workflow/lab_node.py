@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 import pytest
 from lab_disks import Does, LabDisks
+from lab_rosters import LabRosters
 from lab_waiting import LONG_S
 
 from enforcer.cluster.claims import Witness, judge, refusal
@@ -21,6 +22,7 @@ from enforcer.model import clock
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
+from enforcer.model.roster import Member
 from enforcer.policy.rules import Defaults, Match, Policy, Rule
 from enforcer.storage.system import SystemDevices
 from enforcer.storage.usage import Usage
@@ -83,6 +85,10 @@ class Store:
         self.facts: list[Mapping[str, str]] = []
         self.fenced: dict[tuple[str, str], str] = {}
         self.turns: dict[str, tuple[str, int]] = {}
+        self.members: dict[str, tuple[Member, ...]] = {}
+
+    def rosters(self) -> LabRosters:
+        return LabRosters(ME, self.members, self.records, lambda: Witness(self.present), self._reach)
 
     async def open(self) -> None: ...
 

@@ -1,233 +1,269 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One LUN with reservations and the nodes that contend for it, played in an order of steps that a test chooses."""
+"""Nodes that contend for one LUN: the real reservations, with an array, a store and a multipathd that are made up."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
-import struct
-import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
+from lab_array import Array, NvmePath, ScsiPath
 from lab_disks import LabDisks
-from lab_waiting import HANG_S, LONG_S, pass_s, until
+from lab_rosters import LabRosters
+from lab_waiting import LONG_S, pass_s, until
 
-from enforcer.model.lease import Guarantee, HeldLease, Holder, Lease, Liveness
+from enforcer.cluster.claims import Witness, judge, refusal
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.lease import Claim, Denied, Guarantee, Holder, Lease
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
-from enforcer.storage.reservations import CONFLICT, PREEMPT_ABORT, REGISTER, RESERVE, WRITE_EXCLUSIVE
-from enforcer.storage.vetoes.reservation import PersistentReserveIn, Reservation
-from enforcer.workflow.disks import lease_reservations
+from enforcer.model.roster import Boot, Member, boot_of
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
-from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.lease_reservations import MOVE_S, Reservations
+from enforcer.workflow.reservations.watch import Watch
 
 T = TypeVar("T")
+LUN, P1, P2, P3 = (ResourceId("wwn-a", path) for path in ((), ("p1",), ("p2",), ("p3",)))
+MAP = DevNum(253, 0)
+TRANSPORTS = ("disk", "map", "nvme")  # a bare SCSI disk; a multipath map of two; an NVMe namespace
 
-SWITCHES = 3  # how often one of them stops in the middle and the other goes on
-LUN = ResourceId("wwn-a")
-DISK = Device(DevNum(8, 0), "sda", (LUN,), ("wwn-a",))
-DISK2 = Device(DevNum(8, 16), "sdb", (LUN,), ("wwn-a",))
+
+def story(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Run a test on a loop of its own."""
+
+    @functools.wraps(test)
+    def run(**fixtures: Any) -> None:
+        asyncio.run(test(**fixtures))
+
+    assert inspect.iscoroutinefunction(test)
+    return run
 
 
 @dataclass
-class Storage:
-    """One LUN, as SPC-4 has it for Write Exclusive."""
-
-    keys: dict[str, int] = field(default_factory=dict)  # of each initiator that is registered
-    holder: str = ""
-    type: int = WRITE_EXCLUSIVE
-    written: list[int] = field(default_factory=list)  # tokens of the writes that were taken
-    fails: bool = False
-    hanging: dict[str, threading.Event] = field(default_factory=dict)  # commands, the next one of each kind
-    came_back: threading.Event = field(default_factory=threading.Event)
-    looks: int = 0  # at the keys
-
-    def hang(self, command: str) -> Callable[[], None]:
-        """The next such command waits until the answer is called, which returns when it was carried out."""
-        self.hanging[command] = hangs = threading.Event()
-
-        def end() -> None:
-            hangs.set()
-            assert self.came_back.wait(LONG_S)
-
-        return end
-
-    @contextmanager
-    def reached(self, command: str) -> Iterator[None]:
-        hangs = self.hanging.pop(command, None)
-        if hangs is not None:
-            hangs.wait(HANG_S)
-        yield
-        if hangs is not None:
-            self.came_back.set()
-
-    def write(self, node: str, token: int) -> bool:
-        taken = self.holder in ("", node)
-        self.written += [token] if taken else []
-        return taken
-
-
-class Port:
-    def __init__(self, storage: Storage, me: str) -> None:
-        self.storage, self.me = storage, me
-
-    def holder(self) -> Reservation | None:
-        at = self.storage
-        return Reservation(at.keys[at.holder], at.type) if at.holder else None
-
-    def registered(self) -> tuple[int, ...]:
-        if self.storage.fails:
-            raise OSError(errno.EIO, "no answer")
-        self.storage.looks += 1
-        with self.storage.reached("registered"):
-            return tuple(self.storage.keys.values())
-
-    def register(self, key: int) -> None:
-        with self.storage.reached("register"):
-            self.storage.keys[self.me] = key
-
-    def reserve(self, key: int) -> bool:
-        with self.storage.reached("reserve"):
-            return self._reserve(key)
-
-    def preempt(self, key: int, victim: int) -> bool:
-        with self.storage.reached("preempt"):
-            return self._preempt(key, victim)
-
-    def unregister(self, key: int) -> None:
-        with self.storage.reached("unregister"):
-            self._unregister(key)
-
-    def _reserve(self, key: int) -> bool:
-        if self.storage.keys.get(self.me) != key or self.storage.holder not in ("", self.me):
-            return False
-        self.storage.holder = self.me
-        return True
-
-    def _preempt(self, key: int, victim: int) -> bool:
-        if self.storage.keys.get(self.me) != key or victim not in self.storage.keys.values():
-            return False
-        gone = [name for name, theirs in self.storage.keys.items() if theirs == victim]
-        if self.storage.holder in gone:
-            self.storage.holder = self.me
-        for name in gone:
-            if name != self.me:
-                del self.storage.keys[name]
-        return True
-
-    def _unregister(self, key: int) -> None:
-        if self.storage.keys.get(self.me) == key:
-            del self.storage.keys[self.me]
-            self.storage.holder = "" if self.storage.holder == self.me else self.storage.holder
-
-
-class Initiator(Port):
-    """The same, in the words of SPC-4 and of include/uapi/linux/pr.h."""
-
-    def reserve_in(self, action: PersistentReserveIn) -> bytes | None:
-        if action is PersistentReserveIn.READ_FULL_STATUS:
-            return None
-        if action is PersistentReserveIn.READ_KEYS:
-            keys = self.registered()
-            return struct.pack(f">II{len(keys)}Q", 1, 8 * len(keys), *keys)
-        found = self.holder()
-        return struct.pack(">IIQ5xBxx", 1, 16, *found) if found else struct.pack(">II", 1, 0)
-
-    def reserve_out(self, request: int, argument: bytes) -> int:
-        one, other = struct.unpack_from("QQ", argument)
-        if request == RESERVE:
-            return 0 if self.reserve(one) else CONFLICT
-        if request == PREEMPT_ABORT:
-            return 0 if self.preempt(one, other) else CONFLICT
-        assert request == REGISTER
-        if other:
-            self.register(other)
-        else:
-            self.unregister(one)
-        return 0
-
-
 class World:
-    """Two nodes with one gate: at each step one of those who wait goes on, as ``order`` says."""
+    """The array, and what the store knows."""
 
-    def __init__(self, order: list[int], place: Path) -> None:
-        self.place = place  # where a node writes down what it has reserved
-        self.order, self.taken, self.choices = order, 0, list[int]()
-        self.storage, self.record, self.token = Storage(), None, 0
-        self.record: Lease | None
-        self.waiting: dict[asyncio.Task[Any] | None, asyncio.Future[None]] = {}
+    place: Path
+    array: Array = field(default_factory=Array)
+    records: dict[tuple[ResourceId, str], Lease] = field(default_factory=dict)
+    members: dict[str, tuple[Member, ...]] = field(default_factory=dict)
+    present: dict[str, Holder] = field(default_factory=dict)
+    gone: set[Boot] = field(default_factory=set)
+    fenced: set[Boot] = field(default_factory=set)
+    token: int = 0
 
-    async def step(self) -> None:
-        gate = self.waiting[asyncio.current_task()] = asyncio.get_running_loop().create_future()
-        await gate
+    def witness(self) -> Witness:
+        return Witness(self.present, self.fenced, self.gone)
 
-    async def leases(self, _lun: str) -> tuple[HeldLease, ...]:
-        await self.step()
-        return (HeldLease(self.record, Liveness.LIVE),) if self.record else ()
+    def node(self, name: str, by: str = "disk", **more: Any) -> Machine:
+        return Machine(self, name, by, **more)
 
-    def grant(self, node: str) -> Lease:
+    def hold(self, holder: Holder, resource: ResourceId, guarantee: Guarantee, mode: Mode = Mode.EX) -> Lease:
         self.token += 1
-        self.record = Lease(LUN, Mode.EX, Holder(node, "b", "s"), self.token, "", Guarantee.RESERVATION)
-        return self.record
+        self.records[resource, holder.node] = Lease(resource, mode, holder, self.token, "", guarantee)
+        return self.records[resource, holder.node]
 
-    def node(
-        self, name: str, uses: int = 0, boot: str = "b", named: str = "wwn-*", paths: tuple[Device, ...] = (DISK,)
-    ) -> Reservations:
-        disks = LabDisks()
-        for path in paths:
-            disks.write(path.dev, 0, b"")
-            disks.targets[path.dev] = Initiator(self.storage, name)
-        (self.place / name).mkdir(exist_ok=True)
-        return Reservations(
-            cast(Any, SimpleNamespace(on_lun=lambda _: list(paths), luns=lambda: frozenset({LUN.lun, "of-others"}))),
-            cast(Any, self),
-            Holder(name, boot, "s"),
-            disks,
-            ReservedLuns((named,), self.place / name, boot),
-            lambda _: (uses, 0),
-        )
+    def roles(self) -> dict[str, str]:
+        return {each.node: each.role.value for each in self.members.get(LUN.lun, ())}
 
-    async def given_up(self, command: str, work: Coroutine[Any, Any, T]) -> tuple[asyncio.Task[T], Callable[[], None]]:
-        """``work`` in which the storage hangs at ``command`` for longer than anybody waits; and what ends that."""
-        come_back = self.storage.hang(command)
+    def holders(self) -> dict[str, str]:
+        """Node -> the guarantee of its lease."""
+        return {node: lease.guarantee.value for (_, node), lease in self.records.items()}
+
+    def registered(self) -> set[str]:
+        return {who.partition(",")[0] for who in self.array.keys}
+
+    async def given_up(self, command: str, work: Coroutine[Any, Any, T]) -> tuple[T, Callable[[], None]]:
+        """The result of work whose ``command`` hangs for longer than anybody waits; and what lets that go on."""
+        go_on = self.array.hang(command)
         task = asyncio.ensure_future(work)
-        await until(lambda: command not in self.storage.hanging)
-        pass_s(lease_reservations.MOVE_S)
-        await asyncio.wait({task})
-        return task, come_back
-
-    async def play(self, *stories: Coroutine[Any, Any, None]) -> None:
-        tasks = [asyncio.ensure_future(story) for story in stories]
-        last, switches = None, 0
-        while not all(task.done() for task in tasks):
-            for _ in range(6):
-                await asyncio.sleep(0)
-            if not self.waiting:
-                await asyncio.sleep(0.001)  # some thread is at work
-                continue
-            stays = last in self.waiting
-            who = [last] if stays and switches == SWITCHES else list(self.waiting)
-            at = len(self.choices)
-            choice = self.order[at] if at < len(self.order) else 0
-            self.choices.append(len(who))
-            self.order[at:] = [choice, *self.order[at + 1 :]]
-            switches += stays and who[choice] is not last
-            last = who[choice]
-            self.waiting.pop(last).set_result(None)
-        for task in tasks:
-            task.result()
+        await until(lambda: command not in self.array.first)
+        pass_s(LONG_S if command == "abort" else MOVE_S)
+        return await task, go_on
 
 
-def played(place: Path, story: Callable[[World], Awaitable[None]]) -> World:
-    """A story without choices."""
-    world = World([], place)
+class Multipathd:
+    """It loads a table for each change, and the gate asks about that."""
 
-    async def steps() -> None:
-        await story(world)
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.key: str | OSError = "none"  # its answer to getprkey
+        self.deaf = False
 
-    asyncio.run(world.play(steps()))
-    return world
+    async def ask(self, command: str, _within_s: float) -> str:
+        verb, _, name = command.split()
+        if verb == "getprkey":
+            if isinstance(self.key, OSError):
+                raise self.key
+            return self.key
+        if self.deaf:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        path = next(each for each in self.machine.paths if each.name == name)
+        table = [each for each in self.machine.paths if each.dev in self.machine.table and each != path]
+        return "fail" if await self.machine.load([*table, path] if verb == "add" else table) else "ok"
+
+
+class Machine:
+    """One boot of a node. Its methods ask the reservations in the order of ``leasing/leases.py``."""
+
+    def __init__(self, world: World, name: str, by: str, *, boot: str = "", paths: int = 0, **settings: Any) -> None:
+        self.world, self.name, self.by = world, name, by
+        self.me = Holder(name, boot or f"boot-of-{name}", "session")
+        self.run_dir = world.place / self.me.boot_id
+        self.run_dir.mkdir(parents=True, exist_ok=True)
+        self.disks, self.multipathd = LabDisks(self.run_dir), Multipathd(self)
+        self.paths: list[Device] = []
+        self.links: list[ScsiPath | NvmePath] = []
+        self.resources = (LUN,)
+        self.uses: dict[DevNum, int] = {}
+        self.leases: dict[ResourceId, Lease] = {}
+        self.notices: list[tuple[str, str]] = []
+        self.neighbours: list[Any] = []
+        self.cut_off = False  # from the store
+        self.before_store: Callable[[], Awaitable[None]] | None = None
+        for _ in range(paths or (2 if by == "map" else 1)):
+            self.plug()
+        if by == "map":
+            self.disks.write(MAP, 0, b"")
+            self.disks.multipath[MAP] = [path.dev for path in self.paths]
+        self.returns()
+        self.start(**settings)
+
+    def start(self, named: str = "wwn-*", *, volatile: bool = False) -> None:
+        """Start the daemon, or another one."""
+        world = self.world
+        self.devices: Any = SimpleNamespace(
+            on_lun=lambda _: self.all_devices(),
+            beside_volumes=lambda _: self.all_devices(),
+            luns=lambda: frozenset({LUN.lun, "of-others"}),
+            watched=lambda _: False,
+            lost=list,
+            used_uncounted=lambda _: False,
+            others=SimpleNamespace(neighbours=self.neighbours),
+            classifier=SimpleNamespace(is_loading=lambda _: False),
+        )
+        rosters = LabRosters(self.me, world.members, world.records, world.witness, self._reach)
+        self.store: Any = SimpleNamespace(rosters=lambda: rosters)
+        self.luns = ReservedLuns((named,) if named else (), self.run_dir, self.me.boot_id, volatile=volatile)
+        self.reservations = Reservations(
+            self.devices,
+            self.store,
+            self.me,
+            self.disks,
+            self.luns,
+            lambda dev: (self.uses.get(dev, 0), 0),
+            notice=self.notice,
+            multipathd=cast(Any, self.multipathd),
+        )
+        self.watch = Watch(self.reservations, self.leases.values, self.notice, self.run_dir)
+
+    def notice(self, kind: str, sentence: str) -> None:
+        self.notices.append((kind, sentence))
+
+    def noticed(self, kind: str) -> list[str]:
+        return [sentence for each, sentence in self.notices if each == kind]
+
+    # -- its disks ---------------------------------------------------------------------------------------------------
+
+    def plug(self) -> Device:
+        """One more path."""
+        number, nvme, array = len(self.paths), self.by == "nvme", self.world.array
+        name = f"nvme{number}n1" if nvme else f"sd{'abcd'[number]}"
+        self.paths.append(path := Device(DevNum(8, 16 * number), name, self.resources, ()))
+        self.links.append(NvmePath(array, self.name) if nvme else ScsiPath(array, f"{self.name},i,0x{number}"))
+        self.disks.write(path.dev, 0, b"")
+        self.disks.targets[path.dev] = self.links[-1]
+        return path
+
+    @property
+    def table(self) -> list[DevNum]:
+        return self.disks.multipath.get(MAP, [self.paths[0].dev])
+
+    @property
+    def top(self) -> DevNum:
+        return MAP if self.by == "map" else self.paths[0].dev
+
+    def all_devices(self) -> list[Device]:
+        mapped = Device(MAP, "dm-0", self.resources, (), below=tuple(self.table), carrier=True)
+        return [*self.paths, mapped] if self.by == "map" else list(self.paths)
+
+    async def load(self, paths: list[Device]) -> str:
+        """Load a table for its map. Says why the gate refuses it."""
+        if not (reason := await self.reservations.admit(MAP, paths)):
+            self.disks.multipath[MAP] = [path.dev for path in paths]
+        return reason
+
+    def writes(self, data: object = None) -> list[bool]:
+        """Write by each live path of its table."""
+        live = (link for path, link in zip(self.paths, self.links, strict=True) if path.dev in self.table)
+        return [link.write(data or self.name) for link in live if not link.down]
+
+    # -- its session -------------------------------------------------------------------------------------------------
+
+    def pauses(self) -> None:
+        """Its session ends, and the others have waited long enough."""
+        self.world.present.pop(self.name, None)
+        self.world.gone.add(boot_of(self.me))
+
+    def returns(self) -> None:
+        self.world.present[self.name] = self.me
+        self.world.gone.discard(boot_of(self.me))
+
+    async def _reach(self, _call: str) -> None:
+        if self.before_store is not None:
+            await self.before_store()
+        if self.cut_off:
+            raise StoreUnavailable("the lease store did not answer")
+
+    # -- its uses ----------------------------------------------------------------------------------------------------
+
+    async def lease(self, resource: ResourceId = LUN, mode: Mode = Mode.EX) -> Denied | None:
+        world, reservations = self.world, self.reservations
+        if denied := await reservations.look([resource]):
+            return denied
+        for last in (False, True):
+            ruling = judge([Claim(resource, mode)], self.me, map(world.witness().held, world.records.values()))
+            if not ruling.blocking:
+                break
+            denied = refusal(ruling.blocking)
+            if last or (denied := await reservations.evict(denied, [resource], LONG_S)):
+                return denied
+        for held in ruling.taken_over:
+            del world.records[held.lease.resource, held.lease.holder.node]
+        promised = mode is Mode.EX and reservations.promised([resource])
+        self.leases[resource] = world.hold(
+            self.me, resource, Guarantee.RESERVATION if promised else Guarantee.NONE, mode
+        )
+        return None
+
+    async def mount(self, resource: ResourceId = LUN, mode: Mode = Mode.EX) -> str:
+        """Says why not, or ""."""
+        if denied := await self.lease(resource, mode) or await self.reservations.take([self.leases[resource]]):
+            return denied.reason
+        self.uses[self.top] = self.uses.get(self.top, 0) + 1
+        return ""
+
+    async def umount(self, resource: ResourceId = LUN) -> None:
+        self.uses[self.top] = max(0, self.uses.get(self.top, 0) - 1)
+        others = [lease for each, lease in self.leases.items() if each != resource]
+        await self.reservations.give_up(self.leases[resource], others)
+        del self.leases[resource]
+        self.world.records.pop((resource, self.name), None)
+
+    async def round(self) -> None:
+        """One look of the watch, and the tidying that it asks for."""
+        await asyncio.gather(*await self.watch.begin())
+        for resource in self.reservations.left_by_earlier_boots():
+            await self.reservations.end_earlier(resource.lun, nullcontext(), self.leases)
+        await asyncio.gather(*self.reservations._evictions.values())
+
+    async def answered(self) -> None:
+        """Wait until it has heard of every command that was given up."""
+        commands = self.reservations.member(LUN.lun).ports._commands
+        await until(lambda: not any(commands.unanswered(str(path.dev)) for path in self.paths))

@@ -7,8 +7,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from lab_array import Array, ScsiPath
 from lab_node import A2, ME, PART2, SECOND, B, Node, run
-from lab_reserving import Initiator, Storage
 from lab_waiting import until
 
 from enforcer.kernel.abi import GuardState
@@ -60,8 +60,8 @@ def test_what_was_given_back_since_the_store_told_of_it_is_not_taken_up(node: No
 
 def test_what_an_earlier_boot_reserved_is_ended_when_its_lun_appears(node: Node) -> None:
     """The store forgets that boot's lease at once; the disk may come later, and with it what keeps others out."""
-    storage = Storage({"node-1": key_of(node.store.hold(B, replace(ME, boot_id="boot-0")))})
-    node.disks.targets[SECOND] = Initiator(storage, "node-1")
+    storage = Array({"node-1": key_of(node.store.hold(B, replace(ME, boot_id="boot-0")))})
+    node.disks.targets[SECOND] = ScsiPath(storage, "node-1")
 
     async def scenario() -> None:
         node.leases._ledger.reservations = node.reservations("wwn-*")

@@ -45,10 +45,10 @@ def test_a_release_without_an_answer_is_tried_again(node: Node) -> None:
 def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Given up half: the store has the same lease for the next mount, and the storage says no to that one."""
 
-    async def give_up(_lease: Lease) -> None:
+    async def give_up(_lease: Lease, _others: object) -> None:
         raise TimeoutError
 
-    async def take(_leases: Iterable[Lease], *, counted: int) -> Denied | None:
+    async def take(_leases: Iterable[Lease]) -> Denied | None:
         return answers.pop()
 
     async def scenario() -> None:

@@ -181,7 +181,7 @@ def test_what_mkfs_has_left_over_is_given_back_before_the_mount(node: Node) -> N
 def test_what_cannot_be_given_back_before_the_mount_leaves_its_caller_a_verdict(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    async def give_up(_lease: Lease) -> None:
+    async def give_up(_lease: Lease, _others: object) -> None:
         raise error
 
     async def all_of_it() -> None:

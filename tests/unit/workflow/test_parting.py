@@ -46,7 +46,7 @@ def test_what_was_just_unmounted_is_waited_for(node: Node) -> None:
 def test_a_storage_that_does_not_end_its_reservation_keeps_no_other_lease(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
-    async def give_up(lease: Lease) -> None:
+    async def give_up(lease: Lease, _others: object) -> None:
         if lease.resource == A:
             raise error
 

@@ -204,12 +204,12 @@ def test_a_device_whose_flag_cannot_be_set_gets_no_reader(court: Court, node: No
 def test_a_reader_without_its_reservation_stays_a_reader(
     court: Court, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def take(_self: object, _leases: object, *, counted: int) -> Denied:
-        return Denied(Standing.UNKNOWN, f"not reserved, with {counted} use of its own")
+    async def take(_self: object, _leases: object) -> Denied:
+        return Denied(Standing.UNKNOWN, "not reserved")
 
     read(court)
     monkeypatch.setattr(Reservations, "take", take)
-    assert "not reserved, with 1 use of its own" in make_writable(court).reason
+    assert "not reserved" in make_writable(court).reason
     assert SECOND in node.leases.readers
     assert node.state(SECOND) is GuardState.FREE
 

@@ -1,259 +1,366 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Whoever stops at whatever point, and goes on at whatever point: after the successor's first write the storage takes
-none of the predecessor's. Two nodes, one store and one storage are played in every order of steps in which they change
-places a few times; that the storage is as it is taken for here is in tests/vm/fencing/test_reservation.py."""
+"""A node joins a LUN before it writes. After its successor's first write, the storage takes none of its own.
+
+tools/model explores every order of the rules; here they run with real commands against a made-up array.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import itertools
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
-from lab_reserving import DISK, LUN, Port, World, played
+from lab_array import WE, WEAR, WERO
+from lab_reserving import LUN, P1, P2, P3, TRANSPORTS, Machine, World, story
 
-from enforcer.model.lease import Denied, Guarantee, Holder, Lease
-from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.storage.reservations import WRITE_EXCLUSIVE, is_kept, key_of
-from enforcer.workflow.disks import lease_reservations
-from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.lease import Guarantee
+from enforcer.model.resource import Mode
+from enforcer.model.roster import boot_of
+from enforcer.workflow.disks.lun_commands import Commands
+from enforcer.workflow.reservations import membership
+from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End
 
-
-def every_order(
-    place: Path, monkeypatch: pytest.MonkeyPatch, stories: Callable[[World], list[Coroutine[Any, Any, None]]]
-) -> int:
-    """Play them in every order; how many there were."""
-    order: list[int] = []
-    played = 0
-    while True:
-        world = World(order, place)
-
-        async def to_thread(work: Callable[..., Any], *arguments: Any, world: World = world) -> Any:
-            await world.step()
-            return work(*arguments)
-
-        monkeypatch.setattr(lease_reservations.asyncio, "to_thread", to_thread)
-        asyncio.run(world.play(*stories(world)))
-        played += 1
-        assert world.storage.written == sorted(world.storage.written), (order, world.storage)
-        order = order[: len(world.choices)]
-        while order and order[-1] + 1 >= world.choices[len(order) - 1]:
-            order.pop()
-        if not order:
-            return played
-        order[-1] += 1
+everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 
 
-async def used(world: World, node: Reservations, lease: Lease, name: str, times: int) -> Denied | None:
-    denied = await node.take([lease])
-    for _ in range(times if denied is None else 0):
-        await world.step()
-        world.storage.write(name, lease.token)
-    return denied
+@pytest.fixture(autouse=True)
+def _no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership, "WAIT_S", 0)
 
 
-@pytest.mark.thorough
-def test_a_node_that_was_paused_anywhere_writes_nothing_after_its_successor(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def paused_holder(world: World, by: str) -> tuple[Machine, Machine]:
+    """The holder, and who will want its LUN."""
+    holder = world.node("node-1", by)
+    assert await holder.mount() == ""
+    holder.pauses()
+    return holder, world.node("node-2", by)
+
+
+@pytest.mark.parametrize(
+    ("by", "paths", "kind"), [("disk", 1, WE), ("map", 1, WERO), ("map", 3, WERO), ("nvme", 2, WE)]
+)
+@story
+async def test_the_holder_writes_by_all_its_paths_and_nobody_else_until_it_leaves(
+    world: World, by: str, paths: int, kind: int
 ) -> None:
-    def stories(world: World) -> list[Coroutine[Any, Any, None]]:
-        first = world.grant("node-1")
-
-        async def holder() -> None:
-            await used(world, world.node("node-1"), first, "node-1", 1)
-
-        async def taker() -> None:
-            await world.step()  # the transaction of the store
-            lease = world.grant("node-2")
-            assert await used(world, world.node("node-2"), lease, "node-2", 1) is None
-            await world.node("node-2").give_up(lease)
-            world.record = None
-
-        return [holder(), taker()]
-
-    assert every_order(tmp_path, monkeypatch, stories) > 200
+    node, outsider = world.node("node-1", by, paths=paths), world.node("node-2", by)
+    assert await node.mount() == ""
+    assert (world.array.type, world.array.persists, world.roles()) == (kind, True, {"node-1": "writer"})
+    assert all(link.write("mine") for link in node.links) and not any(outsider.writes())
+    await node.umount()
+    assert (world.array.type, world.array.keys, world.roles()) == (0, {}, {})
 
 
-def test_of_a_chain_of_takers_only_the_last_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def stories(world: World) -> list[Coroutine[Any, Any, None]]:
-        first = world.grant("node-1")
-        assert Port(world.storage, "node-1").reserve(0) is False
-        Port(world.storage, "node-1").register(key_of(first))
-        assert Port(world.storage, "node-1").reserve(key_of(first)), "it has used it, and is paused now"
-
-        async def late() -> None:
-            await world.step()
-            world.storage.write("node-1", first.token)
-
-        async def taker(name: str) -> None:
-            await world.step()
-            await used(world, world.node(name), world.grant(name), name, 1)
-
-        return [late(), taker("node-2")]
-
-    assert every_order(tmp_path, monkeypatch, stories) > 5
+@everywhere
+@story
+async def test_a_holder_with_a_session_is_not_touched(world: World, by: str) -> None:
+    assert await world.node("node-1", by).mount() == ""
+    before = world.array.changes()
+    assert "in use on node-1" in await world.node("node-2", by).mount()
+    assert world.array.changes() == before
 
 
-def test_it_is_given_up_with_the_last_use_unless_somebody_was_preempted(tmp_path: Path) -> None:
-    async def story(world: World) -> None:
-        lease = world.grant("node-1")
-        assert await world.node("node-1").take([lease]) is None
-        assert world.storage.holder == "node-1"
-        again = world.grant("node-1")
-        assert await world.node("node-1").take([again]) is None
-        await world.node("node-1").give_up(again)
-        assert world.storage.holder == "" and not world.storage.keys
-
-        left = world.grant("node-1")
-        assert await world.node("node-1").take([left]) is None
-        for name in ("node-2", "node-3"):
-            successor = world.grant(name)
-            assert await world.node(name).take([successor]) is None
-            await world.node(name).give_up(successor)
-            assert world.storage.holder == name and is_kept(world.storage.keys[name])
-        assert not world.storage.write("node-1", left.token)
-
-    played(tmp_path, story)
-
-
-def test_nothing_stays_behind_of_a_lease_whose_record_promises_it_no_more(tmp_path: Path) -> None:
-    """The record was written anew, with another token and without the promise, while the storage was told before."""
-
-    async def story(world: World) -> None:
-        node, theirs = world.node("node-1"), Port(world.storage, "node-2")
-        lease = world.grant("node-1")
-        assert await node.take([lease]) is None
-        theirs.register(key_of(replace(lease, holder=Holder("node-2", "b", "s"))))
-        rewritten = replace(lease, token=lease.token + 1, guarantee=Guarantee.NONE)
-        await node.give_up(replace(rewritten, resource=ResourceId("wwn-a", ("p1",))))
-        assert world.storage.holder == "node-1", "a part does not give up what the whole has"
-        await node.give_up(rewritten)
-        assert world.storage.holder == "" and set(world.storage.keys) == {"node-2"}
-
-    played(tmp_path, story)
-
-
-def test_a_lun_where_nothing_was_reserved_is_asked_about_it_once(tmp_path: Path) -> None:
-    """By each daemon: the settings may have changed before it began."""
-
-    async def story(world: World) -> None:
-        node, none = world.node("node-1"), Guarantee.NONE
-        world.storage.fails = True
-        await node.give_up(replace(world.grant("node-1"), guarantee=none))
-        world.storage.fails = False
-        for _ in range(3):
-            await node.give_up(replace(world.grant("node-1"), guarantee=none))
-        assert world.storage.looks == 1
-        for _ in range(2):
-            lease = world.grant("node-1")
-            assert await node.take([lease]) is None
-            await node.give_up(replace(lease, guarantee=none))
-            assert world.storage.holder == "" and not world.storage.keys
-        Port(world.storage, "node-1").register(key_of(lease))
-        await world.node("node-1").give_up(replace(lease, guarantee=none))
-        assert not world.storage.keys
-
-    played(tmp_path, story)
-
-
-def test_where_nothing_is_to_be_reserved_the_storage_is_asked_only_for_what_this_boot_has(tmp_path: Path) -> None:
-    async def story(world: World) -> None:
-        none = replace(world.grant("node-1"), guarantee=Guarantee.NONE)
-        await world.node("node-1", named="other").give_up(none)
-        assert world.storage.looks == 0
-        assert await world.node("node-1").take([world.grant("node-1")]) is None
-        await world.node("node-1", named="other").give_up(none)  # a daemon with other settings
-        assert not world.storage.keys
-
-    played(tmp_path, story)
-
-
-def test_a_storage_that_does_not_answer_keeps_the_lease_only_where_the_reservation_was_promised(tmp_path: Path) -> None:
-    async def story(world: World) -> None:
-        node, lease = world.node("node-1"), world.grant("node-1")
-        assert await node.take([lease]) is None
-        world.storage.fails = True
-        await node.give_up(replace(lease, guarantee=Guarantee.NONE))
-        with pytest.raises(OSError, match="no answer"):
-            await node.give_up(lease)
-
-    played(tmp_path, story)
-
-
-@pytest.mark.parametrize(("uses", "counted"), [(1, 0), (2, 1)])
-def test_what_still_uses_it_here_does_not_get_it_back(tmp_path: Path, uses: int, counted: int) -> None:
-    """An old mount alone counts one; who asks is counted only if it has a file open already."""
-
-    async def story(world: World) -> None:
-        assert await world.node("node-2").take([world.grant("node-2")]) is None
-        denied = await world.node("node-1", uses=uses).take([world.grant("node-1")], counted=counted)
-        assert denied is not None and "must end first" in denied.reason
-        assert world.storage.holder == "node-2"
-
-    played(tmp_path, story)
-
-
-REGISTRANTS_ONLY = 5  # Write Exclusive, of fence_scsi and mpathpersist
-
-
-@pytest.mark.parametrize(("key", "kind"), [(0xABC, WRITE_EXCLUSIVE), (0xABC, REGISTRANTS_ONLY), (0, REGISTRANTS_ONLY)])
-@pytest.mark.parametrize("holder", ["stranger", "node-1"])
-def test_a_reservation_of_a_stranger_is_left_alone_with_its_keys(
-    tmp_path: Path, holder: str, key: int, kind: int
+@everywhere
+@story
+async def test_a_paused_holder_is_evicted_and_its_writes_land_before_the_successor_begins(
+    world: World, by: str
 ) -> None:
-    """Also where this node is one of its registrants, or was until it was fenced by it."""
-
-    async def story(world: World) -> None:
-        lease = world.grant("node-1")
-        world.storage.keys[holder], world.storage.holder = key or key_of(lease), holder
-        world.storage.type, before = kind, dict(world.storage.keys)
-        denied = await world.node("node-1").take([lease])
-        assert denied is not None and f"{key or key_of(lease):#x}" in denied.reason
-        assert (world.storage.holder, world.storage.keys) == (holder, before)
-
-    played(tmp_path, story)
+    holder, taker = await paused_holder(world, by)
+    assert holder.links[-1].write("old", lies=True)
+    assert await taker.mount() == ""
+    assert world.array.written == ["old"] and "reset" not in world.array.changes()
+    assert all(taker.writes()) and not any(holder.writes())
+    assert world.holders() == {"node-2": "reservation"}
+    assert world.roles() == {"node-1": "evicted", "node-2": "writer"}
+    assert taker.noticed("evict") == ["node-1 is evicted from wwn-a"]
 
 
-def test_what_was_in_use_before_it_was_leased_is_promised_nothing(tmp_path: Path) -> None:
-    """It may have written before the storage was told whose it is."""
+class Interruption:
+    """Runs ``meanwhile`` before one of a node's commands or calls to the store."""
 
-    async def story(world: World) -> None:
-        node = world.node("node-1")
-        for in_use in (True, False, True):
-            await node.look([LUN], in_use=in_use)
-            assert node.promised([LUN]) is not in_use
+    def __init__(self, patch: pytest.MonkeyPatch, node: Machine, at: int, meanwhile: Callable[[], Awaitable[None]]):
+        self.left, self.meanwhile, run = at, meanwhile, Commands.run
 
-    played(tmp_path, story)
+        async def interrupted(commands: Commands, *arguments: Any) -> Any:
+            await self.step()
+            return await run(commands, *arguments)
+
+        patch.setattr(Commands, "run", interrupted)
+        node.before_store = self.step
+
+    async def step(self) -> None:
+        self.left -= 1
+        if self.left == -1:
+            await self.meanwhile()
 
 
-def test_a_lun_that_an_administrator_has_named_gets_no_such_promise_and_the_log_says_why(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("with_predecessor", [False, True])
+@everywhere
+@story
+async def test_a_node_that_was_paused_at_any_step_never_writes_beside_its_successor(
+    tmp_path: Path, by: str, with_predecessor: bool
 ) -> None:
-    """It has two leases then. While one is given back, the other may be taken anew, and would lose its reservation."""
-    given = ResourceId("given-db")
-    for named in ("wwn-*", "*"):
-        node = World([], tmp_path).node("node-1", named=named, paths=(replace(DISK, resources=(given, LUN)),))
-        asyncio.run(node.look([given, LUN]))
-        assert not node.promised([given, LUN])
-        assert "given-db: no reservation is used: it is leased under 2 names, given-db and wwn-a" in caplog.text
-        caplog.clear()
+    async def play(world: World, at: int, patch: pytest.MonkeyPatch) -> bool:
+        oldest = (await paused_holder(world, by))[0] if with_predecessor else None
+        late, taker, said = world.node("node-2", by), world.node("node-3", by), list[str]()
+
+        async def take_over() -> None:
+            if late.leases:
+                late.pauses()
+            said.append(await taker.mount())
+
+        Interruption(patch, late, at, take_over)
+        refused = await late.mount()
+        if said == [""]:
+            assert refused and all(taker.writes()), at
+        else:  # on NVMe, nobody has the proof of an abort whose sender stands still
+            assert not said or (by == "nvme" and "fence confirm node-1" in said[0]), (at, said)
+        assert oldest is None or not any(oldest.writes()), at
+        return bool(said)
+
+    for at in itertools.count():
+        with pytest.MonkeyPatch.context() as patch:
+            if not await play(World(tmp_path / str(at)), at, patch):
+                break
+    assert at > 8
 
 
-def test_the_settings_may_name_a_lun_as_lsblk_prints_it(tmp_path: Path) -> None:
-    lun = ResourceId("wwn-0x5000c50015ea71ac")
-    node = World([], tmp_path).node("node-1", named="0x5000C500*", paths=(replace(DISK, resources=(lun,)),))
-    asyncio.run(node.look([lun]))
-    assert node.promised([lun])
+@everywhere
+@story
+async def test_the_reservation_stays_until_the_evicted_node_has_ended_its_use(world: World, by: str) -> None:
+    holder, taker = await paused_holder(world, by)
+    for successor in (taker, last := world.node("node-3", by)):
+        assert await successor.mount() == "" and all(successor.writes())
+        await successor.umount()
+        await successor.round()
+        assert world.roles() == {"node-1": "evicted", successor.name: "idle"} and not any(holder.writes())
+    holder.returns()
+    await holder.umount()
+    await last.round()
+    assert (world.array.type, world.array.keys, world.roles()) == (0, {}, {})
 
 
-def test_a_lun_with_two_paths_and_a_part_of_one_get_no_such_promise(tmp_path: Path) -> None:
-    world = World([], tmp_path)
+@story
+async def test_the_reservation_ends_when_the_evicted_node_is_fenced(world: World) -> None:
+    holder, taker = await paused_holder(world, "map")
+    assert await taker.mount() == ""
+    await taker.umount()
+    world.fenced.add(boot_of(holder.me))
+    await taker.round()
+    assert (world.array.type, world.array.keys) == (0, {})
+
+
+@everywhere
+@story
+async def test_an_old_use_does_not_get_the_lun_back(world: World, by: str) -> None:
+    holder, taker = await paused_holder(world, by)
+    assert await taker.mount() == ""
+    await taker.umount()
+    holder.returns()
+    assert DEPOSED in await holder.mount() and not any(holder.writes())
+    await holder.umount()
+    assert await holder.mount() == "" and all(holder.writes())
+
+
+@everywhere
+@story
+async def test_no_path_is_registered_while_something_could_write_by_it(world: World, by: str) -> None:
+    node = world.node("node-1", by)
+    assert await node.lease() is None
+    node.uses[node.top] = 1
+    denied = await node.reservations.take(node.leases.values())
+    assert denied is not None and IN_USE in denied.reason and not world.array.changes()
+    assert await node.reservations.take(node.leases.values(), counted=1) is None, "it is the asker's own file"
+
+
+@pytest.mark.parametrize("by", ["disk", "map"])
+@story
+async def test_after_an_abort_without_an_answer_a_reset_ends_the_old_writes(world: World, by: str) -> None:
+    holder, taker = await paused_holder(world, by)
+    assert holder.links[0].write("old", lies=True)
+    world.array.loses.add("abort")
+    world.array.first["abort"] = lambda: world.array.loses.discard("abort") or after_the_trial(world)
+    assert "not evicted" in await taker.mount()
+    assert world.registered() == {"node-2"} and "node-1" in world.holders(), "a missing key is no proof"
+    assert await taker.mount() == ""
+    assert world.array.written == ["old"] and "reset" in world.array.changes()
+
+
+def after_the_trial(world: World) -> None:
+    """The first abort of a daemon only tries whether the array knows the command."""
+    world.array.first["abort"] = lambda: world.array.loses.add("abort")
+
+
+@story
+async def test_on_nvme_an_abort_without_an_answer_needs_a_fencing(world: World) -> None:
+    holder, taker = await paused_holder(world, "nvme")
+    world.array.loses.add("abort")
+    assert "not evicted" in await taker.mount()
+    assert "enforcer fence confirm node-1 --boot-id boot-of-node-1" in await taker.mount()
+    world.fenced.add(boot_of(holder.me))
+    assert await taker.mount() == ""
+
+
+@pytest.mark.parametrize("by", ["disk", "map"])
+@story
+async def test_a_holder_whose_reservation_had_vanished_is_held_back_all_the_same(world: World, by: str) -> None:
+    holder, taker = await paused_holder(world, by)
+    world.array.forget()
+    assert holder.links[0].write("old", lies=True)
+    assert await taker.mount() == "" and world.array.written == ["old"]
+    await taker.umount()
+    assert not any(holder.writes())
+
+
+@story
+async def test_an_older_key_on_a_dead_path_goes_with_the_eviction(world: World) -> None:
+    holder = world.node("node-1", "map")
+    assert await holder.mount() == ""
+    world.array.keys["node-1,i,0x9"] = world.array.keys["node-1,i,0x0"] ^ 1
+    holder.pauses()
+    assert await world.node("node-2", "map").mount() == ""
+    assert world.registered() == {"node-2"}
+
+
+@pytest.mark.parametrize("by", ["disk", "map"])
+@story
+async def test_a_node_leaves_no_key_of_a_login_that_is_over(world: World, by: str) -> None:
+    node = world.node("node-1", by)
+    assert await node.mount() == ""
+    node.links[0].who = "node-1,i,0x7"
+    await node.umount()
+    assert (world.array.type, world.array.keys) == (0, {})
+
+
+@story
+async def test_a_holder_that_is_back_before_it_was_barred_keeps_its_lun(world: World) -> None:
+    holder, taker = await paused_holder(world, "map")
+
+    async def back() -> None:
+        holder.returns()
+
+    taker.before_store = back
+    assert "node-1 is back" in await taker.mount() and all(holder.writes())
+
+
+@story
+async def test_a_node_that_does_not_reserve_the_lun_evicts_nobody(world: World) -> None:
+    holder, _ = await paused_holder(world, "map")
+    assert "does not name it on this node" in await world.node("node-3", "map", named="other").mount()
+    assert all(holder.writes())
+
+
+@everywhere
+@story
+async def test_a_holder_that_never_joined_loses_its_lease_and_cannot_join_later(world: World, by: str) -> None:
+    late, taker = world.node("node-1", by), world.node("node-2", by)
+    assert await late.lease(P1) is None
+    late.pauses()
+    assert await taker.mount(P1) == ""
+    denied = await late.reservations.take(late.leases.values())
+    assert denied is not None and "taken over meanwhile" in denied.reason and not any(late.writes())
+
+
+# -- a LUN whose parts several nodes use -----------------------------------------------------------------------------
+
+
+@everywhere
+@story
+async def test_one_member_is_evicted_with_all_its_parts_and_the_others_write_on(world: World, by: str) -> None:
+    one, two, three = (world.node(f"node-{n}", by) for n in (1, 2, 3))
+    assert [await one.mount(P1), await two.mount(P2), await one.mount(P3)] == ["", "", ""]
+    assert world.array.type == WEAR and all(one.writes() + two.writes()) and not any(three.writes())
+    one.pauses()
+    assert await three.mount(P1) == ""
+    assert set(world.records) == {(P2, "node-2"), (P1, "node-3")}
+    assert all(two.writes() + three.writes()) and not any(one.writes())
+
+
+@everywhere
+@story
+async def test_a_member_stays_until_its_last_part_goes_and_the_reservation_outlasts_the_first(
+    world: World, by: str
+) -> None:
+    one, two = world.node("node-1", by), world.node("node-2", by)
+    assert [await one.mount(P1), await two.mount(P2), await one.mount(P3)] == ["", "", ""]
+    await one.umount(P1)
+    assert all(one.writes())
+    await one.umount(P3)
+    assert all(two.writes()) and not any(one.writes())
+
+
+@story
+async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_reservation(world: World) -> None:
+    plain, node = world.node("node-1", "map", named="other"), world.node("node-2", "map")
+    assert [await plain.mount(P1), await node.mount(P2)] == ["", ""]
+    assert all(plain.writes() + node.writes()) and world.holders() == {"node-1": "none", "node-2": "none"}
+    assert "node-1 uses it without a reservation" in node.noticed("unreserved")[0]
+
+
+@story
+async def test_a_node_with_a_cluster_filesystem_is_evicted_only_by_force(world: World) -> None:
+    one, two = world.node("node-1", "map"), world.node("node-2", "map")
+    assert [await one.mount(mode=Mode.CW), await two.mount(mode=Mode.CW)] == ["", ""]
+    one.pauses()
+    step = await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=True)
+    assert "its cluster must fence it" in step.why and all(one.writes())
+    step = await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=True, force=True)
+    assert step.end is End.DONE and all(two.writes()) and not any(one.writes())
+
+
+# -- giving up -------------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_nothing_stays_behind_of_a_lease_whose_record_promises_it_no_more(world: World) -> None:
+    """Also if another daemon with other settings gives it back."""
     node = world.node("node-1")
-    asyncio.run(node.look([LUN]))
-    assert node.promised([LUN]) and not node.promised([ResourceId("wwn-a", ("p1",))])
-    assert not node.promised([LUN, ResourceId("wwn-b")]), "the weakest of a set decides"
-    cast(Any, node)._devices.on_lun = lambda _: [DISK, Device(DevNum(8, 16), "sdb", (LUN,), ())]
-    asyncio.run(node.look([LUN]))
-    assert not node.promised([LUN])
+    assert await node.mount() == ""
+    node.leases[LUN] = replace(node.leases[LUN], guarantee=Guarantee.NONE)
+    node.start(named="")
+    await node.umount()
+    assert not world.array.keys
+
+
+@story
+async def test_a_lun_that_the_settings_do_not_name_gets_no_command(world: World) -> None:
+    node = world.node("node-1", named="other")
+    assert await node.mount() == ""
+    await node.round()
+    await node.umount()
+    assert not world.array.commands and not world.members
+
+
+@story
+async def test_a_storage_that_does_not_answer_keeps_no_lease_and_no_other_node_out(world: World) -> None:
+    node = world.node("node-1")
+    assert await node.mount() == ""
+    node.links[0].down = True
+    await node.umount()
+    assert world.roles() == {"node-1": "idle"}
+    assert await (other := world.node("node-2")).mount() == "" and all(other.writes())
+    assert world.registered() == {"node-2"}
+
+
+@story
+async def test_a_store_that_does_not_answer_keeps_lease_and_reservation(world: World) -> None:
+    node = world.node("node-1")
+    assert await node.mount() == ""
+    node.cut_off = True
+    with pytest.raises(StoreUnavailable):
+        await node.umount()
+    assert world.registered() == {"node-1"}
+
+
+@story
+async def test_two_takers_at_once_make_one_writer(world: World) -> None:
+    holder, _ = await paused_holder(world, "map")
+    takers = [world.node(f"node-{n}", "map") for n in (2, 3)]
+    said = await asyncio.gather(*(each.mount() for each in takers))
+    assert said.count("") == 1, said
+    assert all(takers[said.index("")].writes()) and not any(holder.writes())

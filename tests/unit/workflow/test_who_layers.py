@@ -8,10 +8,10 @@ import time
 from dataclasses import replace
 
 import pytest
+from lab_array import WE, Array, ScsiPath
 from lab_disks import Does, LabDisks
 from lab_marks import mmp
 from lab_node import ME, OTHER, B, disk, run
-from lab_reserving import Initiator, Storage
 from lab_waiting import LONG_S
 
 from enforcer.cluster.view import Quorum
@@ -123,7 +123,7 @@ def test_a_mark_moves_or_stands_still(disks: LabDisks) -> None:
         disks.write(ONE.dev, 0, mmp("node-2", beat=disks.times(Does.MARKS, ONE.dev) // 3))
 
     disks.first[Does.MARKS, ONE.dev] = beat
-    disks.targets[TWO.dev] = Initiator(Storage({"node-1": 7}, holder="node-1"), "node-1")
+    disks.targets[TWO.dev] = ScsiPath(Array({"node-1": 7}, WE, "node-1"), "node-1")
     found = run(Looking("node-1", disks).disks([ONE, TWO]))
     assert [found[each.dev].signs[0].moves for each in (ONE, TWO)] == [True, False]
     assert found[TWO.dev].reserved is not None and found[ONE.dev].reserved is None

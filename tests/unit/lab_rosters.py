@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Rosters in memory, beside the leases of a store that a test has made up."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+
+from enforcer.cluster import rosters
+from enforcer.cluster.claims import Witness
+from enforcer.model.lease import Holder, Lease
+from enforcer.model.resource import ResourceId
+from enforcer.model.roster import Member, Roster
+
+
+@dataclass
+class LabRosters:
+    """One node's. ``reach(call)`` comes before each call, and may raise StoreUnavailable."""
+
+    me: Holder
+    members: dict[str, tuple[Member, ...]]
+    records: dict[tuple[ResourceId, str], Lease]
+    witness: Callable[[], Witness]
+    reach: Callable[[str], Awaitable[None]]
+
+    async def all(self) -> Mapping[str, tuple[Member, ...]]:
+        await self.reach("rosters")
+        return {lun: rosters.not_over(each, self.witness(), self.me) for lun, each in self.members.items() if each}
+
+    async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
+        await self.reach("roster")
+        witness = self.witness()
+        leases = tuple(witness.held(lease) for lease in self.records.values() if lease.resource.lun == lun)
+        before = Roster(rosters.not_over(self.members.get(lun, ()), witness, self.me), leases)
+        after = change(before)
+        removed, rewritten = rosters.changed_leases(before, after)
+        for lease in removed:
+            del self.records[lease.resource, lease.holder.node]
+        self.records.update({(lease.resource, lease.holder.node): lease for lease in rewritten})
+        self.members[lun] = after.members
+        return after
