@@ -293,7 +293,12 @@ def _setup(parser: Parser) -> None:
     parser.add_argument("--root", type=path, metavar="DIR", help="put the files below DIR, and change nothing else")
     parser.add_argument("--prefix", type=path, metavar="DIR", help="with --root: where bin/python3 will be on the node")
     parser.add_argument("--boot-option", action="store_true", help="only add bpf to lsm= in the boot loader's settings")
-    parser.add_argument("--yes", action="store_true", help="with --boot-option: do not ask")
+    parser.add_argument("--pair", metavar="DEVICE", help="only make this one of two nodes, with leases on that disk")
+    parser.add_argument("--host-id", type=count, metavar="N", help="with --pair: 1 on the first node, 2 on the other")
+    parser.add_argument(
+        "--reserve", action="append", metavar="MASK", help="with --pair: LUNs with data; may be repeated"
+    )
+    parser.add_argument("--yes", action="store_true", help="with --boot-option or --pair: do not ask")
     parser.add_argument("--json", action="store_true", help="one object")
 
 
@@ -384,7 +389,11 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "selftest": ("try every way to use a scratch device, and see that each is refused", "enforcer selftest", _status),
     "report": ("write one file for a bug report, without passwords or keys", "enforcer report", _report),
     "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
-    "setup": ("after pip install: put units, policy and manual pages in place", "enforcer setup", _setup),
+    "setup": (
+        "after pip install: put units, policy and manual pages in place; or set up a pair",
+        "enforcer setup",
+        _setup,
+    ),
     "witness": (
         "watch the mount family of system calls, and compare them with the audit log",
         "enforcer witness --seconds 3600 --compare",

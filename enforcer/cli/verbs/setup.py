@@ -29,10 +29,16 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    if getattr(options, "boot_option", False):  # a caller of 0.2.0 passes neither option
+    if getattr(options, "pair", None) is not None:  # a caller of 0.2.0 passes none of these options
+        from enforcer.cli import pair
+
+        return pair.run(options, output)
+    if getattr(options, "host_id", None) is not None or getattr(options, "reserve", None):
+        raise UsageError("--host-id and --reserve need --pair", hint="add --pair with the small shared disk")
+    if getattr(options, "boot_option", False):
         return boot_option.run(options, output)
     if getattr(options, "yes", False):
-        raise UsageError("--yes needs --boot-option", hint="leave it out: nothing else is asked")
+        raise UsageError("--yes needs --boot-option or --pair", hint="leave it out: nothing else is asked")
     if options.prefix and not options.root:
         raise UsageError("--prefix needs --root", hint="leave it out: this node runs the Python that runs this command")
     prefix, root = options.prefix or Path(sys.prefix), Root(Path(os.path.realpath(options.root or "/")))

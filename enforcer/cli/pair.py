@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup --pair``: checks this node, shows the steps that make it one of a pair, asks, and takes them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import signal
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.audit.loose import mapping, text
+from enforcer.cli import find_device, this_node
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.install.pair import disk, settings_file
+from enforcer.install.pair.services import START_OURS, Command, Services
+from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.settings import Settings, Store, StoreKind
+
+SANLOCK_S, JOIN_S = 20.0, 180.0
+MOST_HOSTS = 32
+_DONE = {"write": "wrote", "run": "ran", "format": "formatted"}
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One change, as it is shown and as it is made."""
+
+    verb: str  # a key of _DONE
+    what: str
+    take: Callable[[], None] = field(compare=False)
+    lines: tuple[str, ...] = ()
+
+
+def run(options: Namespace, output: Output, services: Services | None = None) -> int:
+    """Returns the exit code. Raises EnforcerError."""
+    _check_options(options)
+    services = services or Services()
+    now = settings.load()
+    device = choose_disk(options.pair, options.reserve, now)
+    services.check()
+    steps = _plan(device, options, now, services)
+    shown = Output(sys.stderr) if options.json else output
+    _show(steps, now.node.name, shown)
+    if not options.yes:
+        _ask(shown)
+        agreed, steps = steps, _plan(device, options, settings.load(), services)  # the answer may have taken hours
+        if steps != agreed:
+            raise EnforcerError("nothing was changed, because the node or the disk has changed", hint="run this again")
+    if any(step.verb == "format" for step in steps):
+        disk.check_writable(device)
+    with _uninterrupted(shown):
+        for step in steps:
+            step.take()
+    shown.line("All steps are done. This node joins now, which takes about 15 s.", at_once=True)
+    _wait(JOIN_S, partial(_has_joined, Client(options.socket)), "this node has not joined", "enforcer status")
+    if options.json:
+        output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})
+        return Exit.OK
+    output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}.")
+    if options.host_id == disk.FIRST_HOST:
+        masks = [word for mask in options.reserve for word in ("--reserve", mask)]
+        command = shlex.join(["enforcer", "setup", "--pair", device, "--host-id", "2", *masks])
+        output.line(f"On the other node, unless you have done so:\n    {for_terminal(command, 4096)}")
+    return Exit.OK
+
+
+def choose_disk(typed: str, masks: Sequence[str], now: Settings) -> str:
+    """The lasting name of the disk that was typed, if it may hold the leases. Raises EnforcerError."""
+    devices = this_node.devices(Path("/"), replace(now, store=Store()))  # else its own disk counts as the system's
+    found = find_device.find(typed, devices, wildcards=False)
+    disk.check_place(found, devices, masks)
+    if now.store.device and Path(now.store.device).resolve() == Path("/dev", found.name):
+        return now.store.device
+    return disk.lasting_name(typed, found)
+
+
+def _check_options(options: Namespace) -> None:
+    if options.root or options.prefix or options.boot_option:
+        raise UsageError("--pair does not go with --root, --prefix or --boot-option", hint="run them one by one")
+    if options.host_id is None or not 1 <= options.host_id <= MOST_HOSTS:
+        raise UsageError(f"--pair needs a --host-id from 1 to {MOST_HOSTS}", hint="1 on the first node, 2 on the other")
+    if not options.reserve:
+        raise UsageError(
+            "--pair needs the LUNs with the data", hint="add --reserve WWN for each, the same on both nodes"
+        )
+    if os.geteuid():
+        raise PermissionRefused("only root may set up a pair", hint="run it with sudo")
+
+
+def _plan(device: str, options: Namespace, now: Settings, services: Services) -> list[Step]:
+    """The steps that are missing. The settings come late, because enforcerd does not start with a blank disk."""
+    from enforcer.cluster.sanlock import initialise
+    from enforcer.cluster.sanlock.area import Area
+
+    def write(edit: Edit | None) -> list[Step]:
+        return [Step("write", str(edit.file), edit.write, edit.lines)] if edit and edit.lines else []
+
+    def commands(found: Sequence[Command]) -> list[Step]:
+        return [Step("run", shlex.join(command), partial(services.run, command)) for command in found]
+
+    def start_sanlock(command: Command) -> None:
+        services.run(command)
+        _wait(SANLOCK_S, services.sanlock_is_ready, "sanlock does not answer", "systemctl status sanlock")
+
+    def make() -> None:
+        asyncio.run(initialise.make(device, now.store.cluster, IO_TIMEOUT_S))
+
+    wanted = settings_file.of_pair(device, options.host_id, options.reserve)
+    edit = settings_file.edit(Path(settings.DEFAULT_PATH), now, wanted)
+    before = now.store.kind is StoreKind.SANLOCK
+    blank = disk.is_blank(Area(device, now.store.cluster), now.node.name, options.host_id, joined_before=before)
+    *first, last = services.start_sanlock()
+    return [
+        *write(services.sanlock_options()),
+        *commands(first),
+        Step("run", shlex.join(last), partial(start_sanlock, last)),
+        *([Step("format", device, make)] if blank else []),
+        *write(edit),
+        *commands(START_OURS),
+    ]
+
+
+def _show(steps: Sequence[Step], node: str, output: Output) -> None:
+    output.line(f"These steps make {for_terminal(node)} one node of a pair:")
+    for step in steps:
+        output.line(f"  {step.verb:<7}{for_terminal(step.what, 1024)}")
+        for line in step.lines:
+            output.line(f"           {for_terminal(line, 4096)}")
+    output.line("Guarded disks are refused until this node has joined. The watchdog resets it if sanlock hangs.")
+    output.line("A reservation also shuts out machines that do not run mount-enforcer.", at_once=True)
+
+
+def _ask(output: Output) -> None:
+    if not (sys.stdin and sys.stdin.isatty()):
+        raise UsageError("nothing was changed, because there is no terminal to ask on", hint="add --yes")
+    output.prompt("Take them? [yes/no] ")
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise EnforcerError("nothing was changed")
+
+
+@contextlib.contextmanager
+def _uninterrupted(output: Output) -> Iterator[None]:
+    """Put off Ctrl-C and the like until the end: half a format leaves a disk that is neither blank nor ours."""
+    came: list[int] = []
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    before = {number: signal.signal(number, lambda which, _: came.append(which)) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+    if came:
+        with contextlib.suppress(OSError):  # the terminal may be gone
+            output.line("All steps were finished first. enforcer status shows when this node has joined.", at_once=True)
+        signal.raise_signal(came[0])
+
+
+def _has_joined(client: Client) -> bool:
+    try:
+        status = client.ask("status")
+    except EnforcerError:
+        return False
+    store = mapping(status, "store")
+    ready = store.get("reachable") is True and mapping(status, "keeper").get("alive") is True
+    return ready and text(store, "kind") == StoreKind.SANLOCK
+
+
+def _wait(within_s: float, holds: Callable[[], bool], otherwise: str, hint: str) -> None:
+    end = time.monotonic() + within_s
+    while not holds():
+        if time.monotonic() > end:
+            raise EnforcerError(f"{otherwise} after {within_s:.0f} s", hint=hint)
+        time.sleep(0.5)

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Checks of the disk that holds a pair's leases. They only read, and each raises EnforcerError with a remedy."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from enforcer.cluster.sanlock import records
+from enforcer.cluster.sanlock.area import Area
+from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.model.resource import Device
+from enforcer.policy import spellings
+
+FIRST_HOST = 1
+
+
+def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -> None:
+    """Check that the disk is free for the leases, and that each mask names other LUNs of this node."""
+    if disk.system or disk.problem:
+        raise UsageError(f"{disk.name} cannot be used: {disk.system or disk.problem}", hint="name a small shared disk")
+    if above := next((each for each in devices if disk.dev in each.below and each.carrier), None):
+        hint = f"name the map, /dev/{above.name}"
+        raise UsageError(f"{disk.name} is only one path of a multipath map", hint=hint)
+    luns = {resource.lun for device in devices for resource in (*device.resources, *device.former)}
+    for mask in masks:
+        patterns, _ = spellings.masks((mask,))
+        named = {lun for lun in luns if any(fnmatchcase(lun, pattern) for pattern in patterns)}
+        if not named:
+            hint = "attach the LUN first, and give its WWN as lsblk -o NAME,WWN shows it"
+            raise UsageError(f"--reserve {mask} names no LUN of this node", hint=hint)
+        if own := sorted(named & {resource.lun for resource in (*disk.resources, *disk.former)}):
+            what = f"--reserve {mask} also names {own[0]}, but both nodes must write their leases there"
+            raise UsageError(what, hint="name only the LUNs with data, and keep the leases on a LUN of their own")
+
+
+def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
+    """A path that means the same disk after a reboot."""
+    if typed.startswith(("/dev/disk/", "/dev/mapper/")):
+        return typed
+    node = (root / "dev" / disk.name).resolve()
+    links = [link.name for link in (root / "dev/disk/by-id").glob("*") if link.resolve() == node]
+    if not links:
+        hint = "give the disk a WWN or a serial number, or name a link of it below /dev/disk"
+        raise UsageError(f"{typed} may be another disk after a reboot, and has no link in /dev/disk/by-id", hint=hint)
+    return "/dev/disk/by-id/" + min(links, key=lambda name: (not name.startswith("wwn-"), name))
+
+
+def is_blank(area: Area, node: str, host_id: int, *, joined_before: bool) -> bool:
+    """True if this node has to make the area, False if it can join it. ``joined_before``: its settings say so already.
+
+    Only one host id makes it. Otherwise two nodes could do so at once, or on two disks that they take for one.
+    """
+    what, ours = area.occupied()
+    if ours:
+        _check_free(area, node, host_id, joined_before)
+    elif what:
+        raise EnforcerError(f"{area.device} {what}", hint="name a blank shared disk of at least 68 MiB")
+    elif host_id != FIRST_HOST:
+        hint = f"run this with --host-id {FIRST_HOST} on the other node first; if you have, this is not the same disk"
+        raise EnforcerError(f"{area.device} is still blank", hint=hint)
+    elif joined_before:
+        hint = 'if it is the right disk, see docs/when-parts-fail.md, "sanlock": the other node may still hold leases'
+        raise EnforcerError(f"{area.device} is blank, but this node was set up with it before", hint=hint)
+    return not ours
+
+
+def check_writable(device: str) -> None:
+    """Open the disk for writing, which a running gate may refuse. Nothing is written."""
+    try:
+        os.close(os.open(device, os.O_RDWR | os.O_EXCL | os.O_CLOEXEC))
+    except OSError as error:
+        hint = "end what uses it; if enforcer explain last shows a refusal, exempt this disk in the policy"
+        raise EnforcerError(f"{device} cannot be written: {error.strerror}", hint=hint) from None
+
+
+def _check_free(area: Area, node: str, host_id: int, joined_before: bool) -> None:
+    image = area.read()
+    joined = {number for number, delta in image.deltas.items() if delta.timestamp}
+    entries = records.load(image.body).nodes
+    free = min(image.deltas.keys() - joined - {entry.host_id for entry in entries.values()}, default="another")
+    user = next((name for name, entry in entries.items() if entry.host_id == host_id and name != node), "")
+    if user or (host_id in joined and not joined_before):
+        raise EnforcerError(f"host id {host_id} belongs to {user or 'another node'}", hint=f"use --host-id {free}")
+    if node in entries and entries[node].host_id != host_id:
+        hint = f"set [node] name to a name of its own; if that node is gone for good, enforcer node retire {node}"
+        raise EnforcerError(f"a node with the name {node} is host id {entries[node].host_id} already", hint=hint)

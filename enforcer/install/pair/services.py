@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The services of a node of a pair: wdmd, sanlock and ours."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from enforcer.install import units
+from enforcer.install.pair.settings_file import Edit
+from enforcer.linux import run
+from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+
+Command = tuple[str, ...]
+Runner = Callable[[Sequence[str]], tuple[int, str]]  # exit code and output
+OURS = ("enforcer-revoker", "enforcer-keeper", "enforcerd", "enforcer-drain")
+START_OURS: tuple[Command, ...] = (
+    ("systemctl", "restart", "enforcer-keeper", "enforcerd"),
+    ("systemctl", "enable", "--now", *OURS),
+)
+OPTIONS = "etc/default/sanlock"  # Debian's, which switch the watchdog off
+WITHIN_S = 180.0
+_WATCHDOG_OFF = re.compile(r"^(\s*sanlock_opts=.*-w ?)0(.*)$", re.MULTILINE)
+
+
+def run_command(command: Sequence[str]) -> tuple[int, str]:
+    """Run a command that Ctrl-C does not reach."""
+    path = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin:/sbin"  # su(1) keeps a user's $PATH
+    try:
+        code, said = run.run_unkilled(command, WITHIN_S, env={**os.environ, "PATH": path}, keep=1 << 16)
+    except OSError as error:
+        return 127, f"{command[0]}: {error.strerror}"
+    except run.TimeoutExpired:
+        return 124, f"it has not ended within {WITHIN_S:.0f} s"
+    return code, said.decode(errors="backslashreplace").strip()
+
+
+class Services:
+    """Those of the node below ``root``. Methods raise EnforcerError."""
+
+    def __init__(self, runner: Runner = run_command, root: Path = Path("/")) -> None:
+        self._runner, self._root = runner, root
+
+    def check(self) -> None:
+        """Check that the units are installed, and that there is a watchdog. It is not opened: that would start it."""
+        names = ("wdmd", "sanlock", *OURS)
+        code, said = self._runner(("systemctl", "show", "--value", "-p", "LoadState", *names))
+        if code:
+            reason = said.partition("\n")[0]
+            raise PrerequisiteMissing(f"systemd does not answer: {reason}", hint="docs/sanlock.md has the single steps")
+        for name, state in zip(names, said.split(), strict=False):
+            if state != "loaded":
+                install = "enforcer setup" if name in OURS else "install the package sanlock, which has wdmd too"
+                hint = f"systemctl unmask {name}" if state == "masked" else install
+                raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
+        if not any((self._root / "dev" / name).exists() for name in ("watchdog", "watchdog0", "watchdog1")):
+            hint = "switch it on in the firmware and load its driver, or give the virtual machine one"
+            raise PrerequisiteMissing("this machine has no watchdog, which sanlock needs", hint=hint)
+        if self._root == Path("/") and units.has_systemd() and (bound := units.requiring("enforcerd")):
+            raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
+
+    def sanlock_options(self) -> Edit | None:
+        """The change by which sanlock uses the watchdog, if its options need one. Raises OSError too."""
+        file = self._root / OPTIONS
+        text = file.read_text() if file.exists() else ""
+        lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
+        return Edit(file, _WATCHDOG_OFF.sub(r"\g<1>1\2", text), lines) if lines else None
+
+    def start_sanlock(self) -> tuple[Command, ...]:
+        """The commands after which sanlock runs with the watchdog."""
+        start = ("systemctl", "enable", "--now", "wdmd", "sanlock")
+        status = self._status()
+        if "use_watchdog=0" not in status:
+            return (start,)
+        if space := re.search(r"^s ([^:]+):", status, re.MULTILINE):
+            what = f"sanlock runs without a watchdog, and cannot be restarted while it is in the lock space {space[1]}"
+            raise EnforcerError(what, hint=f"take -w 0 out of /{OPTIONS}, reboot, and run this again")
+        return start, ("systemctl", "restart", "sanlock")
+
+    def sanlock_is_ready(self) -> bool:
+        """True once sanlock answers."""
+        status = self._status()
+        if "use_watchdog=0" in status:
+            hint = "remove -w 0 from its options, and use_watchdog from /etc/sanlock/sanlock.conf; then run this again"
+            raise EnforcerError("sanlock still runs without a watchdog", hint=hint)
+        return bool(status)
+
+    def run(self, command: Command) -> None:
+        code, said = self._runner(command)
+        if code:
+            raise EnforcerError(f"{shlex.join(command)} failed: {said}", hint="mend that, and run this again")
+
+    def _status(self) -> str:
+        """What the running sanlock says of itself; "" if none runs."""
+        code, said = self._runner(("sanlock", "client", "status", "-D"))
+        return "" if code else said

@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup --pair`` with a real sanlock and an image. Only systemd and the list of disks are stand-ins."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+from lab_day import Said, enforcer, fits
+from lab_sanlock import Disk, SanlockHosts, create
+
+from enforcer import settings
+from enforcer.cli import pair
+from enforcer.cluster.sanlock import initialise
+from enforcer.cluster.sanlock.area import Area
+from enforcer.install.pair.services import OPTIONS, Services
+from enforcer.model.errors import Exit
+from enforcer.model.lease import Holder
+
+DEBIAN = '# Use -w 0 if you have no wdmd\nsanlock_opts="-w 0"\n'
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+class Node:
+    """The files of one node, and its systemd. As after apt install, its sanlock runs without a watchdog."""
+
+    def __init__(self, name: str, disk: Disk, patch: pytest.MonkeyPatch) -> None:
+        self.root, self._disk, self._patch = disk.place / name, disk, patch
+        self.file = self.root / "enforcer.toml"
+        for path, text in ((OPTIONS, DEBIAN), ("dev/watchdog", "")):
+            (self.root / path).parent.mkdir(parents=True)
+            (self.root / path).write_text(text)
+        self.file.write_text(f'[node]\nname = "{name}"\n[store]\ncluster = "{disk.name}"\n')
+        self.ran: list[str] = []
+        self.states = ["loaded"] * 6
+        self.before_each = lambda command: 0  # its exit code
+
+    def run(self, command: Sequence[str]) -> tuple[int, str]:
+        if command[0] == "sanlock":
+            where = {**os.environ, "SANLOCK_RUN_DIR": str(self._disk.hosts.host(1).place), "SANLOCK_PRIVILEGED": "0"}
+            said = subprocess.check_output(["/usr/sbin/sanlock", *command[1:]], env=where, text=True)
+            return 0, said.replace("use_watchdog=0", f"use_watchdog={self.ran.count('restart sanlock')}")
+        if command[1] == "show":
+            return 0, "\n\n".join(self.states)
+        self.ran.append(" ".join(command[1:]))
+        return self.before_each(self.ran[-1]), "it broke"
+
+    def set_up(self, host_id: int, *more: str) -> Said:
+        self._patch.setattr(settings, "DEFAULT_PATH", str(self.file))
+        self._patch.setattr(pair, "Services", lambda: Services(self.run, self.root))
+        return enforcer("setup", "--pair", self._disk.device, "--host-id", host_id, "--reserve", "wwn-0x5*", *more)
+
+    def untouched(self) -> bool:
+        return not self.ran and "sanlock" not in self.file.read_text() and (self.root / OPTIONS).read_text() == DEBIAN
+
+
+@pytest.fixture
+def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    hosts = SanlockHosts(tmp_path)  # of its own: a lock space of another test would forbid the restart
+    made = Disk(hosts, tmp_path)
+    create(Path(made.device))
+    os.truncate(made.device, 68 << 20)
+    monkeypatch.setattr(initialise, "SOCKET", hosts.host(1).socket)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(pair, "choose_disk", lambda typed, *_: typed)
+    monkeypatch.setattr(pair, "_has_joined", lambda _: True)
+    yield made
+    hosts.stop()
+
+
+@pytest.fixture
+def one(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> Node:
+    return Node("node-1", disk, monkeypatch)
+
+
+def first_token(disk: Disk) -> int:
+    return Area(disk.device, disk.name).read().geometry.first_token
+
+
+def is_blank(disk: Disk) -> bool:
+    return Area(disk.device, disk.name).occupied() == ("", False)
+
+
+def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: Node, monkeypatch) -> None:
+    two = Node("node-2", disk, monkeypatch)
+    assert "is still blank" in two.set_up(2, "--yes").err and two.untouched()
+    monkeypatch.setattr(sys, "stdin", Terminal("yes\n"))
+    shown, _, after = one.set_up(1).out.partition("[yes/no]")
+    assert f"format {disk.device}" in shown and '[store] io_timeout = "2s"' in shown
+    assert f"enforcer setup --pair {disk.device} --host-id 2 --reserve 'wwn-0x5*'" in after
+    assert all(f"systemctl {command}" in shown for command in one.ran)
+    assert one.ran == [
+        "enable --now wdmd sanlock",
+        "restart sanlock",
+        "restart enforcer-keeper enforcerd",
+        "enable --now enforcer-revoker enforcer-keeper enforcerd enforcer-drain",
+    ]
+    assert (one.root / OPTIONS).read_text() == DEBIAN.replace('"-w 0"', '"-w 1"')
+    made = first_token(disk)
+    assert two.set_up(2, "--yes").code == Exit.OK
+    for host_id, node in enumerate((one, two), 1):
+        fits(told := json.loads(node.set_up(host_id, "--yes", "--json").out), "setup")
+        assert {step["did"] for step in told["done"]} == {"ran"}
+        found = settings.load(node.file)
+        assert (found.store.kind, found.store.host_id, found.lost.reservation) == ("sanlock", host_id, ("wwn-0x5*",))
+    assert first_token(disk) == made
+
+
+def test_a_host_id_or_a_name_that_is_in_use_is_refused(disk: Disk, one: Node, monkeypatch) -> None:
+    async def join() -> None:
+        store = await disk.open(Holder("node-1", "boot", "s1"))
+        await store.adopt()
+        await store.close()
+
+    assert one.set_up(1, "--yes").code == Exit.OK
+    asyncio.run(join())
+    assert one.set_up(1, "--yes").code == Exit.OK
+    two = Node("node-2", disk, monkeypatch)
+    assert two.set_up(1, "--yes").err == "enforcer: host id 1 belongs to node-1\n  hint: use --host-id 2\n"
+    assert f"while it is in the lock space {disk.name}" in two.set_up(2, "--yes").err
+    two.file.write_text(two.file.read_text().replace("node-2", "node-1"))
+    assert "belongs to another node" in two.set_up(1, "--yes").err
+    assert "the name node-1 is host id 1 already" in two.set_up(2, "--yes").err
+    assert two.untouched()
+
+
+@pytest.mark.parametrize(("answers", "code"), [(Terminal("no\n"), 1), (io.StringIO("yes\n"), 2)])
+def test_nothing_changes_without_a_yes_on_a_terminal(disk: Disk, one: Node, monkeypatch, answers, code) -> None:
+    monkeypatch.setattr(sys, "stdin", answers)
+    assert one.set_up(1).code == code and one.untouched() and is_blank(disk)
+
+
+def test_nothing_changes_if_the_node_or_the_disk_is_not_fit(disk: Disk, one: Node) -> None:
+    one.states[0] = "not-found"
+    assert "install the package sanlock" in one.set_up(1, "--yes").err
+    one.states[0] = "loaded"
+    (one.root / "dev/watchdog").rename(one.root / "away")
+    said = one.set_up(1, "--yes")
+    assert said.code == Exit.NOT_INSTALLED and "no watchdog" in said.err
+    (one.root / "away").rename(one.root / "dev/watchdog")
+    with open(disk.device, "r+b") as image:
+        image.write(b"somebody's")
+    assert "is not blank" in one.set_up(1, "--yes").err and one.untouched()
+
+
+def test_ctrl_c_lets_the_steps_finish(disk: Disk, one: Node) -> None:
+    one.before_each = lambda _: signal.raise_signal(signal.SIGINT) or 0
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background ignores it
+    try:
+        said = one.set_up(1, "--yes")
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert said.code == 130 and "All steps were finished first" in said.out
+    assert len(one.ran) == 4 and first_token(disk) and settings.load(one.file).store.host_id == 1
+
+
+def test_it_goes_on_after_a_unit_has_failed(disk: Disk, one: Node) -> None:
+    one.before_each = lambda command: int("wdmd" in command)
+    assert "wdmd sanlock failed: it broke" in one.set_up(1, "--yes").err
+    assert is_blank(disk) and settings.load(one.file).store.kind == "sqlite"
+    one.before_each = lambda _: 0
+    assert one.set_up(1, "--yes").code == Exit.OK and first_token(disk)

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The parts of ``enforcer setup --pair`` that need no sanlock: options, the choice of the disk, the settings."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from lab_day import enforcer
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
+from lab_machine import A, C, Machine, three_luns
+
+from enforcer import settings
+from enforcer.install.pair import disk, settings_file
+from enforcer.install.pair.services import run_command
+from enforcer.model.errors import BadConfiguration, Exit, UsageError
+
+WANTED = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "said"),
+    [
+        ("--pair sdc --reserve x", Exit.USAGE, "1 on the first node"),
+        ("--pair sdc --host-id 33 --reserve x", Exit.USAGE, "from 1 to 32"),
+        ("--pair sdc --host-id 1", Exit.USAGE, "add --reserve"),
+        ("--pair sdc --host-id 1 --reserve x --root /tmp", Exit.USAGE, "does not go with"),
+        ("--host-id 1", Exit.USAGE, "need --pair"),
+        ("--pair sdc --host-id 1 --reserve x", Exit.NO_PERMISSION, "only root"),
+    ],
+)
+def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, said: str, monkeypatch) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    answer = enforcer("setup", *words.split())
+    assert answer.code == code and said in answer.err and "hint: " in answer.err
+
+
+@pytest.fixture
+def devices(tmp_path: Path) -> dict:
+    machine = three_luns(Machine(tmp_path))
+    machine.dm(0, "mpatha", "mpath-36" + "a" * 31, "sda", "sdb")
+    return {device.name: device for device in machine.ids().all()}
+
+
+@pytest.mark.parametrize(
+    ("name", "mask", "said"),
+    [
+        ("sda", C, "only one path"),
+        ("sdc", "wwn-0x6*", "also names"),
+        ("sdc1", C, "also names"),
+        ("dm-0", A.removeprefix("wwn-"), "also names"),
+        ("sdc", "wwn-0x5*", "names no LUN"),
+    ],
+)
+def test_the_leases_lie_on_a_whole_lun_that_is_not_reserved(devices: dict, name: str, mask: str, said: str) -> None:
+    disk.check_place(devices["dm-0"], list(devices.values()), [C])
+    with pytest.raises(UsageError, match=said):
+        disk.check_place(devices[name], list(devices.values()), [mask])
+
+
+def test_a_name_of_the_kernel_is_replaced_by_one_that_outlasts_a_reboot(devices: dict, tmp_path: Path) -> None:
+    (links := tmp_path / "dev/disk/by-id").mkdir(parents=True)
+    for link in ("scsi-3c", C):
+        (links / link).symlink_to("../../sdc")
+    assert disk.lasting_name("/dev/sdc", devices["sdc"], tmp_path) == f"/dev/disk/by-id/{C}"
+    assert disk.lasting_name("/dev/mapper/mpatha", devices["dm-0"], tmp_path) == "/dev/mapper/mpatha"
+    with pytest.raises(UsageError, match="another disk after a reboot"):
+        disk.lasting_name("/dev/sdd", devices["sdd"], tmp_path)
+
+
+def edited(file: Path) -> settings_file.Edit:
+    return settings_file.edit(file, settings.load(file), WANTED)
+
+
+@pytest.mark.parametrize(
+    "before",
+    [settings.listing(), "", '# ours\n[store] # here\nkind = "sqlite"\ncluster = "c"\n[lost]'],
+    ids=["installed", "empty", "written"],
+)
+def test_the_settings_keep_their_comments_and_their_mode(tmp_path: Path, before: str) -> None:
+    (file := tmp_path / "enforcer.toml").write_text(before)
+    file.chmod(0o600)
+    expected = settings.load(file).as_dict()
+    for (section, key), value in WANTED.items():
+        expected[section][key] = value
+    edited(file).write()
+    assert settings.load(file).as_dict() == expected and file.stat().st_mode & 0o777 == 0o600
+    assert {line for line in before.splitlines() if "#" in line} <= set(file.read_text().splitlines())
+    assert edited(file).lines == ()
+
+
+@pytest.mark.parametrize(
+    ("before", "said"),
+    [
+        ('[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]', r'already has \[store\] kind = "etcd"'),
+        ('[store]\nkind = "sanlock"\ndevice = "/dev/disk/by-id/x"\nhost_id = 1', r"already has \[store\] host_id = 1"),
+        ('store = { cluster = "c" }', "would not be in order"),
+    ],
+)
+def test_a_setting_that_somebody_chose_is_not_replaced(tmp_path: Path, before: str, said: str) -> None:
+    (file := tmp_path / "enforcer.toml").write_text(before)
+    with pytest.raises(BadConfiguration, match=said):
+        edited(file)
+
+
+def test_a_missing_program_is_a_failed_command() -> None:
+    assert run_command(["/nonexistent"]) == (127, "/nonexistent: No such file or directory")
+    assert run_command(["sh", "-c", "echo no >&2; exit 3"]) == (3, "no")
