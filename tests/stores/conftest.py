@@ -22,6 +22,7 @@ from lab_tls import Secured, secured
 
 from enforcer.cluster.etcd import access as etcd_access
 from enforcer.cluster.etcd import board as etcd_board
+from enforcer.cluster.etcd import rosters as etcd_rosters
 from enforcer.cluster.etcd import session as etcd_session
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd import tls as etcd_tls
@@ -67,7 +68,7 @@ def pytest_runtest_makereport(
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that is there has answered by then, on any machine; tests of silence set limits of their own."""
-    for module in (etcd_board, etcd_session, etcd_store, external_store, sanlock_rosters, sanlock_store):
+    for module in (etcd_board, etcd_rosters, etcd_session, etcd_store, external_store, sanlock_rosters, sanlock_store):
         monkeypatch.setattr(module, "CALL_S", 30.0)
     for call in (SqliteStore._write, SqliteStore._read):
         monkeypatch.setattr(call, "__defaults__", (30.0,))

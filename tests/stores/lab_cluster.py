@@ -201,7 +201,13 @@ class Cluster:
             live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s)
             await live.open()
             store = EtcdStore(
-                client, self.cluster, holder, session=lambda: live.facts, ttl_s=self.ttl_s, guarantee=self._offer
+                client,
+                self.cluster,
+                holder,
+                session=lambda: live.facts,
+                ttl_s=self.ttl_s,
+                guarantee=self._offer,
+                preempts=False,
             )
             node = Node(holder, store, client, live)
         if self.disk is None:

@@ -14,7 +14,7 @@ from enforcer.model.errors import LeaseLost
 from enforcer.model.lease import Denied, Guarantee, Liveness
 from enforcer.model.roster import Member, Role, Roster, boot_of
 
-pytestmark = pytest.mark.parametrize("cluster", ["sanlock"], indirect=True)
+pytestmark = pytest.mark.parametrize("cluster", ["etcd", "sanlock"], indirect=True)
 A, B = "wwn-0xa", "wwn-0xb"
 
 
