@@ -38,12 +38,13 @@ class San(Cluster):
         self,
         kernel: str = "6.12",
         *,
+        store: str = "etcd",
         policy: str = POLICY,
         ttl_s: int = 20,
         say: Callable[[str], None] | None = None,
         save: bool = True,
     ) -> None:
-        super().__init__(kernel, policy=policy, ttl_s=ttl_s, say=say, save=save)
+        super().__init__(kernel, store=store, policy=policy, ttl_s=ttl_s, say=say, save=save)
         workdir, cards = self.lab.workdir, []
         for number, node in zip(fabric.NODES, self.nodes, strict=True):  # a cable each: no node is the other's hub
             ours, theirs = workdir / f"san{number}", workdir / f"array{number}"
