@@ -418,6 +418,8 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 		t->carrier_arg = 0; /* of an earlier load */
 	if (!enforcing())
 		return 0; /* switched off by the administrator */
+	if (cuts_map(arg))
+		return 0; /* it leads to no sector, and must not wait for a daemon that hangs */
 	a = new_ask(ENF_OP_FILE_IOCTL);
 	if (!a)
 		return bounded(unanswered_table()); /* no room to ask: the guard judges each disk that a new map opens */

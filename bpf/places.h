@@ -47,6 +47,22 @@ static __always_inline int judge_partition(struct file *file, unsigned int cmd, 
 	return bounded(error); /* 0: it will lie where the table on the disk has it, or the whole disk is ours */
 }
 
+#define CUT_MARK 0x21747563 /* MARK in enforcer/revoker/maps.py */
+
+/* True for the table with which the revoker cuts a map: one error target, and a mark in a field that a load ignores.  It
+ * is known by its content, because a revoker that starts while the daemon is dead is in no table.  The numbers are places
+ * in struct dm_ioctl and struct dm_target_spec (include/uapi/linux/dm-ioctl.h). */
+static __always_inline bool cuts_map(unsigned long arg)
+{
+	struct { __u32 version[3], size, start, targets, opens, flags, event; } head = {};
+	char type[6] = {};
+
+	if (bpf_probe_read_user(&head, sizeof(head), (void *)arg) || head.event != CUT_MARK || head.targets != 1)
+		return false;
+	bpf_probe_read_user(type, sizeof(type), (void *)arg + head.start + 24);
+	return type[0] == 'e' && type[1] == 'r' && type[2] == 'r' && type[3] == 'o' && type[4] == 'r' && !type[5];
+}
+
 static long find_map_in_use(struct bpf_map *table, const __u32 *key, struct enf_guard *g, int *error)
 {
 	__u32 dev = *key;

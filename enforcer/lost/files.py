@@ -6,6 +6,7 @@
 ``promised.json``  enforcerd   the devices of all leases that promise a cut, the names of those that promise a reset
 ``revoker.json``   revoker     that it is at work, and what it has cut
 ``named.json``     enforcerd   the leases that are for no disk, and the control groups of their commands (named.py)
+``removed/``       revoker     how to bring back what it has taken away; enforcerd deletes these (removals.py)
 ``starting.json``  enforcerd   that it is not ready yet, and when its start last made progress
 =================  ==========  =====================================================================================
 
@@ -49,7 +50,7 @@ class Promise:
     dev: str  # "8:1"
     name: str
     resources: tuple[str, ...]
-    lowest: tuple[str, ...]  # names of the disks below, as sda; each of them has a state that can be written
+    lowest: tuple[str, ...]  # names of the disks and multipath maps below, as sda, nvme0n1, dm-3
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,7 @@ class Beat:
     failed: str = ""
     unable: str = ""
     ends_groups: bool = False  # it ends the commands of leases, too (named.py); an older one does not
+    removes: bool = False  # it cuts multipath maps and NVMe, too; an older one would reset the machine for them
 
     def silent(self, now_ns: int) -> bool:
         """True if it is dead or hung."""
@@ -151,7 +153,8 @@ def read_beat(run_dir: Path) -> Beat | None:
         body = json.loads(content(f"{run_dir}/{REVOKER}"))
         cut, at, failed = tuple(map(str, body["cut"])), int(body["cut_ns"]), str(body["failed"])
         unable, ends_groups = str(body.get("unable", "")), body.get("ends_groups") is True
-        return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups)
+        removes = body.get("removes") is True
+        return Beat(int(body["beat_ns"]), int(body["pid"]), cut, at, failed, unable, ends_groups, removes)
     except (OSError, ValueError, KeyError, TypeError):
         return None
 

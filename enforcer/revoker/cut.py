@@ -7,7 +7,8 @@ nothing has to be allocated when memory may have to be swapped to the very disk 
 prove by the end of the budget is not proven, and then a reset keeps the promise.
 
 From the deadline on the devices stay cut until a session is live again; whatever is promised meanwhile, or comes back
-by itself, is cut too. Nothing is put back here: that is for enforcerd, once nothing uses the device.
+by itself, is cut too. Nothing is put back here: that is for enforcerd, once nothing uses the device. ``ways.py`` has
+the kinds of devices.
 """
 
 from __future__ import annotations
@@ -23,18 +24,20 @@ from functools import partial
 from pathlib import Path
 
 from enforcer.linux.presence import exists
-from enforcer.lost import files, filesystems, groups
+from enforcer.lost import files, filesystems, groups, removals
 from enforcer.lost.files import BEAT_NS, Beat, Deadline, Promise
 from enforcer.lost.named import NAMED, read_named
+from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
-from enforcer.revoker.disks import COUNTS, Disk
+from enforcer.revoker.controls import Controls
+from enforcer.revoker.ways import Way, way_of
 
 log = logging.getLogger("enforcer-revoker")
 WORKERS = 8
 TICK_S = 0.1
-SETTLE_S = 0.01  # between looks at what is in flight
-LATE_NS = 1_000_000_000  # what a cut that begins late, or is looked at again, gets at least
+SETTLE_S = 0.01  # between two tries to cut a device
+LATE_NS = 1_000_000_000  # what a cut that begins late gets at least
 GRACE = 0.25  # part of the budget that filesystems get before the disks go
 AGAIN_NS = 1_000_000_000  # how often a disk is looked at that was cut
 
@@ -77,19 +80,25 @@ class Revoker:
         *,
         say: Callable[[str], None] = log.critical,
         root: Path = Path("/"),
+        controls: Controls | None = None,
     ) -> None:
         self._run_dir, self._reset, self._say, self._root = run_dir, reset, say, root
         self._workers, self._shutdowns = Workers(), Workers()  # a filesystem that hangs must not keep a disk on
+        self._controls, self._deletions = controls or Controls(root), Workers()
         self._deadline: Deadline | None = None
         self._promises: tuple[Promise, ...] = ()
         self._groups: dict[Path, str] = {}  # control group of a command that has to end -> name of its lease
-        self._disks: dict[str, Disk] = {}
+        self._disks: dict[str, Way] = {}
+        self._wanted: set[str] = set()  # the disks that are promised now
+        self._luns: dict[str, tuple[str, ...]] = {}  # by disk, as they were promised last
         self._signs: dict[str, tuple[int, int, int]] = {}
         before = files.read_beat(run_dir)  # of the one before us in this boot
         # disk -> when it was last seen to be silent
         self._cut: dict[str, int] = dict.fromkeys(before.cut, 0) if before is not None else {}
         self._confirmed_ns = self._beat_ns = 0
         self._failed = self._unknown = ""
+        self._proven = False  # all that was promised has been silent once since the deadline
+        self._known_ns = 0  # when every promised device could be opened last
 
     @property
     def due_ns(self) -> int | None:
@@ -110,14 +119,17 @@ class Revoker:
         self._beat()
         due_ns = self.due_ns
         if due_ns is None or boot_ns() < due_ns:
+            self._proven = False
             self._forget_what_is_back()
             return
         # a command may hang on a disk until that is cut: so both are under way together
         ending, end_ns = self._groups, max(due_ns + self._budget_ns, boot_ns() + LATE_NS)
         ended = self._workers.start(partial(self._end, tuple(ending), end_ns)) if ending else None
-        if self._unknown:
+        # a device that is just coming back may lack its files for a moment
+        if self._unknown and not (self._proven and boot_ns() < self._known_ns + self._budget_ns):
             self.give_up(self._unknown)
-        missing = [disk for disk in self._disks.values() if boot_ns() - self._cut.get(disk.name, 0) > AGAIN_NS]
+        promised = (disk for name, disk in self._disks.items() if name in self._wanted)
+        missing = [disk for disk in promised if boot_ns() - self._cut.get(disk.name, 0) > AGAIN_NS]
         if missing:
             self._silence(missing, due_ns)
         if ended is not None:
@@ -157,19 +169,35 @@ class Revoker:
         if sign := self._changed(files.PROMISED):
             self._promises = files.read_promises(self._run_dir)
             self._signs[files.PROMISED] = sign
+            self._learn_luns()
         if sign := self._changed(NAMED):
             promised = {Path(lease.group): lease.name for lease in read_named(self._run_dir) if lease.promised}
             self._groups = {group: name for group, name in promised.items() if exists(group)}  # or it has ended
             self._signs[NAMED] = sign
-        wanted = {name for promise in self._promises for name in promise.lowest}
         self._unknown = ""
-        for name in sorted((wanted | self._cut.keys()) - self._disks.keys()):
+        for name in sorted((self._wanted | self._cut.keys()) - self._disks.keys()):
             try:
-                self._disks[name] = Disk(name, self._root)
+                self._disks[name] = way_of(name, self._controls, self._deletions.start)
             except OSError as error:
                 self._unknown = f"{name}: {error}"
-        for name in self._disks.keys() - wanted - self._cut.keys():
+        if not self._unknown:
+            self._known_ns = boot_ns()
+        for name in self._disks.keys() - self._wanted - self._cut.keys():
             self._disks.pop(name).close()
+            self._luns.pop(name, None)
+
+    def _learn_luns(self) -> None:
+        """A name that is promised for other LUNs than before may be another device now, so it is opened anew."""
+        luns: dict[str, set[str]] = {}
+        for promise in self._promises:
+            for name in promise.lowest:
+                luns.setdefault(name, set()).update(each.partition("/")[0] for each in promise.resources)
+        self._wanted = set(luns)
+        for name, found in luns.items():
+            now = tuple(sorted(found))
+            if now != self._luns.get(name) and name in self._disks:
+                self._disks.pop(name).close()
+            self._luns[name] = now
 
     def _changed(self, name: str) -> tuple[int, int, int] | None:
         """What tells the file of now from those before, or None if it is the one that was read."""
@@ -186,9 +214,8 @@ class Revoker:
         self._beat_ns = boot_ns()
         try:
             cut = tuple(sorted(self._cut))
-            beat = Beat(
-                self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown, ends_groups=True
-            )
+            said = self._beat_ns, os.getpid(), cut, self._confirmed_ns, self._failed, self._unknown
+            beat = Beat(*said, ends_groups=True, removes=True)
             files.write_beat(self._run_dir, beat)
         except OSError as error:
             log.error("no sign of life could be given: %s", error)
@@ -218,14 +245,19 @@ class Revoker:
         self._say(f"the session was not renewed: what ran under these leases was ended: {names}")
         self._groups = {}  # nobody can enter them any more
 
-    def _silence(self, disks: list[Disk], due_ns: int) -> None:
-        """Cut these disks, prove it, or reset."""
-        end_ns = max(due_ns + self._budget_ns, boot_ns() + LATE_NS)
+    def _silence(self, disks: list[Way], due_ns: int) -> None:
+        """Cut these devices, prove it, or reset."""
+        # No old use leads to a device that comes after the proof, and the guard lets no new one begin.
+        end_ns = max((boot_ns() if self._proven else due_ns) + self._budget_ns, boot_ns() + LATE_NS)
+        grace_ns = boot_ns() + int(self._budget_ns * GRACE)
+        noted = self._workers.start(partial(self._note, disks))
         first = [disk.name for disk in disks if disk.name not in self._cut]
         if first:
             late_s = (boot_ns() - due_ns) / 1e9
             self._say(f"the session was not renewed: {' '.join(first)} are cut off, {late_s:.2f} s after the deadline")
-            self._shut_down(first, boot_ns() + int(self._budget_ns * GRACE))
+            self._shut_down(first, grace_ns)
+        self._await(noted, grace_ns)
+        disks = sorted(disks, key=lambda disk: disk.kind is Kind.TABLE)  # a map waits for its paths, so they go first
         proven = {disk.name: self._workers.start(partial(self._prove, disk, end_ns)) for disk in disks}
         for done in proven.values():
             self._await(done, end_ns)
@@ -233,24 +265,34 @@ class Revoker:
             self.give_up(f"{' '.join(open_)}: not silent within {self._budget_ns / 1e9:g} s")
             return
         self._cut.update(dict.fromkeys(proven, boot_ns()))
+        self._proven = self._proven or not self._unknown
         if first:
             self._confirmed_ns = boot_ns()
             took_s = (self._confirmed_ns - due_ns) / 1e9
             self._say(f"{' '.join(first)}: nothing is written any more, {took_s:.2f} s after the deadline")
             self._beat(now=True)
 
-    def _prove(self, disk: Disk, end_ns: int) -> None:
-        """Off, and everything from before has ended. Ends with an error if the time is over."""
-        if disk.name in self._cut and disk.off():
-            return  # as it was proven
-        disk.cut()
-        waiting = frozenset(COUNTS)
-        while waiting := waiting & disk.busy():
+    def _note(self, disks: list[Way]) -> None:
+        """Write down how to bring these back. The cut goes on without that."""
+        for disk in disks:
+            try:
+                for address in disk.addresses():
+                    removals.note(self._run_dir, Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ())))
+            except OSError as error:
+                log.error("%s may not come back by itself: %s", disk.name, error)
+
+    def _prove(self, disk: Way, end_ns: int) -> None:
+        """Try until it is cut for good. Ends with an error if the time is over."""
+        why = "it is still there"
+        while True:
+            try:
+                if disk.sever():
+                    return
+            except OSError as error:  # it may be just coming or going
+                why = str(error)
             if boot_ns() > end_ns:
-                raise TimeoutError(f"{disk.name} has requests in flight")
+                raise TimeoutError(f"{disk.name} could not be cut: {why}")
             time.sleep(SETTLE_S)
-        if not disk.off():
-            raise TimeoutError(f"{disk.name} did not stay offline")
 
     def _shut_down(self, disks: list[str], end_ns: int) -> None:
         """Filesystems on these disks, as many as answer before ``end_ns``."""
@@ -274,7 +316,8 @@ class Revoker:
 
     def _forget_what_is_back(self) -> None:
         """The session lives: what enforcerd has put back is not cut any more."""
-        for name in list(self._cut):
+        noted = {each.name for each in removals.read_removals(self._run_dir)} if self._cut else set()
+        for name in self._cut.keys() & self._disks.keys():
             with contextlib.suppress(OSError):
-                if self._disks[name].gone or not self._disks[name].off():
+                if self._disks[name].back(noted=name in noted):
                     del self._cut[name]

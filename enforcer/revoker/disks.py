@@ -1,38 +1,74 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One SCSI disk that can be cut off: its state set to offline, and the proof that nothing is on its way any more.
+"""Cuts a SCSI disk: it is set offline, and then deleted.
 
-Files of sysfs are opened beforehand. They pin no filesystem and no device; of a disk that was removed they answer
-ENODEV, and then its name is looked up once more, because the same way may be back under it.
+Offline does not last, because the disk is running again after its transport has reconnected. The deletion does, and it
+ends only when the driver holds no command for the disk (__scsi_remove_device(), drivers/scsi/scsi_sysfs.c). That is the
+proof. Offline comes first, because it stops new writes at once, while a deletion may wait for a scan of the host.
 
-After the state says offline, scsi_prep_state_check() fails every command before the driver sees it. What the driver
-had by then still holds its budget, which ``device_busy`` counts (scsi_device_busy(), drivers/scsi): a command that
-was looked at before the state changed holds one too. ``inflight`` is of the block layer, and does not count flushes.
-Each must be zero once after that, not for ever: a swap that goes on to fail is counted as well.
+Files of sysfs are opened beforehand. They pin no filesystem and no device. Those of a removed disk answer ENODEV, and
+then its name is looked up once more, because the same LUN may be back under it.
 """
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from enforcer.lost.removals import Kind
+from enforcer.revoker.controls import GONE, Controls, text_of
+
 T = TypeVar("T")
 OFFLINE = b"offline\n"  # store_state_field() wants the newline
 COUNTS = ("device/device_busy", "inflight")
-_GONE = frozenset({errno.ENODEV, errno.ENOENT, errno.ENXIO})
 
 
 class Disk:
-    """A disk by its kernel name. Methods may wait for the driver: not for the thread that keeps the time."""
+    """A ``Way``. Methods may wait for the driver: not for the thread that keeps the time."""
 
-    def __init__(self, name: str, root: Path = Path("/")) -> None:
+    kind = Kind.DISK
+
+    def __init__(self, name: str, root: Path = Path("/"), controls: Controls | None = None) -> None:
         """Open what is there; OSError for a disk that is, and cannot be cut."""
         self.name = name
         self._block = root / "sys/block" / name
+        self._controls = controls or Controls(root)
         self._files: dict[str, int] = {}
+        self._wwid: str | None = None
         self._open()
+
+    def addresses(self) -> list[str]:
+        return [] if self._silent() else [(self._block / "device").resolve().name]
+
+    def sever(self) -> bool:
+        try:
+            self.cut()
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+        if self._silent():
+            return True
+        if self.off() and not self.busy():
+            self._skip_flush()
+        self._controls.store(self._block / "device/delete", "1\n")
+        self.close()
+        return self._silent()
+
+    def _skip_flush(self) -> None:
+        """A deletion flushes the disk's cache (sd_shutdown()), and would wait for a path that has fallen silent."""
+        for file in self._block.glob("device/scsi_disk/*/cache_type"):
+            with contextlib.suppress(OSError):
+                self._controls.store(file, "temporary write through\n")  # no command is sent for this
+
+    def _silent(self) -> bool:
+        self.off()  # notices that it has gone, or is back
+        return self.gone
+
+    def back(self, *, noted: bool) -> bool:
+        return not noted if self._silent() else not self.off()
 
     def close(self) -> None:
         """Let go of the files."""
@@ -44,6 +80,9 @@ class Disk:
         self.close()
         if not self._block.exists():
             return
+        wwid = text_of(self._block / "device/wwid") or ""
+        if self._wwid not in (None, wwid):
+            return  # a disk of another LUN has got the name
         try:
             self._files["state"] = os.open(self._block / "device/state", os.O_RDWR | os.O_CLOEXEC)
             for name in COUNTS:
@@ -51,6 +90,7 @@ class Disk:
         except OSError:
             self.close()
             raise
+        self._wwid = wwid
 
     @property
     def gone(self) -> bool:
@@ -66,7 +106,7 @@ class Disk:
                     os.pwrite(self._files["state"], OFFLINE, 0)
                 return
             except OSError as error:
-                if error.errno not in _GONE or last:
+                if error.errno not in GONE or last:
                     raise
                 self._open()
 
@@ -91,7 +131,7 @@ class Disk:
         try:
             return look()
         except OSError as error:
-            if error.errno not in _GONE:
+            if error.errno not in GONE:
                 raise
         self._open()
         return look()

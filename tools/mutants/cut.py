@@ -6,14 +6,15 @@ from __future__ import annotations
 from tools.mutants.row import Mutant, steps
 
 STORY = "tests/vm/story/test_story.py"
+PATHS = "tests/vm/san/test_cut_paths.py"
 
 MUTANTS = (
     Mutant(
         "cut-of-filesystems-only",
         "After its session, the storage sees no write of a node that promised a cut: not of a raw writer, nor of swap.",
         "enforcer/revoker/cut.py",
-        "        disk.cut()\n        waiting = frozenset(COUNTS)\n",
-        "        return\n        waiting = frozenset(COUNTS)\n",
+        "                if disk.sever():\n",
+        "                if True:\n",
         "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
     ),
     Mutant(
@@ -27,6 +28,22 @@ MUTANTS = (
         '        disks = [disk for disk in disks if disk.name in self.__dict__["found"]]\n'
         "        first = [disk.name for disk in disks if disk.name not in self._cut]\n",
         "tests/vm/fencing/test_cut.py::test_who_loses_the_store_writes_nothing_after_its_session",
+    ),
+    Mutant(
+        "cut-that-leaves-a-disk-offline",
+        "A cut outlasts a new iSCSI login.",
+        "enforcer/revoker/disks.py",
+        "        if self.off() and not self.busy():\n",
+        "        if self.off():\n            return True\n        if not self.busy():\n",
+        f"{PATHS}::test_a_cut_of_a_plain_disk_outlasts_a_new_login_and_ends_with_its_last_use",
+    ),
+    Mutant(
+        "table-for-a-map-that-is-cut",
+        "A map that is cut gets no path while its old use lasts, even under a live lease.",
+        "enforcer/workflow/requests/cut_maps.py",
+        "        for removal in read_removals(self._run_dir):\n",
+        "        for removal in ():\n",
+        f"{PATHS}::test_maps_and_namespaces_come_back_after_the_umount_and_not_before",
     ),
     Mutant(
         "taker-waits-too-long",

@@ -52,6 +52,11 @@ class Multipathd:
         with contextlib.suppress(OSError):
             self._file.touch()
 
+    def at_once(self) -> None:
+        """Have it try again without a pause, because the reason for its refusals is gone."""
+        self._pause_s, self._next_s = 0.0, 0.0
+        self.may_be_refused()
+
     async def run(self) -> None:
         """For ever."""
         while True:

@@ -67,7 +67,9 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
     lost = (core.tables.stats.get(0) or abi.Stats()).events_lost  # a refusal may be among them
     if lost and any(known.device.carrier for known in devices.known.values()):
         multipathd.may_be_refused()
-    back = WayBack(devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice)
+    back = WayBack(
+        devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice, reconfigure=multipathd.at_once
+    )
     with closing(Hotplug(devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again)) as hotplug:
         yield Disks(
             hotplug=hotplug,

@@ -20,6 +20,7 @@ from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.cut_maps import CutMaps
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
@@ -67,6 +68,7 @@ async def wired(
         of_volumes,
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach)),
         paths=PathStage(core.reservations, policy).admit,
+        cut_maps=CutMaps(base.run_dir).refuse,
     )
     in_time = AnswerInTime(judge, preparation, policy, devices, base.store.name, core.leases.covered)
     reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)

@@ -1,36 +1,50 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Disks that the revoker has cut off are told of, and set running again once that can harm nobody.
+"""Disks that the revoker has cut off are told of, and brought back once that can harm nobody.
 
 Not before this node has a session again: a boot that was taken over gets none, and then only a reboot helps. And not
 before the last use here is over: what an old use still has in memory must never be written. Once nobody has a device
 open, the kernel has dropped its cached blocks (blkdev_flush_mapping(), block/bdev.c). Its leases are given back then.
+
+A deleted SCSI disk is scanned for, an NVMe controller is connected, and multipathd gives a map its table. An older
+revoker has only set its disks offline, and those are set running.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
 from enforcer.cluster.identity import read_session
+from enforcer.lost import removals
 from enforcer.lost.files import read_beat, read_deadline
+from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import Device, DevNum
+from enforcer.storage import caches
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.returns import ask_for
 from enforcer.workflow.disks.unused import claimed
 from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
 CLAIM = Patience(5.0)
+CACHES = Patience(8.0)
+RETURN = Patience(15.0)
+AGAIN_NS, TRIES = 10_000_000_000, 60  # for a path that is down: as long as the kernel tries to reconnect NVMe
 LEFT_NS = 1_000_000_000  # of the session, or the revoker would cut again what is just set running
 
 
 class WayBack:
-    """``busy``: the kernel's counts of uses; ``notice``: a line in the audit log."""
+    """``busy``: the kernel's counts of uses; ``notice``: a line in the audit log.
+
+    ``reconfigure`` has multipathd load its tables anew.
+    """
 
     def __init__(
         self,
@@ -40,9 +54,13 @@ class WayBack:
         *,
         busy: Callable[[DevNum], bool],
         notice: Callable[[str, str, Mapping[str, object]], None],
+        reconfigure: Callable[[], None] = lambda: None,
     ) -> None:
         self._devices, self._disks, self._run_dir, self._busy, self._notice = devices, disks, run_dir, busy, notice
+        self._reconfigure = reconfigure
         self._cut: frozenset[str] = frozenset()
+        self._noted = True  # there may be notes of removals
+        self._missing: dict[Removal, tuple[int, int]] = {}  # -> tries so far, and the time of the next one
 
     async def run(self) -> None:
         """For ever."""
@@ -60,10 +78,68 @@ class WayBack:
         if new := sorted(cut - self._cut):
             self._notice("cut", f"{', '.join(new)} cut off: this node's session was not renewed", {"disks": new})
         self._cut = cut
-        await asyncio.gather(*(self._bring_back(name) for name in sorted(cut) if self._session_lives()))
+        by_luns: dict[tuple[str, ...], list[Removal]] = {}
+        for removal in removals.read_removals(self._run_dir) if cut or self._noted else ():
+            by_luns.setdefault(removal.luns, []).append(removal)
+        self._noted = bool(by_luns)
+        offline = cut - {removal.name for removed in by_luns.values() for removal in removed}
+        due = [removal for removal, (_, at_ns) in self._missing.items() if at_ns <= boot_ns()]
+        if (offline or by_luns or due) and self._session_lives():
+            await asyncio.gather(
+                *map(self._put_online, sorted(offline)),
+                *(self._bring_back(luns, removed) for luns, removed in by_luns.items()),
+                *map(self._ask_for, due),
+            )
 
-    async def _bring_back(self, name: str) -> None:
-        if await self._unused(name) and self._session_lives():  # a disk may take its time to be looked at
+    async def _bring_back(self, luns: tuple[str, ...], removed: list[Removal]) -> None:
+        over = self._on(luns)
+        tables = [removal for removal in removed if removal.kind is Kind.TABLE]
+        if not await self._unused(over) or (tables and not await self._emptied(over)) or not self._session_lives():
+            return
+        for removal in tables:  # first, so that multipathd may take the paths as they come
+            removals.forget(self._run_dir, removal)
+        await asyncio.gather(*(self._ask_for(each) for each in removed if each.kind is not Kind.TABLE and each.address))
+        for removal in removed:
+            removals.forget(self._run_dir, removal)
+        if tables:
+            self._reconfigure()
+        names = sorted({removal.name for removal in removed})
+        sentence = f"the cut of {', '.join(names)} is over: nothing uses the LUN here"
+        if not all(removal.address for removal in removed):
+            sentence += "; its NVMe controllers need a key, so connect them again yourself"
+        self._notice("cut-over", sentence, {"disks": names})
+
+    async def _ask_for(self, removal: Removal) -> None:
+        """Try to get a disk or a controller back. A path that is down must not keep the others cut."""
+        tries = self._missing.pop(removal, (0, 0))[0] + 1
+        try:
+            await self._disks.ask(RETURN, removal.address, partial(ask_for, self._disks.root, removal))
+        except OSError as error:  # also TimeoutError, which says nothing
+            if tries < TRIES:
+                self._missing[removal] = tries, boot_ns() + AGAIN_NS
+            if tries in (1, TRIES):
+                then = "it is tried again" if tries < TRIES else "it is given up"
+                log.warning("%s does not come back (%s); %s", removal.address, str(error) or "no answer", then)
+
+    async def _emptied(self, over: list[Device]) -> bool:
+        """Let dirty pages fail at the error table. A map keeps them past a close while a partition of it is open."""
+        for device in reversed(over):
+            try:
+                await self._disks.ask(CACHES, device.dev, partial(self._drop_caches, device.dev))
+            except TimeoutError:
+                return False
+        return True
+
+    def _drop_caches(self, dev: DevNum) -> None:
+        with contextlib.suppress(OSError):
+            caches.drop_caches(self._disks, dev)
+
+    async def _put_online(self, name: str) -> None:
+        disk = next((k.device for k in self._devices.known.values() if k.device.name == name), None)
+        if disk is None or not self._is_offline(name):
+            return
+        over = self._on(r.lun for r in disk.resources)
+        if over and await self._unused(over) and self._session_lives():  # a disk may take its time to be looked at
             await asyncio.to_thread(self._set_running, name)
             self._notice("cut-over", f"{name} is set running again: nothing uses it here", {"disks": [name]})
 
@@ -75,26 +151,31 @@ class WayBack:
         lives = deadline is not None and deadline.stop_ns > boot_ns() + LEFT_NS
         return lives and read_session(self._run_dir)[0] is not None
 
-    async def _unused(self, name: str) -> bool:
-        """True if nobody on this node has anything open of the LUN that the disk leads to. A doubt is a use."""
-        over = self._over(name)
-        if not over or any(self._busy(device.dev) for device in over):
+    async def _unused(self, over: list[Device]) -> bool:
+        """True if nobody on this node has one of these devices open. A doubt is a use."""
+        if any(self._busy(device.dev) for device in over):
             return False
         try:
             found = await self._disks.ask(PROCESSES, "/proc", self._disks.uses)
             used = [(device.dev, found[device.dev]) for device in over if device.dev in found]
             if any([await asyncio.to_thread(self._devices.use_of, dev, use) for dev, use in used]):
                 return False
-            for device in over:  # by what /proc does not show
+            for device in (each for each in over if self._disks.exists(each.dev)):  # by what /proc does not show
                 if await self._disks.ask(CLAIM, device.dev, partial(claimed, self._devices, self._disks, device.dev)):
                     return False
         except TimeoutError:
             return False
         return not any(self._busy(device.dev) for device in over)
 
-    def _over(self, name: str) -> list[Device]:
-        disk = next((k.device for k in self._devices.known.values() if k.device.name == name), None)
-        return [each for r in disk.resources for each in self._devices.on_lun(r.lun)] if disk is not None else []
+    def _on(self, luns: Iterable[str]) -> list[Device]:
+        """All devices on these LUNs, also deleted ones that are still open."""
+        return [device for lun in luns for device in self._devices.on_lun(lun)]
+
+    def _is_offline(self, name: str) -> bool:
+        try:
+            return (self._disks.root / "sys/block" / name / "device/state").read_text().strip() == "offline"
+        except OSError:
+            return False
 
     def _set_running(self, name: str) -> None:
         """drivers/scsi/scsi_sysfs.c, store_state_field; it looks at the disk anew, which may take its time."""

@@ -3,12 +3,13 @@
 
 The promise goes into the store with the grant. Before the guard's table lets anything be written under it, the revoker
 is told which disks lie below: whoever dies in between has promised too much and written nothing. Told are all disks
-of the LUN, for they are all ways to it, whatever stands on them: the cut is made at the bottom of the stack.
+and multipath maps of the LUN, whatever stands on them: the cut is made at the bottom of the stack.
 
 The keeper, which feeds the watchdog, is told which resources may be in use under the promise of a reset: the guard's
 table does not tell, once the daemon is started anew without the store, or the rule is gone that guarded the device.
 
-No cut is promised of a disk that cannot be cut, or that the system itself stands on.
+No cut is promised of a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all others
+of its controllers with it, so these must be guarded too.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
 from enforcer.cluster.identity import read_tiers
-from enforcer.lost.files import Promise, read_promises, read_resets, revoker_trouble, write_promises
+from enforcer.lost import nvme
+from enforcer.lost.files import Promise, read_beat, read_promises, read_resets, revoker_trouble, write_promises
 from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -27,6 +29,7 @@ from enforcer.storage import sysfs
 from enforcer.storage.system import SWAP
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.grips import Hold, most_specific
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.ticks import tick
@@ -151,24 +154,57 @@ class Promises:
         return Promise(str(device.dev), device.name, tuple(map(str, mine)), tuple(disks))
 
     def _disks(self, lun: str) -> list[Device]:
-        """The ways to a LUN: its devices that stand on nothing."""
-        return [device for device in self._devices.beside_volumes(lun) if not device.below]
+        """The ways to a LUN: its devices that stand on nothing, and its multipath maps."""
+        return [device for device in self._devices.beside_volumes(lun) if not device.below or _is_map(device)]
 
     def _uncuttable(self, luns: Iterable[str]) -> str:
         """Why these LUNs cannot all be cut, in one clause, or ""."""
         for lun in sorted(luns):
-            disks = self._disks(lun)
-            if not disks:
+            # a deleted disk is known until its last close
+            disks = [disk for disk in self._disks(lun) if _is_map(disk) or self._is_there(disk.name)]
+            if all(map(_is_map, disks)):
                 return f"no disk of {lun} is known"
             for disk in disks:
-                if not self._is_scsi(disk.name):
-                    return f"{disk.name} is no SCSI disk, and cannot be cut"
-                if why := self._systems(disk):
+                if why := self._against(disk):
                     return f"{disk.name} {why}"
-            maps = [d.name for d in self._devices.beside_volumes(lun) if d.carrier and d.below]
-            if maps:
-                return f"{maps[0]} is a multipath map, which would keep what its paths refuse"
         return ""
+
+    def _against(self, disk: Device) -> str:
+        """Why one way to a LUN cannot be cut, or ""."""
+        if not _is_map(disk) and not nvme.is_namespace(disk.name):
+            return self._systems(disk) if self._is_scsi(disk.name) else "is no SCSI disk, and cannot be cut"
+        beat = read_beat(self._run_dir)
+        if beat is None or not beat.removes:
+            what = "a multipath map" if _is_map(disk) else "an NVMe namespace"
+            return f"is {what}, which this older enforcer-revoker cannot cut"
+        try:
+            return self._systems(disk) or ("" if _is_map(disk) else self._against_controllers(disk.name))
+        except (OSError, sysfs.Unreadable) as error:
+            return f"has controllers that cannot be looked at: {error}"
+
+    def _against_controllers(self, name: str) -> str:
+        """Why the controllers of a namespace must not be deleted, or "". Raises OSError, Unreadable."""
+        if not all(sysfs.exists(f"{each}/{nvme.DELETE}") for each in nvme.controllers(self._root, name)):
+            return "is not attached by a fabric, and cannot be cut"
+        for other in nvme.neighbours(self._root, name):
+            dev = sysfs.read_dev(self._root / "sys/block" / other)
+            known = self._devices.known.get(dev) if dev is not None else None
+            if known is not None and (why := self._systems(known.device)):
+                return f"shares its controllers with {other}, which {why}"
+            if known is None or not self._enforced(known):
+                return f"shares its controllers with {other}, which no rule enforces"
+        return ""
+
+    def _enforced(self, known: Known) -> bool:
+        """Swap under a lease counts as the system's, and so as unguarded."""
+        guarded = known.guarding.guarded or known.device.system == SWAP
+        return guarded and not any(self._devices.watched(r.lun) for r in known.device.resources)
+
+    def _is_there(self, name: str) -> bool:
+        try:
+            return sysfs.exists(f"{self._root}/sys/block/{name}")
+        except sysfs.Unreadable:
+            return True
 
     def _is_scsi(self, name: str) -> bool:
         """True if its state can be set (drivers/scsi/scsi_sysfs.c, store_state_field)."""
@@ -191,3 +227,8 @@ class Promises:
 
     def _leased(self, device: Device) -> bool:
         return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)
+
+
+def _is_map(device: Device) -> bool:
+    """A path of a multipath map is a carrier too."""
+    return device.carrier and device.name.startswith("dm-")

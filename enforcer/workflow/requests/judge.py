@@ -48,12 +48,14 @@ class Judge:
         readers: ReaderStage | None = None,
         *,
         paths: Stage = _go_on,
+        cut_maps: Stage = _go_on,
     ) -> None:
         # The first column is the name under which the audit record tells how long these stages took.
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
             ("classify", readers.settle if readers else _go_on),  # have readers gone?
             ("classify", resolver.find),  # which devices does it touch?
+            ("classify", cut_maps),  # is it a table for a map that the revoker has cut?
             ("classify", resolver.await_path),  # do they have a live path?
             ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
             ("classify", paths),  # does it bring an unregistered path into the map of a reserved LUN?

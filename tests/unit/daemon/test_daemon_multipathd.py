@@ -69,6 +69,15 @@ def test_it_is_told_at_once_when_the_store_is_back(lab):
     assert (len(told), len(lab.after(daemon, 0))) == (1, 2)
 
 
+def test_it_is_told_at_once_when_a_cut_is_over(lab):
+    daemon = lab.start()
+    for _ in range(20):
+        hear(daemon)
+        told = lab.after(daemon, 1)
+    daemon.at_once()
+    assert len(lab.after(daemon, 0)) == len(told) + 1
+
+
 def test_a_failed_try_is_repeated(lab):
     daemon = lab.start()
     lab.fails.touch()

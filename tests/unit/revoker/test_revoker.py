@@ -5,13 +5,15 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from lab_kernel import Kernel
 from lab_waiting import HANG_S, LONG_S, wait_for
 
-from enforcer.lost import files, filesystems
+from enforcer.lost import files, filesystems, removals
 from enforcer.lost.files import Promise
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration
@@ -32,17 +34,17 @@ class Machine:
     def __post_init__(self) -> None:
         (self.root / "run").mkdir()
         (self.root / "proc").mkdir()
-        self.revoker = Revoker(self.root / "run", self.resets.append, say=self.said.append, root=self.root)
+        self.kernel = Kernel(self.root)
+        self.revoker = Revoker(
+            self.root / "run", self.resets.append, say=self.said.append, root=self.root, controls=self.kernel
+        )
 
     def disk(self, name: str, *, busy: str = "0", inflight: str = "0 0") -> None:
-        device = self.root / "sys/block" / name / "device"
-        device.mkdir(parents=True)
-        (device / "state").write_text("running\n")
-        (device / "device_busy").write_text(f"{busy}\n")
-        (device.parent / "inflight").write_text(f"       {inflight.replace(' ', '        ')}\n")
+        self.kernel.disk(name, busy=busy, inflight=inflight)
 
     def state(self, name: str) -> str:
-        return (self.root / "sys/block" / name / "device/state").read_text().strip()
+        block = self.root / "sys/block" / name
+        return (block / "device/state").read_text().strip() if block.exists() else "deleted"
 
     def promise(self, *names: str) -> None:
         told = tuple(Promise(f"8:{index}", name, (f"lun-{name}",), (name,)) for index, name in enumerate(names))
@@ -70,11 +72,12 @@ class Machine:
 
 
 @pytest.fixture
-def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
     made = Machine(tmp_path)
     monkeypatch.setattr(cut, "boot_ns", made.now_ns)
     monkeypatch.setattr(cut, "LATE_NS", int(LONG_S * 1e9))
-    return made
+    yield made
+    made.kernel.ended.set()
 
 
 @pytest.fixture
@@ -92,7 +95,7 @@ def test_what_is_promised_is_cut_at_the_deadline_and_not_before(machine: Machine
     machine.turns(5)
     assert (machine.state("sda"), machine.beat().cut) == ("running", ())
     machine.turns(30)
-    assert (machine.state("sda"), machine.state("sdb"), machine.state("sdz")) == ("offline", "offline", "running")
+    assert (machine.state("sda"), machine.state("sdb"), machine.state("sdz")) == ("deleted", "deleted", "running")
     beat = machine.beat()
     assert (beat.cut, beat.failed, machine.resets) == (("sda", "sdb"), "", [])
     assert beat.cut_ns and any("nothing is written any more" in said for said in machine.said)
@@ -114,7 +117,7 @@ def test_a_promise_without_a_session_is_kept_at_once(machine: Machine, lost: str
     if lost == "lost":
         files.write_deadline(machine.root / "run", 0, cut_s=LONG_S, watchdog_s=0)
     machine.turns()
-    assert machine.state("sda") == "offline" and not machine.resets
+    assert machine.state("sda") == "deleted" and not machine.resets
 
 
 @pytest.mark.thorough
@@ -128,7 +131,7 @@ def test_what_is_still_on_its_way_at_the_end_of_the_budget_resets_the_machine(
     began = time.monotonic()
     machine.turns()
     assert 0.2 < time.monotonic() - began < LONG_S
-    assert machine.state("sda") == "offline"
+    assert machine.state("sda") == "deleted"
     assert len(machine.resets) == 1 and "sda" in machine.resets[0]
     assert machine.beat().failed and not machine.beat().cut
     assert "could not cut" in files.revoker_trouble(machine.root / "run"), "and nothing more is promised"
@@ -163,7 +166,7 @@ def test_filesystems_that_hang_do_not_keep_the_disks(machine: Machine, monkeypat
     monkeypatch.setattr(filesystems, "reachable", lambda devs, root: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
-    assert machine.state("sda") == "offline" and not machine.resets
+    assert machine.state("sda") == "deleted" and not machine.resets
 
 
 @pytest.mark.parametrize("where", ["reachable", "shut_down"])
@@ -189,7 +192,7 @@ def test_it_gives_signs_of_life_while_filesystems_hang(
     monkeypatch.setattr(filesystems, "reachable", lambda devs, root: [("8:0", "/mnt")])
     monkeypatch.setattr(filesystems, where, hang)
     machine.turns()
-    assert len(beats) > 2 and machine.state("sda") == "offline" and not machine.resets
+    assert len(beats) > 2 and machine.state("sda") == "deleted" and not machine.resets
 
 
 def test_no_number_of_filesystems_that_hang_keeps_a_disk(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -203,7 +206,7 @@ def test_no_number_of_filesystems_that_hang_keeps_a_disk(machine: Machine, monke
     monkeypatch.setattr(filesystems, "shut_down", lambda dev, path: let_go.wait(HANG_S))
     machine.turns()
     let_go.set()
-    assert machine.state("sda") == "offline" and not machine.resets
+    assert machine.state("sda") == "deleted" and not machine.resets
 
 
 @pytest.mark.parametrize("missing", ["device/device_busy", "inflight"])
@@ -260,7 +263,7 @@ def test_a_disk_that_was_gone_and_is_back_is_cut_too(machine: Machine) -> None:
     machine.turns()
     machine.disk("sda")
     machine.turns(2)
-    assert (machine.state("sda"), machine.resets) == ("offline", [])
+    assert (machine.state("sda"), machine.resets) == ("deleted", [])
 
 
 def test_what_comes_back_by_itself_or_is_promised_late_is_cut_too(machine: Machine) -> None:
@@ -268,11 +271,11 @@ def test_what_comes_back_by_itself_or_is_promised_late_is_cut_too(machine: Machi
     machine.promise("sda")
     machine.deadline(0)
     machine.turns()
-    (machine.root / "sys/block/sda/device/state").write_text("running\n")
+    machine.disk("sda")
     machine.disk("sdb")
     machine.promise("sda", "sdb")
     machine.turns(2)
-    assert (machine.state("sda"), machine.state("sdb"), machine.resets) == ("offline", "offline", [])
+    assert (machine.state("sda"), machine.state("sdb"), machine.resets) == ("deleted", "deleted", [])
 
 
 def test_nothing_is_put_back_here_and_what_was_put_back_is_seen(machine: Machine) -> None:
@@ -283,19 +286,20 @@ def test_nothing_is_put_back_here_and_what_was_put_back_is_seen(machine: Machine
     machine.promise()
     machine.deadline(LONG_S)
     machine.turns(2)
-    assert machine.state("sda") == "offline" and machine.beat().cut == ("sda",)
-    (machine.root / "sys/block/sda/device/state").write_text("running\n")
+    assert machine.state("sda") == "deleted" and machine.beat().cut == ("sda",)
+    (removal,) = removals.read_removals(machine.root / "run")
+    assert removal.luns == ("lun-sda",)
+    removals.forget(machine.root / "run", removal)
     machine.turns()
     assert machine.beat().cut == ()
 
 
 def test_who_goes_on_to_fail_after_the_cut_is_no_writer(machine: Machine) -> None:
-    """Swap tries for ever: what is counted after the proof is refused by the disk's state."""
-    machine.disk("sda")
+    """Swap tries for ever, so its disk may always count a request."""
+    machine.disk("sda", busy="3")
+    machine.kernel.stuck.clear()
     machine.promise("sda")
     machine.deadline(0)
-    machine.turns()
-    (machine.root / "sys/block/sda/device/device_busy").write_text("3\n")
     machine.turns(5)
     assert machine.beat().cut == ("sda",) and not machine.resets
 

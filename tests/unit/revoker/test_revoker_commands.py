@@ -66,7 +66,7 @@ def test_a_disk_is_cut_although_a_command_does_not_end_and_then_the_machine_is_r
     promise(machine, stays)
     machine.deadline(0, budget_s=0.3)
     machine.turns()
-    assert machine.state("sda") == "offline"
+    assert machine.state("sda") == "deleted"
     assert len(machine.resets) == 1 and "command" in machine.resets[0]
 
 

@@ -218,7 +218,7 @@ def test_nothing_is_promised_where_a_rule_only_watches(node: Node, promises: Pro
         ("nothing", ""),
         ("no revoker", "not running"),
         ("virtio", "no SCSI disk"),
-        ("multipath", "multipath map"),
+        ("multipath and an older revoker", "multipath map"),
         ("system", "holds /var"),
         ("unknown", "no disk of"),
     ],
@@ -233,7 +233,7 @@ def test_no_cut_is_promised_of_what_cannot_be_cut(
         case "virtio":
             scsi(node.sysfs, "vda", "virtio")
             node.add(disk(DevNum(254, 0), "vda", B))
-        case "multipath":
+        case "multipath and an older revoker":
             multipath(node)
         case "system":
             node.add(disk(DevNum(253, 3), "dm-3", B, below=(SECOND,), system="holds /var"))
@@ -252,3 +252,48 @@ def test_swap_under_a_lease_is_cut_and_the_systems_own_is_not(node: Node, promis
     assert promises.guarantee(frozenset({ResourceId("wwn-a", ("p2",))})) is Guarantee.CUT
     node.add(disk(PART2, "sda2", ResourceId("wwn-a", ("p2",)), below=(DISK,), system="holds active swap"))
     assert "swap" in promises.offer(frozenset({A1})).reason, "the neighbour's swap is nobody's lease"
+
+
+def test_a_map_is_promised_and_told_with_its_paths(node: Node, promises: Promises, tmp_path: Path) -> None:
+    files.write_beat(tmp_path, Beat(boot_ns(), 1, removes=True))
+    multipath(node)
+    assert promises.guarantee(frozenset({B})) is Guarantee.CUT
+    promises.tell(held(leased(B)))
+    assert told(tmp_path)["dm-9"] == ("sdb", "sdc", "dm-9")
+
+
+def test_a_deleted_disk_that_is_still_open_costs_no_promise(node: Node, promises: Promises) -> None:
+    node.add(disk(DevNum(8, 48), "sdd", B))
+    assert promises.guarantee(frozenset({B})) is Guarantee.CUT
+
+
+@pytest.mark.parametrize(
+    ("what", "word"),
+    [
+        ("a guarded neighbour", ""),
+        ("an older revoker", "older enforcer-revoker"),
+        ("pcie", "not attached by a fabric"),
+        ("an unguarded neighbour", "nvme0n2, which no rule enforces"),
+        ("the system beside it", "nvme0n2, which holds /var"),
+    ],
+)
+def test_a_namespace_is_promised_only_if_nobody_else_needs_its_controllers(
+    node: Node, promises: Promises, tmp_path: Path, what: str, word: str
+) -> None:
+    files.write_beat(tmp_path, Beat(boot_ns(), 1, removes=what != "an older revoker"))
+    subsystem, mine = node.sysfs / "sys/devices/subsys0", ResourceId("wwn-n1")
+    (subsystem / "nvme0").mkdir(parents=True)
+    if what != "pcie":
+        (subsystem / "nvme0/delete_controller").touch()
+    for number in (1, 2):
+        (subsystem / f"nvme0n{number}").mkdir()
+        block = node.sysfs / f"sys/block/nvme0n{number}"
+        block.mkdir()
+        (block / "device").symlink_to(subsystem)
+        (block / "dev").write_text(f"259:{number}\n")
+    other = ResourceId("private" if what == "an unguarded neighbour" else "wwn-n2")
+    node.add(disk(DevNum(259, 1), "nvme0n1", mine))
+    node.add(disk(DevNum(259, 2), "nvme0n2", other, system="holds /var" if what == "the system beside it" else ""))
+    made = promises.offer(frozenset({mine}))
+    assert made.guarantee is (Guarantee.NONE if word else Guarantee.CUT)
+    assert word in made.reason

@@ -4,20 +4,27 @@
 from __future__ import annotations
 
 import errno
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from lab_court import TABLE
 from lab_disks import Does
-from lab_node import DISK, PART, SECOND, Node, make_node, run
+from lab_node import DISK, MAP, PART, SECOND, Node, make_node, multipath, run
 from lab_waiting import in_vain
 
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.cluster.identity import write_session
-from enforcer.lost import files
+from enforcer.lost import files, removals
 from enforcer.lost.files import Beat
+from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
+from enforcer.storage.dmtable import DmTable
 from enforcer.storage.usage import Usage
+from enforcer.workflow.disks import cut_recovery
 from enforcer.workflow.disks.cut_recovery import WayBack
+from enforcer.workflow.requests.cut_maps import CutMaps
+from enforcer.workflow.requests.request import Request
 
 
 @pytest.mark.parametrize(
@@ -99,3 +106,66 @@ def test_a_disk_that_does_not_answer_keeps_one_thread_and_no_other_disk(
             answers.set()
 
     run(rounds())
+
+
+def after_a_cut(node: Node, run_dir: Path, *removed: Removal) -> tuple[WayBack, list[str]]:
+    """The way back of a node whose session lives again, and all that it says or asks of multipathd."""
+    files.write_deadline(run_dir, boot_ns() + 90_000_000_000, cut_s=3, watchdog_s=0)
+    write_session(run_dir, SessionFacts(1, 1, 20), "")
+    files.write_beat(run_dir, Beat(boot_ns(), 1, tuple(removal.name for removal in removed)))
+    for removal in removed:
+        removals.note(run_dir, removal)
+    told: list[str] = []
+    back = WayBack(
+        node.devices,
+        node.disks,
+        run_dir,
+        busy=node.leases.uses.busy,
+        notice=lambda _kind, sentence, _more: told.append(sentence),
+        reconfigure=lambda: told.append("reconfigure"),
+    )
+    return back, told
+
+
+def is_refused(run_dir: Path, uuid: str) -> bool:
+    request = Request.of(TABLE)
+    request.found = replace(request.found, named=DmTable("map", uuid, MAP, ()))
+    return run(CutMaps(run_dir).refuse(request)) is not None
+
+
+def test_a_map_gets_neither_table_nor_paths_before_its_last_use_has_ended(node: Node, tmp_path: Path) -> None:
+    multipath(node)
+    scan = node.sysfs / "sys/class/scsi_host/host2/scan"
+    scan.parent.mkdir(parents=True)
+    scan.touch()
+    removed = Removal("sdb", Kind.DISK, "2:0:1:7", ("wwn-b",)), Removal("dm-9", Kind.TABLE, "mpath-b", ("wwn-b",))
+    back, told = after_a_cut(node, tmp_path, *removed)
+    node.count(MAP, uses=1)
+    run(back.once())
+    assert is_refused(tmp_path, "mpath-b") and not is_refused(tmp_path, "mpath-a")
+    assert not scan.read_text() and "reconfigure" not in told
+    node.count(MAP)
+    run(back.once())
+    assert not is_refused(tmp_path, "mpath-b")
+    assert scan.read_text() == "0 1 7\n" and "reconfigure" in told
+    assert node.disks.times(Does.DROP, MAP) == 1, "no dirty page of the old use is left for the new table"
+
+
+def test_a_controller_that_does_not_connect_ends_the_cut_and_is_tried_again(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cut_recovery, "AGAIN_NS", 0)
+    back, _ = after_a_cut(node, tmp_path, Removal("nvme0n1", Kind.CONTROLLER, "nqn=a", ("nvme-a",)))
+    run(back.once())
+    assert not removals.read_removals(tmp_path)
+    fabrics = node.sysfs / "dev/nvme-fabrics"
+    fabrics.parent.mkdir(exist_ok=True)
+    fabrics.touch()
+    run(back.once())
+    assert fabrics.read_text() == "nqn=a\n"
+
+
+def test_a_controller_with_a_key_is_left_to_the_administrator(node: Node, tmp_path: Path) -> None:
+    back, told = after_a_cut(node, tmp_path, Removal("nvme0n1", Kind.CONTROLLER, "", ("nvme-a",)))
+    run(back.once())
+    assert "connect them again yourself" in told[-1]

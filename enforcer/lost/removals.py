@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""What the revoker has taken away, and how it can be brought back.
+
+A deleted disk leaves no trace in sysfs. So the revoker writes a file before it removes anything, and enforcerd deletes
+that file on the way back. As long as a multipath map has such a file, it gets no table.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import zlib
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from pathlib import Path
+
+from enforcer.lost.files import write
+
+REMOVED = "removed"  # a folder of the run directory
+
+
+class Kind(StrEnum):
+    """What was taken away, and what its address is."""
+
+    DISK = "disk"  # host:channel:target:lun
+    TABLE = "table"  # the uuid of the multipath map
+    CONTROLLER = "controller"  # the options that connect it, or "" if that needs a key
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """One thing that was taken away to cut the device ``name``, which leads to ``luns``."""
+
+    name: str
+    kind: Kind
+    address: str
+    luns: tuple[str, ...]
+
+
+def note(run_dir: Path, removal: Removal) -> None:
+    """Write a removal down, unless it is there already. Raises OSError."""
+    file = _file(run_dir, removal)
+    if not file.exists():
+        file.parent.mkdir(exist_ok=True)
+        write(file, asdict(removal))
+
+
+def forget(run_dir: Path, removal: Removal) -> None:
+    """Delete the note of a removal. Raises OSError."""
+    _file(run_dir, removal).unlink(missing_ok=True)
+
+
+def read_removals(run_dir: Path) -> list[Removal]:
+    """List all removals that can be read."""
+    found = []
+    for file in sorted((run_dir / REMOVED).glob("[!.]*.json")):
+        with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+            body = json.loads(file.read_bytes())
+            luns = tuple(map(str, body["luns"]))
+            found.append(Removal(str(body["name"]), Kind(body["kind"]), str(body["address"]), luns))
+    return found
+
+
+def _file(run_dir: Path, removal: Removal) -> Path:
+    """A name is not enough: a namespace has several controllers, and a new disk may get a deleted one's name."""
+    return run_dir / REMOVED / f"{removal.name}-{zlib.crc32(removal.address.encode()):08x}.json"

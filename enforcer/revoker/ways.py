@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A way to a LUN that the revoker can cut: a SCSI disk, a multipath map or an NVMe namespace."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from enforcer.lost import nvme
+from enforcer.lost.removals import Kind
+from enforcer.revoker.controls import Controls
+from enforcer.revoker.disks import Disk
+from enforcer.revoker.maps import MultipathMap
+from enforcer.revoker.namespaces import Namespace
+
+
+class Way(Protocol):
+    """It remembers which LUN its name stood for, and leaves another device alone that gets this name.
+
+    Methods raise OSError. ``sever`` may wait for a driver.
+    """
+
+    name: str
+    kind: Kind
+
+    def addresses(self) -> list[str]:
+        """Tell the address of each thing that ``sever`` would take away now."""
+
+    def sever(self) -> bool:
+        """Try to cut it for good. Returns True if no write is on its way any more, and none can follow."""
+
+    def back(self, *, noted: bool) -> bool:
+        """Tell whether its cut is over. ``noted``: enforcerd has not dealt with its removal yet."""
+
+    def close(self) -> None:
+        """Let go of its files."""
+
+
+def way_of(name: str, controls: Controls, start: Callable[[Callable[[], object]], object]) -> Way:
+    """Make the way with this kernel name. ``start`` runs a job in a thread. Raises OSError if it cannot be cut."""
+    if name.startswith("dm-"):
+        return MultipathMap(name, controls)
+    if nvme.is_namespace(name):
+        return Namespace(name, controls, start)
+    return Disk(name, controls.root, controls)
