@@ -32,7 +32,8 @@ async def holding(world: World, by: str = "map") -> Machine:
 
 async def evict(world: World, node: Machine) -> Machine:
     node.pauses()
-    assert await (taker := world.node("node-2", node.by)).mount() == ""
+    taker = world.node("node-2", node.by)
+    assert await taker.mount() == ""
     node.returns()
     return taker
 

@@ -144,7 +144,9 @@ def test_no_promise_is_made_beside_fence_scsi_a_key_of_multipathd_or_an_equal_ho
 def test_the_veto_sees_a_strangers_reservation_on_nvme(reserved):
     san, (one, two) = reserved, reserved.nodes
     device = san.initiators[one].device(san.namespace)
-    works(san, two, f"nvme resv-register --nrkey=7 --rrega=0 {device} && nvme resv-acquire --crkey=7 --rtype=1 {device}")
+    works(
+        san, two, f"nvme resv-register --nrkey=7 --rrega=0 {device} && nvme resv-acquire --crkey=7 --rtype=1 {device}"
+    )
     record = refusal(san, one, opens(device))
     assert record["veto"] == "scsi-pr" and "NVMe reservation" in record["reason"]
     works(san, two, opens(device))
@@ -170,7 +172,9 @@ def test_of_two_takers_that_want_two_luns_one_gets_both(reserved, rounds=ROUNDS)
                 lease = json.dumps(gone | {"boot_id": f"boot-{number}"})
                 san.lab.etcd.put(f"/enforcer/lab/res/{volume.lun}//node-9", lease)
             if number % 10 == 9:
-                pace.until(20, lambda: all(x["liveness"] == "preemptible" for n in san.nodes for x in san.leases(n)), "")
+                pace.until(
+                    20, lambda: all(x["liveness"] == "preemptible" for n in san.nodes for x in san.leases(n)), ""
+                )
             won = [node for node, ok in zip(san.nodes, pool.map(take, san.nodes, tables), strict=True) if ok]
             assert len(won) == 1, (number, [san.records(node)[-1] for node in san.nodes])
             for volume in volumes:

@@ -81,7 +81,9 @@ def test_nothing_is_permitted_while_a_write_of_the_old_holder_lies_inside_the_ar
     device = san.initiators[one].device(volume)
     running = writer(one, device, insist=True)
     san.array.hold(volume)
-    pace.until(10, lambda: (said := running.output()) and running.runs_after(1) and said == running.output(), "it writes")
+    pace.until(
+        10, lambda: (said := running.output()) and running.runs_after(1) and said == running.output(), "it writes"
+    )
     one.link(False)
     san.let_callers_wait()
     taker = two.spawn(f"until {opens(device)}; do sleep 1; done")
