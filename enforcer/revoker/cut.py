@@ -249,14 +249,11 @@ class Revoker:
         """Cut these devices, prove it, or reset."""
         # No old use leads to a device that comes after the proof, and the guard lets no new one begin.
         end_ns = max((boot_ns() if self._proven else due_ns) + self._budget_ns, boot_ns() + LATE_NS)
-        grace_ns = boot_ns() + int(self._budget_ns * GRACE)
-        noted = self._workers.start(partial(self._note, disks))
         first = [disk.name for disk in disks if disk.name not in self._cut]
         if first:
             late_s = (boot_ns() - due_ns) / 1e9
             self._say(f"the session was not renewed: {' '.join(first)} are cut off, {late_s:.2f} s after the deadline")
-            self._shut_down(first, grace_ns)
-        self._await(noted, grace_ns)
+            self._shut_down(first, boot_ns() + int(self._budget_ns * GRACE))
         disks = sorted(disks, key=lambda disk: disk.kind is Kind.TABLE)  # a map waits for its paths, so they go first
         proven = {disk.name: self._workers.start(partial(self._prove, disk, end_ns)) for disk in disks}
         for done in proven.values():
@@ -272,17 +269,17 @@ class Revoker:
             self._say(f"{' '.join(first)}: nothing is written any more, {took_s:.2f} s after the deadline")
             self._beat(now=True)
 
-    def _note(self, disks: list[Way]) -> None:
-        """Write down how to bring these back. The cut goes on without that."""
-        for disk in disks:
-            try:
-                for address in disk.addresses():
-                    removals.note(self._run_dir, Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ())))
-            except OSError as error:
-                log.error("%s may not come back by itself: %s", disk.name, error)
+    def _note(self, disk: Way) -> None:
+        """Write down how to bring it back. If that fails, the cut goes on."""
+        try:
+            for address in disk.addresses():
+                removals.note(self._run_dir, Removal(disk.name, disk.kind, address, self._luns.get(disk.name, ())))
+        except OSError as error:
+            log.error("%s may not come back by itself: %s", disk.name, error)
 
     def _prove(self, disk: Way, end_ns: int) -> None:
         """Try until it is cut for good. Ends with an error if the time is over."""
+        self._note(disk)  # first, because its address goes with it
         why = "it is still there"
         while True:
             try:

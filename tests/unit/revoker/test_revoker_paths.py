@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,20 @@ def test_a_map_gets_an_error_table_of_its_size_and_loses_its_paths(machine: Mach
     assert machine.kernel.tables == {UUID: ("error", 2048), "mpath-other": ("multipath", 2048)}
     assert (machine.state("sda"), machine.beat().cut, machine.resets) == ("deleted", ("dm-0", "sda"), [])
     assert noted(machine) == {("sda", Kind.DISK, "2:0:0:0"), ("dm-0", Kind.TABLE, UUID)}
+
+
+def test_a_slow_machine_notes_the_way_back_before_it_deletes(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def slowly(run_dir: Path, removal: removals.Removal) -> None:
+        time.sleep(0.05)
+        note(run_dir, removal)
+
+    note = removals.note
+    monkeypatch.setattr(removals, "note", slowly)
+    monkeypatch.setattr(cut, "GRACE", 0)
+    machine.disk("sda")
+    machine.disk("sdb")
+    cut_now(machine, "sda", "sdb")
+    assert noted(machine) == {("sda", Kind.DISK, "2:0:0:0"), ("sdb", Kind.DISK, "2:0:0:1")}
 
 
 def test_its_table_has_the_mark_that_the_gate_looks_for(machine: Machine) -> None:
