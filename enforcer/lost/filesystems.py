@@ -29,14 +29,14 @@ def reachable(devs: Iterable[str], root: Path = Path("/")) -> Iterator[tuple[str
     One process per namespace and root directory. Never raises; /proc changes under our hands.
     """
     wanted, seen = set(devs), set()
-    processes = (entry for entry in (root / "proc").iterdir() if entry.name.isdigit())
-    for process in processes:
+    proc = str(root / "proc")  # pathlib would take most of the time, and the disks wait for this
+    for process in (f"{proc}/{name}" for name in os.listdir(proc) if name.isdigit()):  # noqa: PTH208
         with contextlib.suppress(OSError):
-            where = (process / "ns/mnt").stat().st_ino, (process / "root").readlink()
+            where = os.stat(f"{process}/ns/mnt").st_ino, os.readlink(f"{process}/root")  # noqa: PTH115, PTH116
             if where in seen:
                 continue
             seen.add(where)
-            for mount in mountinfo.read(process / "mountinfo", wanted):
+            for mount in mountinfo.read(Path(process, "mountinfo"), wanted):
                 yield mount.dev, f"{process}/root{os.fsdecode(mount.target)}"
 
 

@@ -38,10 +38,9 @@ class Namespace:
         return [nvme.connect_options(controller) for controller in self._controllers()]
 
     def sever(self) -> bool:
-        for controller in self._controllers():
-            if (which := (controller, controller.stat().st_ino)) not in self._going:
-                self._going.add(which)
-                self._start(partial(self._delete, which))
+        for controller in () if self._going else self._controllers():  # a search would take the CPU from the deletions
+            self._going.add(which := (controller, controller.stat().st_ino))
+            self._start(partial(self._delete, which))
         self._going -= {which for which in tuple(self._going) if _has_gone(*which)}
         return not self._going and not self._there()
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import logging
 import os
@@ -40,6 +41,7 @@ def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
 
     revoker, told = Revoker(run_dir, reset, say=say), threading.Event()
     lock_memory(log)
+    _go_before_other_sessions()
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
@@ -51,6 +53,13 @@ def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
             log.exception("a turn failed")
             if revoker.overdue():
                 revoker.give_up(str(error))
+
+
+def _go_before_other_sessions() -> None:
+    """With autogroups, the unit's nice value counts only inside this session (sched(7)). So give it to the session."""
+    if os.getsid(0) == os.getpid():
+        with contextlib.suppress(OSError):
+            Path("/proc/self/autogroup").write_text(str(os.getpriority(os.PRIO_PROCESS, 0)))
 
 
 def _keeper_runs(run_dir: Path) -> bool:
