@@ -78,7 +78,12 @@ class Step:
 
 
 def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Progress:
-    """The progress after a step under ``key``. ``aborted``: the preemptions that were answered with success."""
+    """The progress after a step under ``key``. ``aborted``: the preemptions that were answered with success.
+
+    A step that registers or reserves voids all earlier proofs: the storage may have forgotten, and taken new writes.
+    """
+    if step.register or step.reserve:
+        progress = replace(progress, aborted=frozenset(), reset=frozenset())
     return Progress(
         0 if step.convert else key if step.register else progress.registered,  # a conversion unregisters other paths
         progress.reserved or step.reserve,
