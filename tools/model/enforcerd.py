@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The daemon between its pure functions: what it knows at which moment, and in which order it does what they say.
 
-``Node.doing`` is where it stands: close, look, give up: on the way to giving back; put, delete: it waits for the store;
-the names of ``tools/model/reserve.py``: it speaks with the storage. What follows from an event ``model/lifecycle.py``
-decides; what a mode covers ``workflow/leasing/sharing.py``; what a release may delete ``cluster/claims.py``.
+``Node.doing`` is where it stands: close, look: on the way to giving back; put, delete: it waits for the store. What
+follows from an event ``model/lifecycle.py`` decides; what a mode covers ``workflow/leasing/sharing.py``; what a release
+may delete ``cluster/claims.py``.
 """
 
 from __future__ import annotations
@@ -34,10 +34,9 @@ from enforcer.model.lifecycle import (
 from enforcer.model.resource import Mode
 from enforcer.workflow.leasing.holdings import mode_known
 from enforcer.workflow.leasing.sharing import covers
-from tools.model import reserve
 from tools.model.machines import Next, stop_ns
 from tools.model.state import NAMES, Answer, Message, Node, Paths, Scenario, Violation, World, holder
-from tools.model.store import AT_ONCE, granted, noted, request, ruled, sent
+from tools.model.store import AT_ONCE, noted, request, ruled, sent
 
 
 def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
@@ -50,17 +49,6 @@ def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield "enforcerd: closes the guard's table to give back", world.having(n, after._replace(doing="look"))
     elif node.doing == "look":
         yield from _look(world, n, scenario)
-    elif node.doing == "give up":
-        if node.late is None:
-            label = "enforcerd: gives its reservation up"
-            yield from _release(reserve.given_up(world, n), n, scenario, label)
-        yield from _no_answer(world, n, world.having(n, node._replace(doing="")), scenario)
-    elif node.doing in reserve.STEPS:
-        label, after_step, outcome = reserve.following(world, n, scenario)
-        if outcome is not None:
-            after_step = _permitted(after_step, n, scenario) if outcome else _denied(after_step, n)
-        yield f"enforcerd: {label}", after_step
-        yield from _no_answer(world, n, _denied(world, n), scenario)
     elif node.doing:
         if node.answer is not None:
             yield "enforcerd: the store's answer arrives", _answered(world, n, scenario)
@@ -76,15 +64,6 @@ def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
             if Action.LOOK in actions:
                 yield "enforcerd: finds that nothing uses it", world.having(n, node._replace(doing="close"))
         yield from _reconcile(world, n, scenario)
-
-
-def _no_answer(world: World, n: int, after: World, scenario: Scenario) -> Iterator[Next]:
-    """Of the storage: what it was told is lost, or, if that is what fails in this history, carried out some time."""
-    yield "enforcerd: waits no longer for the storage", after
-    command = reserve.under_way(world, n)
-    if command is not None and world.faults and n not in scenario.steady and world.nodes[n].late is None:
-        late = after.having(n, after.nodes[n]._replace(late=command))._replace(faults=world.faults - 1)
-        yield f"enforcerd: waits no longer for the storage to {command.what}", late
 
 
 def started(world: World, n: int) -> World:
@@ -195,7 +174,7 @@ def _answered(world: World, n: int, scenario: Scenario) -> World:
     late = shared and not _idle(node, scenario)
     alone = shared and not late
     idle = _idle(node, scenario) or alone
-    life, actions = _step_of(node.life, Granted(token, fresh or alone, idle, scenario.reserving))
+    life, actions = _step_of(node.life, Granted(token, fresh or alone, idle))
     stale = Action.FRESHEN in actions
     known = mode_known(node.mode, mode, fresh=stale) if _held(node) else mode
     node = node._replace(life=life, mode=known)
@@ -208,31 +187,21 @@ def _answered(world: World, n: int, scenario: Scenario) -> World:
     if stop_ns(node.t0) <= 0:
         return world.having(n, node)  # denied: the kernel knows no deadline; what is stale stays so
     node = node._replace(using=asked if node.use == 0 else node.using, permit=True)
-    if scenario.reserving and node.late is not None:
-        return _denied(world.having(n, node), n)
-    if scenario.reserving:
-        return world.having(n, node._replace(doing=reserve.STEPS[0]))
-    return _permitted(world.having(n, node), n, scenario)
+    return _permitted(world.having(n, node), n)
 
 
-def _permitted(world: World, n: int, scenario: Scenario) -> World:
+def _permitted(world: World, n: int) -> World:
     """Nothing that it has in memory is older than the grant; then the table and the permit. Raises Violation."""
     token = world.nodes[n].life.token
     if token < world.disk.highest:
         raise Violation(f"{NAMES[n]} is permitted under a lower token than was used already")
     if world.disk.highest:
         world = world._replace(disk=world.disk._replace(highest=token))
-    if scenario.reserving:
-        world = granted(world, n, world.nodes[n].boot, Mode.EX)
     node = world.nodes[n]._replace(doing="")
     if node.life.stale:
         others = any(g.node != n and g.mode is Mode.CW for g in world.disk.granted)
         node = _step(node._replace(old=others), Freshened())[0]
     return world.having(n, _published(node._replace(use=max(node.use, 1), permit=node.use < 2)))
-
-
-def _denied(world: World, n: int) -> World:
-    return world.having(n, world.nodes[n]._replace(doing="", permit=False))
 
 
 # ---- giving back
@@ -243,9 +212,6 @@ def _look(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     after, actions = _step(node, Looked(_idle(node, scenario)))
     if Action.RELEASE not in actions:
         yield "enforcerd: finds a use, and keeps it", world.having(n, after)
-        return
-    if scenario.reserving:
-        yield "enforcerd: finds no use", world.having(n, after._replace(doing="give up"))
         return
     yield from _release(world.having(n, after), n, scenario, "enforcerd: finds no use")
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """What can happen next in the model's world, and what must never have happened.
 
-Nothing is decided here that the product decides. What lies around its functions is in four modules: machines.py,
-store.py, enforcerd.py, reserve.py. :data:`BREAKS` are the assumptions about it, each of which can be taken away.
+Nothing is decided here that the product decides. What lies around its functions is in three modules: machines.py,
+store.py, enforcerd.py. :data:`BREAKS` are the assumptions about it, each of which can be taken away.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ from collections.abc import Iterator
 from enforcer.model.lifecycle import Phase
 from enforcer.workflow.leasing.sharing import covers
 from tools.model.enforcerd import daemon, started
-from tools.model.machines import Next, caller, faults, keeper, takes, tick
-from tools.model.reserve import carried_out
+from tools.model.machines import Next, caller, faults, keeper, tick
 from tools.model.state import NAMES, Grant, Node, Paths, Record, Scenario, Violation, World
 from tools.model.store import arrived, told
 
@@ -25,7 +24,6 @@ BREAKS = {
     "hypervisor-pauses": "machines whose lease promises a cut may be paused, and their clocks with them",
     "session-ended-early": "the store may end a session before its time, while its lease promises a cut",
     "cut-fails": "what has the device open goes on to write after the deadline",
-    "reservation-unchecked": "the storage takes writes of whoever sends them, whoever has the reservation",
 }
 
 
@@ -42,8 +40,6 @@ def successors(world: World, scenario: Scenario) -> Iterator[Next]:
         if node.on and not node.paused:
             for label, after in _steps(world, n, scenario):
                 yield f"{NAMES[n]}: {label}", after
-        if node.late is not None:
-            yield f"storage: carries out what {NAMES[n]} has given up: {node.late.what}", carried_out(world, n)
         for label, after in faults(world, n, scenario):
             yield f"{NAMES[n]}: {label}", after
 
@@ -55,24 +51,20 @@ def _steps(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     yield from caller(world, n, scenario)
 
 
-def check(world: World, scenario: Scenario) -> None:
+def check(world: World) -> None:
     """Raises Violation if a disk was written that another node was granted, or a use outlived its lease."""
     for n, node in enumerate(world.nodes):
-        if not node.on or node.use < 2 or not takes(world, n, scenario):
+        if not node.on or node.use < 2:
             continue
-        if scenario.reserving and world.disk.holder is None:
-            raise Violation(f"{NAMES[n]} uses the device, and nobody has reserved it")
         mine = [g for g in world.disk.granted if (g.node, g.boot) == (n, node.boot)]
         if not mine and not node.paused:
             raise Violation(f"{NAMES[n]} writes after a higher token went to {_whose(world.disk.granted)}")
         record = world.store.records[n]
-        # where the storage parts them, a use may outlast its record: it ends for the disk when the successor's begins
-        if not scenario.reserving and (record is None or record.boot != node.boot):
+        if record is None or record.boot != node.boot:
             raise Violation(f"{NAMES[n]} uses the device, and the store has no lease of it")
-    if not scenario.reserving:
-        for n, record in enumerate(world.store.records):
-            if record is not None and world.nodes[n].on and world.nodes[n].use > 1:
-                _check_modes(world, n, record)
+    for n, record in enumerate(world.store.records):
+        if record is not None and world.nodes[n].on and world.nodes[n].use > 1:
+            _check_modes(world, n, record)
 
 
 def _check_modes(world: World, n: int, record: Record) -> None:
@@ -97,7 +89,7 @@ def settled(world: World) -> bool:
 def _waits(node: Node) -> bool:
     if node.paused or node.doing or node.renewal or node.use in (1, 3):
         return True
-    # what was taken over is over when its use is, which may take for ever: the storage refuses what it writes
+    # what was taken over is over when its use is, which may take for ever
     return node.life.phase in (Phase.ACQUIRING, Phase.CLOSING) or (
         node.life.phase is Phase.TAKEN_OVER and node.use == 0
     )
@@ -111,8 +103,6 @@ def calm(world: World, scenario: Scenario) -> Next | None:
     for n, node in enumerate(world.nodes):
         if not node.on:
             continue
-        if node.late is not None:
-            return f"storage: carries out what {NAMES[n]} has given up", carried_out(world, n)
         if node.paused:
             return f"{NAMES[n]}: goes on", world.having(n, node._replace(paused=False))
         if node.paths is not Paths.LIVE:

@@ -154,9 +154,7 @@ def caller(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         using = node.using if node.use else _unasked(n, scenario)
         cluster = bool(node.use) and using is Mode.CW
         passed = "guard-not-attached" in scenario.breaks or _guard(node.entry, node.shared, node.t0, cluster)
-        reads_old = (
-            node.old and using is not Mode.CW and takes(world, n, scenario)
-        )  # what is refused there harms nobody
+        reads_old = node.old and using is not Mode.CW
         if passed and reads_old and "guard-not-attached" not in scenario.breaks:
             raise Violation(f"{NAMES[n]} opens the device with blocks in its cache that another node has changed")
         if passed:
@@ -179,8 +177,3 @@ def _guard(entry: Entry, shared: bool, t0: int, cluster: bool) -> bool:
     flags = GuardFlag.DEADLINE | (GuardFlag.CLUSTER if shared else GuardFlag(0))
     asked = GuardQuestion(entry, flags, 0, max(0, stop_ns(t0)), True, False, False, False, False, cluster=cluster)
     return decide(asked) is GuardDecision.PASS
-
-
-def takes(world: World, n: int, scenario: Scenario) -> bool:
-    """True if the storage carries out what this node writes."""
-    return world.disk.holder in (None, n) or "reservation-unchecked" in scenario.breaks

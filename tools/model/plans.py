@@ -7,20 +7,7 @@ from dataclasses import dataclass, replace
 
 from enforcer.model.lease import Claim, Guarantee
 from enforcer.model.resource import Mode, ResourceId
-from tools.model.state import (
-    Scenario,
-    World,
-    forgotten,
-    free,
-    held,
-    outrun,
-    parting,
-    pathless,
-    reserved,
-    shared,
-    stalled,
-    unmounted,
-)
+from tools.model.state import Scenario, World, forgotten, free, held, pathless, shared, unmounted
 
 WHOLE, PART = ResourceId("wwn-a"), ResourceId("wwn-a", ("p1",))
 EX, CW, PR = (Claim(WHOLE, mode) for mode in (Mode.EX, Mode.CW, Mode.PR))
@@ -65,35 +52,6 @@ PLANS = (
     _plan("node-1 wants it shared, node-2 alone", held(1, Mode.CW), 10, 6, wants=((CW,), (EX,))),
     _plan("both only read", free(1), 9, 5, wants=((PR,), (PR,))),
     _plan("node-1 only reads, node-2 writes", free(1), 9, 5, wants=((PR,), (EX,))),
-    _plan(
-        "node-1 has it reserved and was paused",
-        stalled(0),
-        18,
-        10,
-        guarantee=Guarantee.RESERVATION,
-        wants=((EX,), (EX,)),
-        steady=STEADY,
-    ),
-    _plan(
-        "node-1 was paused before it reserved it",
-        outrun(0),
-        18,
-        12,
-        guarantee=Guarantee.RESERVATION,
-        wants=((EX,), (EX,)),
-        steady=STEADY,
-    ),
-    _plan("node-1 has it reserved", reserved(1), 11, 7, guarantee=Guarantee.RESERVATION, wants=((EX,), (EX,))),
-    _plan("node-1 gives its reservation up", parting(1), 9, 7, guarantee=Guarantee.RESERVATION, wants=((EX,), (EX,))),
-    _plan(
-        "node-1 has it reserved and fails, node-2 does not",
-        reserved(1),
-        16,
-        9,
-        guarantee=Guarantee.RESERVATION,
-        wants=((EX,), (EX,)),
-        steady=STEADY,
-    ),
 )
 # Where each assumption is needed, and by how many events that shows at the latest.
 BROKEN = {
@@ -104,7 +62,6 @@ BROKEN = {
     "hypervisor-pauses": ("node-1 promises a cut and fails, node-2 does not", 10),
     "session-ended-early": ("node-1 promises a cut and fails, node-2 does not", 7),
     "cut-fails": ("node-1 promises a cut and fails, node-2 does not", 9),
-    "reservation-unchecked": ("node-1 has it reserved and fails, node-2 does not", 20),
 }
 
 

@@ -5,11 +5,14 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from tools.model.events import calm, check, settled, successors
 from tools.model.state import Scenario, Violation, World, canonical, phase
 
+W = TypeVar("W")
 PATIENCE = 60  # events within which everybody who waits has his answer, once nothing goes wrong any more
 
 
@@ -50,13 +53,13 @@ def explore(scenario: Scenario, depth: int) -> Explored:
                     after = canonical(after)
                     if after in came:
                         continue
-                    check(after, scenario)
+                    check(after)
                     came[after] = (world, label)
                     following.append(after)
                 label = "(from here on every message arrives, and nothing fails)"
                 _ends(world, scenario, calms, more)
             except Violation as wrong:
-                seen.found = Found(str(wrong), (*_history(came, world), label, *more))
+                seen.found = Found(str(wrong), (*history(came, world), label, *more))
                 break
         layer = following
         if seen.found or not layer:
@@ -81,11 +84,12 @@ def _ends(world: World, scenario: Scenario, calms: set[World], labels: list[str]
             raise Violation("somebody waits for ever")
         labels.append(following[0])
         world = canonical(following[1])
-        check(world, scenario)
+        check(world)
     calms.update(way)
 
 
-def _history(came: dict[World, tuple[World, str] | None], world: World) -> tuple[str, ...]:
+def history(came: Mapping[W, tuple[W, str] | None], world: W) -> tuple[str, ...]:
+    """The events that led to a state. ``came``: for each state, the one before and the event between them."""
     lines = []
     while (before := came[world]) is not None:
         world, label = before

@@ -77,33 +77,11 @@ class Store(NamedTuple):
     fenced: frozenset[tuple[int, int]] = frozenset()  # (node, boot)
 
 
-class Key(NamedTuple):
-    """Under which a node is registered at the storage: ``storage/reservations.py`` makes a number of it."""
-
-    node: int
-    token: int
-    kept: bool
-
-
-class Command(NamedTuple):
-    """To the storage, of a node: register, reserve, preempt (``victim``), unregister."""
-
-    what: str
-    mine: Key
-    victim: Key | None = None
-
-
 class Disk(NamedTuple):
     """The storage. ``granted`` is its memory of who may write: to whom the highest token went, and who shares it."""
 
     granted: frozenset[Grant] = frozenset()
-    keys: tuple[Key | None, ...] = (None, None)
-    holder: int | None = None  # of the Write Exclusive reservation
     highest: int = 0  # token under which it was used; 0: the store's own order is enough
-
-    def reserved(self) -> Key | None:
-        """The key of the reservation in force."""
-        return None if self.holder is None else self.keys[self.holder]
 
 
 class Answer(NamedTuple):
@@ -149,9 +127,6 @@ class Node(NamedTuple):
     doing: str = ""  # see tools/model/enforcerd.py; put, delete: waits for the store
     asked: Mode = Mode.EX  # what for
     answer: Answer | None = None
-    mine: Key | None = None  # while it reserves: its own key, and the key that it found last
-    there: Key | None = None
-    late: Command | None = None  # which the storage has not carried out, and nobody waits for
     absent: tuple[tuple[int, int], ...] = ()  # (boot of the other node, ticks since its session was seen gone)
 
 
@@ -195,11 +170,6 @@ class Scenario:
         """True if leases promise that their holder silences itself."""
         return self.guarantee in SELF_FENCING
 
-    @property
-    def reserving(self) -> bool:
-        """True if their holder reserves the LUN at the storage before it is used."""
-        return self.guarantee is Guarantee.RESERVATION
-
 
 def holder(n: int, boot: int) -> Holder:
     """As the product names it."""
@@ -233,11 +203,8 @@ def canonical(world: World) -> World:
             used.add(node.answer.token)
         if node.renewal is not None:
             used.add(node.renewal[1])
-        keys = (node.mine, node.there, *(node.late[1:] if node.late else ()))
-        used.update(key.token for key in keys if isinstance(key, Key))
     for message in world.flying:
         used.update((message.revision, message.session))
-    used.update(key.token for key in world.disk.keys if key is not None)
     used.add(world.disk.highest)
     used.discard(AHEAD)
     order = sorted(used)
@@ -251,8 +218,7 @@ def canonical(world: World) -> World:
     store = store._replace(
         revision=rank[store.revision], written=rank[store.written], sessions=sessions, records=records
     )
-    keys, highest = tuple(_rekeyed(key, rank) for key in world.disk.keys), rank[world.disk.highest]
-    disk = world.disk._replace(keys=keys, highest=highest)
+    disk = world.disk._replace(highest=rank[world.disk.highest])
     return world._replace(store=store, nodes=(first, second), flying=flying, disk=disk)
 
 
@@ -263,18 +229,9 @@ def _tidy(node: Node) -> Node:
         node = node._replace(mode=Mode.EX)
     if node.inherited and node.paths is Paths.LIVE:
         node = node._replace(inherited=False)
-    if not node.doing and (node.asked is not Mode.EX or node.mine or node.there):
-        node = node._replace(asked=Mode.EX, mine=None, there=None)
+    if not node.doing and node.asked is not Mode.EX:
+        node = node._replace(asked=Mode.EX)
     return node
-
-
-def _rekeyed(key: Key | None, rank: dict[int, int]) -> Key | None:
-    return key and key._replace(token=rank[key.token])
-
-
-def _reordered(command: Command, rank: dict[int, int]) -> Command:
-    mine = command.mine._replace(token=rank[command.mine.token])
-    return Command(command.what, mine, _rekeyed(command.victim, rank))
 
 
 def _ranked(node: Node, rank: dict[int, int]) -> Node:
@@ -286,9 +243,6 @@ def _ranked(node: Node, rank: dict[int, int]) -> Node:
         life=State(life.phase, rank[life.token], rank[life.highest], life.stale, life.doubt),
         answer=node.answer and node.answer._replace(token=rank[node.answer.token]),
         renewal=node.renewal and (node.renewal[0], rank[node.renewal[1]]),
-        mine=_rekeyed(node.mine, rank),
-        there=_rekeyed(node.there, rank),
-        late=node.late and _reordered(node.late, rank),
     )
 
 
@@ -326,37 +280,6 @@ def unmounted(faults: int) -> World:
 def shared(faults: int) -> World:
     """Both nodes have a cluster filesystem mounted."""
     return _mounted(_mounted(free(faults), 0, Mode.CW, 3), 1, Mode.CW, 4)
-
-
-def reserved(faults: int) -> World:
-    """The first node has a mount, and the storage knows it as the holder of the reservation."""
-    world = held(faults)
-    return world._replace(disk=Disk(world.disk.granted, (Key(0, 3, False), None), 0, 3))
-
-
-def parting(faults: int) -> World:
-    """The first node has unmounted it, and gives the reservation up, and then the lease."""
-    world = reserved(faults)
-    one = world.nodes[0]._replace(use=0, entry=Entry.CLOSING, life=State(Phase.CLOSING, 3, 3, doubt=True))
-    return canonical(world.having(0, one._replace(doing="give up")))
-
-
-def stalled(faults: int) -> World:
-    """That one has been paused for so long that its session is gone, and the second node has waited its time."""
-    world = reserved(faults).session(0, None)
-    one, two = world.nodes
-    return world.having(0, one._replace(paused=True)).having(1, two._replace(absent=((1, WAITED),)))
-
-
-def outrun(faults: int) -> World:
-    """The first node was paused between its grant and its reservation; the second one has taken it over and a mount."""
-    world = _mounted(stalled(faults), 1, Mode.EX, 4)
-    one, two = world.nodes
-    life, key = State(Phase.LIVE, 3, 3, stale=True), Key(0, 3, False)
-    one = one._replace(entry=Entry.FREE, use=0, life=life, permit=True, doing="ask the store", mine=key, old=True)
-    store = world.store._replace(records=(None, world.store.records[1]))
-    disk = Disk(frozenset({Grant(1, 1)}), (key, Key(1, 4, False)), 1, 4)
-    return canonical(world._replace(store=store, nodes=(one, two._replace(old=False)), disk=disk))
 
 
 def _mounted(world: World, n: int, mode: Mode, token: int) -> World:

@@ -82,7 +82,7 @@ def _ruled(
     ]
     claims = [claim for claim in scenario.wants[n] if claim.mode is wanted]
     held = [HeldLease(lease, witness.liveness(lease.holder, lease.guarantee)) for lease in leases]
-    return judge(claims, holder(n, boot), held, preempts=scenario.reserving)
+    return judge(claims, holder(n, boot), held)
 
 
 def request(world: World, n: int, ruling: Ruling, told_before: int, scenario: Scenario) -> Message:
@@ -111,8 +111,8 @@ def arrived(world: World, message: Message, scenario: Scenario) -> World:
     world = world._replace(store=changed)
     if waits:
         world = world.having(n, node._replace(answer=answer))
-    if answer.token <= 0 or scenario.reserving:
-        return world  # where the storage is told, nobody writes before that
+    if answer.token <= 0:
+        return world
     return granted(world, n, message.boot, message.mode)
 
 

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The searches of the reservation model: where each begins, and what may fail in it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from enforcer.model.reservation import Kind
+from enforcer.model.roster import Member, Role
+from tools.model.reserving.array import Array
+from tools.model.reserving.state import Node, Row, Scenario, Store, World, boot, key
+
+LUN = "the LUN"
+
+
+def plan(by: str, *nodes: str, failures: str = "") -> Scenario:
+    """A search. Each node is told by words such as "has:p1 away wants:p2 tries:2".
+
+    has: it has this mounted. keeps: it never unmounts. away: its session has ended.
+    old: its second path has an older key, and is in its table. dead: the same, but the path is withheld.
+    """
+    told = [[word.partition(":")[::2] for word in node.split()] for node in nodes]
+    wants = tuple(tuple(_named(value) for word, value in words if word == "wants") for words in told)
+    scenario = Scenario("", by, wants, World((Node(),) * len(nodes), tuple(sorted(failures.split()))))
+    world = scenario.start
+    for n, words in enumerate(map(dict, told)):
+        world = world.having(n, Node(int(words.get("tries", "wants" in words))))
+        if "has" in words:
+            world = _mounted(world, n, _named(words["has"]), scenario)
+        if "away" in words:
+            world = world._replace(store=world.store._replace(away=world.store.away | {n}))
+        if "old" in words or "dead" in words:
+            withheld = frozenset({2 * n + 1} if "dead" in words else ())
+            node = world.nodes[n]._replace(withheld=withheld, registered=frozenset({2 * n}))
+            world = world.having(n, node)._replace(array=world.array.keyed(key(n, 2), 2 * n + 1))
+    keeping = frozenset(n for n, node in enumerate(nodes) if "keeps" in node.split())
+    return replace(scenario, keeping=keeping, name=f"{by}: {' | '.join(filter(None, (*nodes, failures)))}", start=world)
+
+
+def _named(word: str) -> str:
+    return LUN if word == "lun" else word
+
+
+def _mounted(world: World, n: int, resource: str, scenario: Scenario) -> World:
+    entry, ports, kind = Member(*boot(n), key(n, 1), Role.WRITER), scenario.ports(n), scenario.kind(resource)
+    node = world.nodes[n]._replace(uses=frozenset({resource}), entry=entry, registered=frozenset(ports))
+    store = Store((*world.store.members, entry), world.store.leases | {Row(n, resource)}, world.store.away)
+    array = Array(world.array.keyed(entry.key, *ports).keys, kind, None if kind is Kind.WEAR else ports[0])
+    return world.having(n, node)._replace(store=store, array=array)
+
+
+def _each(ways: str, *nodes: str, failures: str = "") -> tuple[Scenario, ...]:
+    return tuple(plan(by, *nodes, failures=failures) for by in ways.split())
+
+
+_ALL, _PAUSED, _PAUSED_ON_P1 = "disk map nvme", "has:lun away keeps", "has:p1 away keeps"
+QUICK = (
+    *_each(_ALL, "has:lun away", "wants:lun"),
+    *_each(_ALL, _PAUSED, "wants:lun tries:2", failures="fault"),
+    *_each(_ALL, _PAUSED_ON_P1, "wants:p1 tries:2", failures="fault"),
+    *_each("disk nvme", _PAUSED, "wants:lun tries:2", failures="fault forget"),
+    *_each("nvme", _PAUSED_ON_P1, "has:p2 wants:p1", failures="forget"),
+    *_each("nvme", "wants:lun", "wants:lun", failures="expiry"),
+    *_each("disk", "has:lun away", "wants:lun keeps", failures="fault"),
+    *_each("map", "wants:lun keeps", "wants:lun keeps", failures="expiry"),
+    *_each("map", f"{_PAUSED} old", "wants:lun tries:2", failures="fault"),
+    *_each("map", f"{_PAUSED} dead", "wants:lun tries:2 keeps", failures="fault"),
+    *_each("map", f"{_PAUSED_ON_P1} dead", "wants:p1 tries:2 keeps", failures="fault"),
+)
+DEEP: tuple[Scenario, ...] = ()
+BREAKS = {
+    "reservation-unchecked": "the array takes every write, whoever has the reservation",
+    "abort-does-not-wait": "an abort or a reset is answered while a write still lies inside the array",
+    "multipathd-registers": "multipathd has a reservation_key, and registers a path of the table again",
+    "array-forgets": "the array forgets after the successor has read it for the last time",
+    "forgetting-races": "the array forgets, and a third node reserves while the second records its eviction",
+}
+
+
+def broken(name: str) -> Scenario:
+    """The search that shows what goes wrong if this assumption does not hold."""
+    scenario = plan("map", _PAUSED, "wants:lun keeps", failures="forget" if name == "array-forgets" else "")
+    if name == "forgetting-races":
+        scenario = plan("nvme", _PAUSED_ON_P1, "wants:p1 keeps", "wants:p2 keeps", failures="forget")
+    return replace(scenario, breaks=frozenset({name}))
