@@ -3,7 +3,7 @@
 
 A test that never failed proves nothing, and a test that was seen to fail once can go blind with the next change. The
 tables beside this file keep one break for each promise that only a slow test proves: in virtual machines, in the model,
-in real clusters, under chaos. The tests of single functions have none.
+in real clusters, under chaos. Few unit tests have one.
 
 Each mutant runs in a copy of the checkout with one text replaced. It counts as killed only if the very test that it
 names failed on its own assertion. A broken fixture, a lost virtual machine, a timeout or another test that failed first
@@ -30,17 +30,33 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
-from tools.mutants import chaos, cluster, cut, guests, lint, model, modes, opens, paths, proofs, story, stress, volumes
+from tools.mutants import (
+    chaos,
+    cluster,
+    cut,
+    guests,
+    lint,
+    model,
+    modes,
+    opens,
+    paths,
+    proofs,
+    reserved,
+    story,
+    stress,
+    volumes,
+)
 from tools.mutants.fit import MutantError, broken, check, misfits
 from tools.mutants.row import Mutant, Suite
 from tools.packaging import bpf
 
-TABLES = (story, stress, opens, cut, modes, volumes, guests, paths, proofs, model, cluster, chaos, lint)
+TABLES = (story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, model, cluster, chaos, lint)
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = Path("/var/tmp")  # the guests have a /tmp of their own
 LIMIT_S = {
     Suite.LINT: 300.0,
+    Suite.UNIT: 300.0,
     Suite.MODEL: 300.0,
     Suite.CLUSTER: 600.0,
     Suite.VM: 1200.0,

@@ -75,9 +75,9 @@ MUTANTS = (
     Mutant(
         "reservation-given-up-after-takeover",
         "The storage refuses a node that was taken over, also after its successor has unmounted.",
-        "enforcer/storage/reservations.py",
-        "    return is_kept(there) or not same_node(there, key_of(lease))\n",
-        "    return False\n",
+        "enforcer/workflow/reservations/leaving.py",
+        "    needed = any(m.deposed for m in others.members) or any(map(is_kept, own))\n",
+        "    needed = False\n",
         "tests/vm/fencing/test_reservation.py::"
         "test_who_is_paused_is_taken_over_where_the_storage_refuses_him_and_nowhere_else",
     ),

@@ -54,4 +54,5 @@ def misfits(mutants: Iterable[Mutant], checkout: Path) -> list[str]:
 def _tests(file: Path) -> set[str]:
     if not file.exists():
         return set()
-    return {node.name for node in ast.parse(file.read_text()).body if isinstance(node, ast.FunctionDef)}
+    body = ast.parse(file.read_text()).body
+    return {node.name for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}

@@ -76,6 +76,12 @@ def test_a_grant_is_freshened_unless_it_was_in_use_here_all_the_time() -> None:
     assert Action.FRESHEN not in step(State(), life.Granted(4, False, True))[1]
 
 
+def test_a_reserved_lease_that_was_being_given_back_is_stale_until_it_is_reserved_anew() -> None:
+    closing = State(Phase.CLOSING, 3, 3, doubt=True)
+    assert step(closing, life.Granted(3, fresh=False, idle=True, reserves=True))[0].stale
+    assert not step(LIVE, life.Granted(3, fresh=False, idle=True, reserves=True))[0].stale
+
+
 def test_what_a_live_lease_becomes_by_the_clock() -> None:
     def at(now_ns: int, in_use: bool, guarantee: Guarantee = Guarantee.NONE) -> Phase:
         return phase_at(LIVE, now_ns, expiring_ns=10, stop_ns=20, in_use=in_use, guarantee=guarantee)

@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wrong lines in the rules of reservations. The letters are the invariants in ``workflow/reservations/joining.py``."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+JOINING = "enforcer/workflow/reservations/joining.py"
+MODEL = "tests/model/test_reserving_model.py::test_no_write_of_an_old_holder_lands_after_its_successor_was_permitted"
+UNIT = "tests/unit/workflow/test_reserving"
+
+MUTANTS = (
+    Mutant(
+        "joined-without-the-lease",
+        "A: nothing is permitted before the store has said that the lease is still ours.",
+        JOINING,
+        "    if not goal.leases <= {(h.lease.resource, h.lease.token) for h in roster.leases_of(me.boot)}:\n",
+        "    if False:\n",
+        MODEL,
+    ),
+    Mutant(
+        "old-key-stays",
+        "A: nothing is permitted while the storage lists a key of no member.",
+        JOINING,
+        "    if report.type == Kind.WE:\n",
+        "    keys &= {report.holder, *(m.key for m in roster.members)}\n    if report.type == Kind.WE:\n",
+        MODEL,
+    ),
+    Mutant(
+        "registered-under-a-use",
+        "B: a node registers no path while something could write by it.",
+        JOINING,
+        "    if step.register and goal.in_use:\n",
+        "    if False:\n",
+        f"{UNIT}.py::test_no_path_is_registered_while_something_could_write_by_it",
+    ),
+    Mutant(
+        "path-admitted-unchecked",
+        "B: a path that was registered after an eviction gets into no table.",
+        "enforcer/workflow/reservations/map_paths.py",
+        "            if after.held_by(key) and (",
+        "            if key in after.keys or (",
+        f"{UNIT}_watched.py::test_a_path_that_was_registered_just_after_an_eviction_stays_out",
+    ),
+    Mutant(
+        "preempted-unread",
+        "C: only a key that was read before the store's word is preempted, so a late command hits no successor.",
+        "enforcer/workflow/reservations/membership.py",
+        "        for victim in step.preempt:\n",
+        "        for victim in {(await self.ports.report()).holder} - {0, key} if step.preempt else ():\n",
+        f"{UNIT}.py::test_a_node_that_was_paused_at_any_step_never_writes_beside_its_successor",
+    ),
+    Mutant(
+        "missing-key-is-proof",
+        "D: a missing key does not prove that its writes have ended.",
+        JOINING,
+        "        if member.key not in report.keys and (aborted or member.key in progress.reset):\n",
+        "        if member.key not in report.keys:\n",
+        MODEL,
+    ),
+    Mutant(
+        "second-abort-is-proof",
+        "D: on SCSI only the first abort is proof.",
+        JOINING,
+        " and (goal.nvme or member.aborts == 1)",
+        "",
+        MODEL,
+    ),
+    Mutant(
+        "proof-outlasts-forgetting",
+        "D: no abort or reset is proof once the storage has forgotten.",
+        JOINING,
+        "        progress = replace(progress, aborted=frozenset(), reset=frozenset())\n",
+        "        pass\n",
+        MODEL,
+    ),
+    Mutant(
+        "preempted-and-given-up",
+        "E: the reservation stays while a deposed boot may still write.",
+        "enforcer/workflow/reservations/leaving.py",
+        "    return (staying, ()) if needed and holds else (others, tuple(sorted(own)))\n",
+        "    return others, tuple(sorted(own))\n",
+        MODEL,
+    ),
+    Mutant(
+        "forgetting-unnoticed",
+        "A node whose reservation has vanished raises an alarm.",
+        "enforcer/workflow/reservations/leaving.py",
+        "    return Standing.SOUND if report.held_by(key) else Standing.VANISHED\n",
+        "    return Standing.SOUND\n",
+        MODEL,
+    ),
+    Mutant(
+        "reserved-once-for-all",
+        "A lease that was being given back is reserved anew before it is used, also where the first try is refused.",
+        "enforcer/model/lifecycle.py",
+        " or (reserves and not state.live)",
+        "",
+        "tests/unit/policy/test_lifecycle.py::"
+        "test_a_reserved_lease_that_was_being_given_back_is_stale_until_it_is_reserved_anew",
+    ),
+)
