@@ -67,7 +67,8 @@ def test_writes_that_were_queued_without_a_path_fail_after_a_takeover(reserved):
     portals(san, ISCSI, on=True)
     fails(running)
     one.link(True)
-    pace.until(30, lambda: alarms(san, one), "no alarm")
+    pace.until(30, lambda: any(each.get("kind") == "conflict" for each in san.records(one)), "it has not noticed")
+    assert "evicted" in alarms(san, one)[0]
     assert "evicted" in refusal(san, one, opens(device))["reason"]
     assert san.reserved(two, volume).type == "WERO", "the loser still has it open"
     end(running)
