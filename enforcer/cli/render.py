@@ -148,6 +148,8 @@ def who_tables(data: Mapping[str, object]) -> list[RenderableType]:
     nodes = mappings(data, "nodes")
     if nodes:
         drawn += [Text(""), _nodes(nodes)]
+    for table in keys(data):
+        drawn += [Text(""), table]
     for lease in leases:
         drawn += fencing(lease)
     cluster = mapping(data, "cluster")
@@ -167,6 +169,28 @@ def fencing(lease: Mapping[str, object]) -> list[Table | Text]:
     said = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
     doubt = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
     return [*doubt, cell(said, "bold yellow"), cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold")]
+
+
+def keys(data: Mapping[str, object]) -> list[NarrowTable]:
+    """The table of reservations, with a row for each key; nothing if there is none."""
+    rows = [
+        (
+            cell(text(lun, "lun")),
+            cell("?" if text(lun, "unread") else text(lun, "type") or "none"),
+            cell("foreign", "yellow") if key.get("foreign") is True else cell(text(key, "node") or "unknown"),
+            cell(text(key, "key")),
+            cell(", ".join(filter(None, (text(key, "role"), _key_state(key, text(lun, "unread")))))),
+        )
+        for lun in mappings(data, "reservations")
+        for key in mappings(lun, "keys")
+    ]
+    return [NarrowTable(("reservation", "type", "node", "key", "state"), rows)] if rows else []
+
+
+def _key_state(key: Mapping[str, object], unread: str) -> str:
+    if unread:
+        return f"not read: {unread}"
+    return "holds" if key.get("holds") is True else "registered" if key.get("registered") is True else "not registered"
 
 
 def _leases(leases: Sequence[Mapping[str, object]]) -> NarrowTable:

@@ -15,6 +15,9 @@ class Kind(IntEnum):
     WEAR = 7  # the same, all registrants: it lasts until the last key goes
 
 
+_TYPE_NAMES = {0: "", 3: "EA", 6: "EARO", 8: "EAAR"} | {kind.value: kind.name for kind in Kind}
+
+
 @dataclass(frozen=True, slots=True)
 class Report:
     """The registered keys, and the reservation. ``type`` is 0 without one; ``holder`` is 0 if all keys hold it."""
@@ -22,6 +25,11 @@ class Report:
     type: int = 0
     holder: int = 0
     keys: frozenset[int] = frozenset()
+
+    @property
+    def type_name(self) -> str:
+        """The short name of the type; "" without a reservation."""
+        return _TYPE_NAMES.get(self.type, f"{self.type:x}h")
 
     def held_by(self, key: int) -> bool:
         """True if the reservation stands for as long as this key is registered."""

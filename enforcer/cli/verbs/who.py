@@ -2,7 +2,7 @@
 """``enforcer who [--cluster] [DEVICE|NAME]``: who holds what, as the store tells it and as this node's kernel sees it.
 
 With a name, every layer of the devices that it means is shown side by side, the disks themselves included. That takes a
-few seconds where a mark on a disk has to be watched, so without a name the disks are not read.
+few seconds where a mark on a disk has to be watched, so without a name only the keys of reserved LUNs are read.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ WATCH_S = 25.0  # enforcerd looks at disks for up to a dozen seconds
 def run(options: Namespace, output: Output) -> int:
     if options.cluster:
         return _cluster(options, output)
-    data = Client(options.socket).ask("who")
+    data = dict(Client(options.socket).ask("who"))
+    tells_keys = data.pop("tells_keys", False)
     if options.name:
         data = select(data, options.name)
         group = _group(options, known=bool(data["devices"]))
@@ -49,6 +50,7 @@ def run(options: Namespace, output: Output) -> int:
             more.append(f"{left_out} not looked at: name one of them")
         said = dict.fromkeys((*texts(data, "disagreements"), *more))
         data = {**data, "layers": list(mappings(told, "layers")), "disagreements": list(said)}
+    data |= {"reservations": _reservations(options, data)} if tells_keys else {}
     if options.json:
         output.json({"schema": 1, **data})
         return Exit.OK
@@ -56,6 +58,14 @@ def run(options: Namespace, output: Output) -> int:
 
     narrow.draw(output, layer_table.drawn(data) if data.get("layers") else render.who_tables(data))
     return Exit.OK
+
+
+def _reservations(options: Namespace, data: Mapping[str, object]) -> list[Mapping[str, object]]:
+    """The keys of all LUNs that nodes have reserved, or of those that were selected by a name."""
+    resources = [r for device in mappings(data, "devices") for r in texts(device, "resources")]
+    resources += [text(lease, "resource") for lease in mappings(data, "leases")]
+    fields = {"luns": sorted({r.partition("/")[0] for r in resources})} if options.name else {}
+    return list(mappings(Client(options.socket, timeout=WATCH_S).ask("reservations", fields), "reservations"))
 
 
 def _group(options: Namespace, *, known: bool) -> Mapping[str, object]:

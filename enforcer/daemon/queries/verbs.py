@@ -64,6 +64,7 @@ class Who:
             "node": self._me.node,
             "boot_id": self._me.boot_id,
             "trouble": trouble,
+            "tells_keys": True,  # by the verb ``reservations``, which an older daemon lacks
             "cluster": await _cluster(self._view),
         }
 

@@ -9,6 +9,7 @@ from functools import partial
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.queries.keys_verb import KeysVerb
 from enforcer.daemon.queries.layers_verb import LayersVerb
 from enforcer.daemon.queries.own_devices import OwnDevices
 from enforcer.daemon.queries.verbs import Who
@@ -26,6 +27,7 @@ def wired(base: Base, core: Core, conflicts: Conflicts) -> Iterator[Feature]:
             reading={
                 "who": Who(base.me, own, base.store, core.view, conflicts).answer,
                 "layers": LayersVerb(own, base.store, core.view, conflicts, looking).answer,
+                "reservations": KeysVerb(core.devices, core.reservations, base.store, looking).answer,
             },
             status=(partial(status.of_daemon, base.me, base.policy, core.devices, audit_only=base.start.audit_only),),
         )

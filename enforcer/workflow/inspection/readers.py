@@ -8,6 +8,7 @@ that verdicts need, and a device whose last look has not come back is not looked
 from __future__ import annotations
 
 import asyncio
+import errno
 import functools
 import os
 from collections.abc import Callable, Sequence
@@ -16,7 +17,9 @@ from dataclasses import dataclass
 
 from enforcer.cluster.view import ClusterView, Quorum, Use
 from enforcer.model.errors import EnforcerError
+from enforcer.model.reservation import Report
 from enforcer.model.resource import Device, DevNum
+from enforcer.storage import ports
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.usage import Usage
 from enforcer.storage.vetoes import local, medium, shown
@@ -48,6 +51,7 @@ class Looking:
         self._node, self._disks = node, disks
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="look")
         self._pending: dict[DevNum, asyncio.Future[Shown]] = {}
+        self._reports: dict[DevNum, asyncio.Future[Report]] = {}
 
     def close(self) -> None:
         """Begin no look any more; one that hangs is not waited for."""
@@ -96,6 +100,25 @@ class Looking:
             found[dev] = OnDisk(tuple(signs), seen_or_why.reserved)
         return found
 
+    async def reservation(self, paths: Sequence[DevNum]) -> Report:
+        """The first report that one of a LUN's paths gives within LOOK_S. Raises OSError."""
+        loop, failed = asyncio.get_running_loop(), OSError(errno.ENOLINK, "this node has no path to it")
+        for dev in paths:
+            if dev not in self._reports:
+                self._reports[dev] = loop.run_in_executor(self._threads, self._report, dev)
+                self._reports[dev].add_done_callback(functools.partial(self._reported, dev))
+        end, asked = loop.time() + LOOK_S, {self._reports[dev] for dev in paths}
+        while asked:
+            done, asked = await asyncio.wait(asked, timeout=end - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+            if not done:
+                raise TimeoutError
+            for answer in done:
+                try:
+                    return answer.result()
+                except OSError as error:
+                    failed = error
+        raise failed
+
     async def cluster(self, view: ClusterView, use: Use) -> tuple[Quorum, tuple[str, ...] | None]:
         """Quorum, and where the cluster manager runs it (None: it manages no such thing); UNKNOWN without an answer."""
         try:
@@ -136,6 +159,15 @@ class Looking:
     def _shown(self, dev: DevNum, here: Callable[[], Local]) -> Shown:
         with medium.opened(self._disks, dev) as disk:
             return shown.read(disk, here)
+
+    def _report(self, dev: DevNum) -> Report:
+        with ports.opened(self._disks, dev) as port:
+            return port.report()
+
+    def _reported(self, dev: DevNum, future: asyncio.Future[Report]) -> None:
+        del self._reports[dev]
+        if not future.cancelled():
+            future.exception()  # nobody may wait for it any more
 
     def _came_back(self, dev: DevNum, future: asyncio.Future[Shown]) -> None:
         self._pending.pop(dev, None)
