@@ -23,6 +23,7 @@ _FENCE = "switch a node off by its fence agent, so that its leases may be taken 
 _LEASE_RUN = "run a command on one node of the cluster at a time"
 _REBUILD = "rebuild a restored etcd from what the nodes really use"
 _CLEAR = "end the veto against an ext4 that an unknown machine has left mounted"
+_TRIAL = "try the reservations of an idle LUN, and print the setting for it"
 _SANLOCK = "make a shared disk into the lease store of a cluster"
 _DIRS = "in place of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be given again"
 _FILES = f"another log than {AUDIT_LOG}, - for the standard input; may be given again"
@@ -232,6 +233,13 @@ def _veto(parser: Parser) -> None:
     clear.add_argument("--json", action="store_true", help="one object")
 
 
+def _reservation(parser: Parser) -> None:
+    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
+    test = verbs.add_parser("test", help=_TRIAL, description=f"{_TRIAL}. It writes no data.")
+    test.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
+    test.add_argument("--json", action="store_true", help="one object")
+
+
 def _sanlock(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     init = verbs.add_parser("init", help=_SANLOCK, description=f"{_SANLOCK}. Once, on one node; sanlock must run.")
@@ -378,6 +386,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
     "store": (_REBUILD, "enforcer store rebuild", _store),
     "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _veto),
+    "reservation": (_TRIAL, "enforcer reservation test /dev/mapper/mpatha", _reservation),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "write, check, try out, show or reload the policy files",

@@ -4,14 +4,15 @@
 from __future__ import annotations
 
 import glob
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from enforcer.audit.loose import text, texts
 from enforcer.linux import fstab
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy import spellings
 from enforcer.policy.nearest import nearest
 
@@ -37,6 +38,20 @@ def find(name: str, devices: Iterable[Device], root: Path = Path("/"), *, wildca
         names = ", ".join(for_terminal(device.name) for device in first[:_SHOWN])
         raise EnforcerError(f"{for_terminal(name)} means {len(first)} devices: {names}", hint="name one of them")
     return first[0]
+
+
+def find_among(name: str, told: Iterable[Mapping[str, object]]) -> Device:
+    """As :func:`find`, among the devices of the daemon's answer to ``who``."""
+    devices = (
+        Device(
+            DevNum.parse(text(each, "dev")),
+            text(each, "name"),
+            tuple(map(ResourceId.parse, texts(each, "resources"))),
+            aliases=(text(each, "name"), *texts(each, "aliases")),
+        )
+        for each in told
+    )
+    return find(name, devices)
 
 
 def number_behind(name: str, root: Path = Path("/")) -> DevNum | None:

@@ -42,6 +42,7 @@ from enforcer.daemon.queries import wiring as queries_wiring
 from enforcer.daemon.queries.verbs import Status
 from enforcer.daemon.reload import Configuration, Reload
 from enforcer.daemon.reporting.news import to_all
+from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
 from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
@@ -118,10 +119,13 @@ async def put_together(
             look_soon=disks.hotplug.look_soon,
         )
     )
+    reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
     rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases)
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts))
-    features: Feature = together(queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, rounds)
+    features: Feature = together(
+        queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds
+    )
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)

@@ -8,7 +8,13 @@ from pathlib import Path
 
 from enforcer import settings
 
-PROGRAMS = {"enforcer": "cli", "enforcerd": "daemon", "enforcer-keeper": "keeper", "enforcer-revoker": "revoker"}
+PROGRAMS = {
+    "enforcer": "cli",
+    "enforcerd": "daemon",
+    "enforcer-keeper": "keeper",
+    "enforcer-revoker": "revoker",
+    "fence_enforcer": "cli.fence_enforcer",
+}
 UNITS = "/usr/lib/systemd/system"
 EARLY = f"{UNITS}/enforcerd.service.d/10-early.conf"
 NOT_EARLY = "/etc/systemd/system/enforcerd.service.d/10-early.conf"  # the administrator's, in its place

@@ -30,6 +30,7 @@ REFUSED_AGENTS = {  # beside those that say so of themselves, which enforcer.clu
     "fence_crosslink": "a node that answers no ping is not off",
     "fence_docker": "a container that is off is no kernel that is off",
     "fence_dummy": _BOOKS,
+    "fence_enforcer": "the node stays on; [lost] reservation is for that",
     "fence_evacuate": _BOOKS,
     "fence_heuristics_ping": _BOOKS,
     "fence_heuristics_resource": _BOOKS,

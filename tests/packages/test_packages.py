@@ -57,6 +57,7 @@ def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources
     assert f"{venv}/bin/python3" in (root / "usr/lib/enforcer/start").read_text()
     run(root / "usr/sbin/enforcer", "policy", "check", root / "usr/lib/enforcer/policy.d")
     run(root / "usr/sbin/enforcer", "config", "check", root / "etc/enforcer/enforcer.toml")
+    run(root / "usr/sbin/fence_enforcer", "-o", "metadata")
 
 
 def test_mypy_takes_the_types_of_the_client_from_an_installed_wheel(sources, tmp_path: Path) -> None:

@@ -52,6 +52,7 @@ systemctl daemon-reload || :
 %dir /etc/enforcer/policy.d
 %config(noreplace) /etc/logrotate.d/mount-enforcer
 /usr/sbin/enforcer*
+/usr/sbin/fence_enforcer
 /usr/lib/enforcer
 /usr/lib/ocf/resource.d/enforcer
 %{our_prefix}

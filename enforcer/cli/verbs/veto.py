@@ -5,27 +5,18 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from enforcer.audit.loose import mappings, text, texts
+from enforcer.audit.loose import mappings
 from enforcer.cli.client import Client
-from enforcer.cli.find_device import find
+from enforcer.cli.find_device import find_among
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
-from enforcer.model.resource import Device, DevNum, ResourceId
 
 
 def run(options: Namespace, output: Output) -> int:
     client = Client(options.socket)
-    devices = [
-        Device(
-            DevNum.parse(text(told, "dev")),
-            text(told, "name"),
-            tuple(map(ResourceId.parse, texts(told, "resources"))),
-            aliases=(text(told, "name"), *texts(told, "aliases")),
-        )
-        for told in mappings(client.ask("who"), "devices")
-    ]
-    data = client.ask("veto-clear", {"resources": [*map(str, find(options.device, devices).resources)]})
+    device = find_among(options.device, mappings(client.ask("who"), "devices"))
+    data = client.ask("veto-clear", {"resources": [*map(str, device.resources)]})
     name = for_terminal(options.device)
     if options.json:
         output.json({"schema": 1, **data})

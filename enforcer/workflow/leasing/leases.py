@@ -33,6 +33,7 @@ from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.holdings import Held, forgetful, grows
+from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger, Tell
@@ -91,6 +92,7 @@ class Leases:
         self._vacancy = Vacancy(devices, uses, disks)
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
+        self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness)
 
     @property
     def partitions(self) -> PartitionTables:

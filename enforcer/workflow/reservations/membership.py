@@ -59,6 +59,11 @@ class Membership:
         """An idle entry with a new key."""
         return Member(*self.me, new_key(self.me[0], kept=kept), Role.IDLE, self.initiators)
 
+    def note(self) -> None:
+        """Write down, before the first registration, that this boot may have keys there. Raises OSError."""
+        self._luns.over(self.lun)
+        self.left_keys = True
+
     async def read(self) -> Roster:
         """The roster now. Raises StoreUnavailable."""
         return await self._rosters.change(self.lun, lambda roster: roster)
@@ -85,8 +90,7 @@ class Membership:
             return Step(End.REFUSED, UNANSWERED)
         progress, self.joining = Progress(), bool(goal.leases)
         try:
-            self._luns.over(self.lun)
-            self.left_keys = True
+            self.note()
             for _ in range(TRIES + joining.PATIENCE):
                 report = await self.ports.report()
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())

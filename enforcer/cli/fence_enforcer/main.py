@@ -1,0 +1,102 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``fence_enforcer``: has the local daemon evict a node from the reserved LUNs.
+
+The rules for agents are in doc/FenceAgentAPI.md of ClusterLabs/fence-agents. Without arguments, the parameters are
+lines of ``name=value`` on the standard input. Exit status 2 means that the node is off, so every failure gives 1.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NoReturn
+
+from enforcer import __version__
+from enforcer.audit.loose import texts
+from enforcer.cli.client import Client
+from enforcer.cli.fence_enforcer.metadata import METADATA
+from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.model.interrupt import INTERRUPTED
+from enforcer.model.options import Parser
+from enforcer.model.places import CONTROL_SOCKET
+
+NAME = "fence_enforcer"
+ACTIONS = ("off", "on", "status", "monitor", "metadata", "validate-all")
+OK, FAILED, IS_OFF = 0, 1, 2
+ANSWER_S = 600.0  # the cluster manager has its own time limit
+
+
+class _Parser(Parser):
+    def error(self, message: str) -> NoReturn:
+        raise UsageError(message, hint=f"{NAME} --help")
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Returns the exit status."""
+    words = sys.argv[1:] if arguments is None else arguments
+    try:
+        return _act(_of_flags(words) if words else _of_lines(sys.stdin or ()))
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except (EnforcerError, OSError, UnicodeError) as error:
+        hint = f"\n  hint: {for_terminal(error.hint, 2048)}" if isinstance(error, EnforcerError) and error.hint else ""
+        print(f"{NAME}: {for_terminal(str(error), 2048)}{hint}", file=sys.stderr)
+        return FAILED
+
+
+def _of_flags(words: Sequence[str]) -> dict[str, str]:
+    parser = _Parser(
+        prog=NAME,
+        description="Evict a node from the LUNs that mount-enforcer reserves.",
+        epilog=f"example: {NAME} --action status --plug node-2",
+    )
+    parser.add_argument("-o", "--action", default="", help=f"{', '.join(ACTIONS)} (default: off)")
+    parser.add_argument("-n", "--plug", default="", metavar="NODE", help="as enforcer node list shows it")
+    parser.add_argument("--socket", default="", metavar="PATH", help=f"the daemon's socket, if not {CONTROL_SOCKET}")
+    parser.add_argument("-V", "--version", action="version", version=f"{NAME} {__version__}")
+    return vars(parser.parse_args(words))
+
+
+def _of_lines(lines: Iterable[str]) -> dict[str, str]:
+    """Pacemaker adds parameters of its own, so an unknown one is no mistake."""
+    pairs = (line.partition("=") for line in lines)
+    return {name.strip(): value.strip().strip('"') for name, _, value in pairs}
+
+
+def _act(told: Mapping[str, str]) -> int:
+    """Raises EnforcerError."""
+    action = told.get("action", "").lower() or "off"
+    node = told.get("plug") or told.get("port") or told.get("nodename")
+    client = Client(told.get("socket") or CONTROL_SOCKET, timeout=ANSWER_S)
+    if action not in ACTIONS:
+        raise UsageError(f"there is no action {action}", hint=f"choose from {', '.join(ACTIONS)}")
+    if action == "metadata":
+        print(METADATA, end="")
+    elif action == "monitor":
+        client.ask("evict-status")
+    elif action == "validate-all":
+        pass  # no parameter is required before there is a node to fence
+    elif not node:
+        raise UsageError(f"the action {action} needs a node", hint="give --plug NODE")
+    elif action == "on":
+        print(f"Success: {for_terminal(node)} may join again as soon as its old uses have ended")
+    elif action == "status":
+        off = client.ask("evict-status", {"node": node}).get("off") is True
+        print(f"Status: {'OFF' if off else 'ON'}")
+        return IS_OFF if off else OK
+    else:
+        _off(client, node)
+    return OK
+
+
+def _off(client: Client, node: str) -> None:
+    answer = client.ask("evict", {"node": node})
+    if answer.get("open") != {}:
+        raise EnforcerError("the daemon's answer proves nothing", hint="are both programs of the same version?")
+    luns = ", ".join(texts(answer, "evicted"))
+    print(f"Success: {for_terminal(node)} {f'is evicted from {luns}' if luns else 'has no LUN to write to'}")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer reservation test DEVICE``: try an idle LUN, say what its array can do, and print the setting."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Mapping
+
+from enforcer.audit.loose import mappings, text
+from enforcer.cli.client import Client
+from enforcer.cli.find_device import find_among
+from enforcer.cli.output import Output
+from enforcer.model.errors import Exit, UsageError
+from enforcer.model.escape import for_terminal
+
+TRIAL_S = 300.0  # an abort alone may take 40 s
+_VOLATILE = """\
+With reservation_volatile you accept a risk on all reserved LUNs. If the array restarts,
+a node that was evicted and still runs can write beside its successor. enforcerd then raises an alarm."""
+
+
+def run(options: Namespace, output: Output) -> int:
+    """Fails if the LUN is in use, or no reservation can be promised on it."""
+    data = Client(options.socket, timeout=TRIAL_S).ask("reservation-test", {"lun": _lun(options)})
+    if options.json:
+        output.json({"schema": 1, **data})
+    else:
+        _show(data, output)
+    return Exit.OK if data.get("fit") is True else Exit.FAILURE
+
+
+def _lun(options: Namespace) -> str:
+    """Raises EnforcerError unless the device is one whole LUN."""
+    device = find_among(options.device, mappings(Client(options.socket).ask("who"), "devices"))
+    if not device.resources or any(r.path for r in device.resources):
+        luns = " ".join(sorted({r.lun for r in device.resources}))
+        hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who lists the LUNs"
+        raise UsageError(f"{for_terminal(options.device)} is no whole LUN", hint=hint)
+    return device.resources[0].lun
+
+
+def _show(data: Mapping[str, object], output: Output) -> None:
+    from enforcer.cli import narrow
+    from enforcer.cli.render import cell
+
+    rows = []
+    for check in mappings(data, "checks"):
+        mark = ("ok", "green") if check.get("ok") is True else ("NO", "bold red")
+        rows.append((cell(text(check, "name")), cell(*mark), cell(text(check, "says", 1024), limit=1024)))
+    narrow.draw(output, [narrow.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
+    output.line()
+    lun = text(data, "lun")
+    if data.get("fit") is not True:
+        output.line(f"No reservation can be promised on {lun}.")
+        return
+    output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}. No write was tried.")
+    if data.get("shared") is not True:
+        output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
+    if data.get("persists") is not True:
+        output.line(_VOLATILE)
+    output.line("Test it on each node. Then add this to /etc/enforcer/enforcer.toml on all, and restart enforcerd:\n")
+    for line in str(data.get("setting", "")).splitlines():
+        output.line(for_terminal(line, 1024))

@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The verbs ``evict`` and ``evict-status``, on which fence_enforcer stands."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from enforcer.cluster.store import LeaseStore
+from enforcer.daemon.control import Answer
+from enforcer.model.errors import BadConfiguration, UsageError
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.reservations.fence import Access, Fence
+from enforcer.workflow.reservations.lease_reservations import Reservations
+
+
+class EvictVerbs:
+    """Each raises EnforcerError with what helps."""
+
+    def __init__(self, reservations: Reservations, store: LeaseStore, luns: ReservedLuns) -> None:
+        self._reservations, self._luns, self._fence = reservations, luns, Fence(reservations, store)
+
+    async def evict(self, request: Mapping[str, object]) -> Answer:
+        """Answer only when the ``node`` is proven unable to write. It goes on if the peer goes away."""
+        node = self._node(request)
+        return _told(node, await self._fence.evict(node))
+
+    async def status(self, request: Mapping[str, object]) -> Answer:
+        """Tell where the ``node`` may write. Without one, only see that this node could evict."""
+        if "node" in request:
+            node = self._node(request)
+            return _told(node, await self._fence.access(node))
+        self._must_reserve()
+        await self._reservations.rosters.all()
+        return {}
+
+    def _node(self, request: Mapping[str, object]) -> str:
+        node = request.get("node")
+        if not isinstance(node, str) or not node:
+            raise UsageError("a node is needed", hint="enforcer node list shows the names")
+        self._must_reserve()
+        return node
+
+    def _must_reserve(self) -> None:
+        if self._luns.none or not self._reservations.wanted:
+            hint = "set [lost] reservation; enforcer reservation test DEVICE prints it"
+            raise BadConfiguration("this node reserves no LUN, so it can evict nobody", hint=hint)
+
+
+def _told(node: str, access: Access) -> Answer:
+    return {"node": node, "off": access.off, "evicted": list(access.evicted), "open": access.open}

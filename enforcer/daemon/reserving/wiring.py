@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the verbs about reservations."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from enforcer.daemon.core import Base, Core
+from enforcer.daemon.feature import Feature
+from enforcer.daemon.reserving.evict_verbs import EvictVerbs
+from enforcer.daemon.reserving.trial_verb import TrialVerb
+
+
+@asynccontextmanager
+async def wired(base: Base, core: Core) -> AsyncIterator[Feature]:
+    """Let a trial remove its keys at the end."""
+    trials = TrialVerb(core.devices, core.leases.idle, core.reservations, base.store, base.recorder.notice)
+    evictions = EvictVerbs(core.reservations, base.store, base.reserved)
+    try:
+        yield Feature(
+            acting={"reservation-test": trials.answer, "evict": evictions.evict, "evict-status": evictions.status}
+        )
+    finally:
+        await trials.close()

@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps an idle LUN idle for a moment, so that the daemon itself can send it commands that would disturb a use.
+
+Its lease keeps the other nodes off. The guard never hears of that lease, so callers on this node ask, and wait for the
+LUN's turn. A lease that could not be given back is picked up like any late grant.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Claim, Denied, Granted
+from enforcer.model.resource import Device
+from enforcer.workflow.disks.freshness import Freshness
+from enforcer.workflow.disks.path_checks import PathChecks
+from enforcer.workflow.disks.unused import Vacancy
+from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing.ledger import Ledger
+
+log = logging.getLogger(__name__)
+ASK_S = 8.0
+_WHO = "end its uses on all nodes; enforcer who DEVICE shows them"
+
+
+class IdleLuns:
+    """One node's."""
+
+    def __init__(
+        self, ledger: Ledger, paths: PathChecks, vacancy: Vacancy, vetoes: Vetoes, freshness: Freshness
+    ) -> None:
+        self._ledger, self._devices, self._paths = ledger, ledger.devices, paths
+        self._vacancy, self._vetoes, self._freshness = vacancy, vetoes, freshness
+
+    @asynccontextmanager
+    async def borrowed(self, disk: Device, facts: Mapping[str, str]) -> AsyncIterator[Granted]:
+        """Hold the lease of a whole disk. Raises EnforcerError if anybody may use it. It evicts nobody."""
+        self._must_be_guarded(disk)
+        luns = {r.lun for r in disk.resources}
+        async with self._ledger.turns.of(disk.resources):
+            await self._must_be_unused(disk)
+            outcome = await self._paths.against(disk, ASK_S) or await self._ledger.store.acquire(
+                frozenset(map(Claim, disk.resources)), facts, budget_s=ASK_S
+            )
+            if isinstance(outcome, Denied):
+                raise _not_idle(disk, outcome.reason, outcome.remedy)
+            self._vetoes.cleans.granted(outcome)
+            try:
+                self._vetoes.granted(disk.resources, self._ledger.others.on)
+                self._freshness.outdated(luns)  # this grant hides the one before from the next look at the store
+                # The caller reads the reservation itself. Other marks tell of users that ask no store, such as sanlock.
+                look = self._vetoes.look(disk.resources)
+                if denied := await self._vetoes.against(disk.resources, look, (), joined=True):
+                    raise _not_idle(disk, denied.reason, denied.remedy)
+                yield outcome
+            finally:
+                await self._give_back(outcome)
+
+    def _must_be_guarded(self, disk: Device) -> None:
+        """Without a rule that refuses, a free lease says nothing about other nodes."""
+        devices = self._devices
+        for lun in {r.lun for r in disk.resources}:
+            if system := next((each for each in devices.on_lun(lun) if each.system), None):
+                raise _not_idle(disk, f"{system.name} {system.system}", "name a shared LUN that nothing uses")
+            tops = (each for each in devices.on_lun(lun) if each.dev not in disk.below)
+            if devices.watched(lun) or not all(devices.known[each.dev].guarding.guarded for each in tops):
+                why = "no rule enforces leases on all of it, so another node may use it"
+                raise _not_idle(disk, why, "guard it by a rule in mode enforce; enforcer policy which DEVICE")
+        if objection := devices.others.objection(disk):
+            raise _not_idle(disk, *objection)
+
+    async def _must_be_unused(self, disk: Device) -> None:
+        held, reservations = self._ledger.held, self._ledger.reservations
+        for resource in disk.resources:
+            if held.on(resource.lun) or reservations.member(resource.lun).in_use():
+                raise _not_idle(disk, "this node uses it, or has not given its lease back yet")
+            devices = [each.dev for each in self._devices.on_lun(resource.lun)]
+            if doubt := await self._vacancy.doubt(resource, devices, held, wrote=False):
+                raise _not_idle(disk, doubt.why)
+
+    async def _give_back(self, outcome: Granted) -> None:
+        for lease in outcome.leases:
+            try:
+                await self._vetoes.cleans.release(lease, unused=True)
+            except EnforcerError as error:
+                log.warning("%s cannot be given back yet: %s", lease.resource, error)
+
+
+def _not_idle(disk: Device, why: str, remedy: str = "") -> EnforcerError:
+    return EnforcerError(f"{disk.name} is not known to be idle: {why}", hint=remedy or _WHO)
