@@ -36,7 +36,7 @@ MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
-_INITIATOR = f"{_DISK}initiator:"
+_INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
 
@@ -61,6 +61,7 @@ class Published:
     old_maps: frozenset[str] = field(default=frozenset(), compare=False)  # only for people
     kept: Mapping[str, str] = field(default_factory=dict, compare=False)  # the same: TOKEN:RESOURCE -> why
     initiators: frozenset[str] = frozenset()
+    reserves: bool = False  # it keeps rosters, and its settings name LUNs to reserve
 
     @property
     def older(self) -> bool:
@@ -74,7 +75,7 @@ class Published:
         said += [f"{_VERSION}{self.version}"] if self.version else []
         said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
         said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
-        said += [_INITIATOR + name for name in self.initiators]
+        said += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -116,4 +117,5 @@ def read(entries: Collection[str]) -> Published:
             size, model, lun = said.split(":", 2)
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
-    return Published(frozenset(names - former), frozenset(former), disks, naming, version, old, kept, initiators)
+    luns, reserves = frozenset(names - former), _RESERVES in entries
+    return Published(luns, frozenset(former), disks, naming, version, old, kept, initiators, reserves)

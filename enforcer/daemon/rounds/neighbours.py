@@ -44,12 +44,13 @@ class Neighbours:
         old_maps: Callable[[], frozenset[str]] = frozenset,
         kept: KeptLeases | None = None,
         former: FormerNames | None = None,
-        initiators: Callable[[], frozenset[str]] = frozenset,
+        initiators: Callable[[], frozenset[str]] | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
         ``cache``: a file that keeps what the others see, for a daemon that starts while the store is out of reach.
         ``old_maps()`` of logical volumes and ``kept`` leases are published for people on other nodes.
+        ``initiators``: None on a node that reserves nothing.
         """
         self._store, self._devices, self._policy = store, devices, policy
         self._here, self._session, self._cache = here, session, cache
@@ -67,7 +68,8 @@ class Neighbours:
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
-        mine = replace(mine, initiators=self._initiators())
+        if self._initiators is not None:
+            mine = replace(mine, initiators=self._initiators(), reserves=True)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
         wanted = (mine, old, kept, digest, self._session())  # the record hangs on the session
         if wanted == self._published:

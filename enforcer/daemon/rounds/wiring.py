@@ -44,7 +44,7 @@ def wire(base: Base, core: Core, consent: Consent, volumes: Volumes, names: Name
         old_maps=lambda: volumes.old_maps.names,
         kept=leases.kept,
         former=FormerNames(base.machine.former_names, me, store, notice, since_ns=base.began_ns),
-        initiators=frozenset if base.reserved.none else core.reservations.fitness.initiators,
+        initiators=None if base.reserved.none else core.reservations.fitness.initiators,
     )
     nodes = NodeVerbs(me, store, notice)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from enforcer.storage.initiators import NVME
 from enforcer.storage.sysfs import Unreadable, children, read_bytes, read_text
 from enforcer.storage.vetoes import system_id
 
@@ -57,10 +58,11 @@ def ocfs2_nodes(text: str) -> dict[int, str]:
 
 
 def initiators(root: Path) -> Iterator[str]:
-    """The initiator ports of this node: iSCSI sessions, FC hosts, SAS phys (drivers/scsi/scsi_transport_*.c)."""
+    """The initiator ports of this node: iSCSI sessions, FC hosts, NVMe hosts, SAS phys."""
     classes = root / "sys/class"
     yield from (value for _, value in _attributes(classes / "iscsi_session", "initiatorname"))
     yield from (f"fc.{value[2:]}" for _, value in _attributes(classes / "fc_host", "port_name"))
+    yield from (NVME + value.replace("-", "") for _, value in _attributes(classes / "nvme", "hostid"))
     for name, value in _attributes(classes / "sas_phy", "sas_address"):
         if _LOCAL_PHY.fullmatch(name):
             yield f"sas.{value[2:]}"

@@ -71,7 +71,8 @@ class Disk:
 
     def _of_nvme(self, action: PersistentReserveIn) -> bytes | None:
         namespace = nvme_commands.namespace(self._disk)
-        status = namespace.status() if namespace is not None else None
+        # A drive without reservations would count the report among its errors.
+        status = namespace.status() if namespace is not None and namespace.capabilities() else None
         if namespace is None or status is None:
             return None
         own = namespace.host_identifier() if action is PersistentReserveIn.READ_FULL_STATUS else None

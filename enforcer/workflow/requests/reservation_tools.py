@@ -15,11 +15,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from enforcer.cluster.rosters import HasRosters
 from enforcer.kernel import abi
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
+from enforcer.model.lease import Holder
 from enforcer.model.resource import Device, DevNum, UseKind
-from enforcer.storage import guests, reservations
+from enforcer.storage import guests, ports, reservations
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -70,24 +72,27 @@ class ReservationTools:
             return 0 if named and error.errno not in (errno.ENOTSUP, errno.ENXIO) else None
 
     def _read_key(self, dev: DevNum) -> int | None:
-        with reservations.opened(self._disks, dev) as port:
-            found = port.holder()
-        return found.key if found is not None and not reservations.foreign(found) else None
+        with ports.opened(self._disks, dev) as port:
+            report = port.report()
+        ours = [key for key in report.keys if reservations.is_key(key) and report.held_by(key)]
+        return max(ours, key=reservations.is_kept, default=None)
 
     async def _other_writer(self, disk: Device, *, kept: bool) -> tuple[str, str] | None:
         """Say which other boot could write without the reservation, and what to do.
 
-        ``kept``: some holder was preempted. The store does not say which, so each node counts that is gone.
+        ``kept``: an older version has preempted some holder. No roster says which, so each node counts that is gone.
         """
         store, luns = self._client.store, {r.lun for r in disk.resources}
         try:
             others = [held for lun in luns for held in await store.leases(lun) if not self._client.is_mine(held)]
             nodes, fenced = await store.nodes() if kept else (), await store.fences()
+            rosters = await store.rosters().all() if isinstance(store, HasRosters) else {}
         except EnforcerError as error:
             return f"the lease store does not say who could write to it: {error}", "enforcer status"
         live = {each.holder.node for each in nodes if each.live}
         gone = [each.holder for each in nodes if each.holder.node not in live and not luns.isdisjoint(each.luns)]
-        for holder in (*(held.lease.holder for held in others), *gone):
+        deposed = [Holder(*each.boot, "") for lun in luns for each in rosters.get(lun, ()) if each.deposed]
+        for holder in (*(held.lease.holder for held in others), *gone, *deposed):
             if (holder.node, holder.boot_id) not in fenced:
                 confirm = f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
                 return f"{holder.node} could still write to it", f"end its use there; if that node is off: {confirm}"

@@ -39,7 +39,8 @@ class Fitness:
             # giving back the one would end the reservation of the other
             return f"it is leased under {len(names)} names, {' and '.join(names)}"
         try:
-            if reason := foreign(await ports.report()):
+            report = await ports.report()
+            if reason := foreign(report) or ("" if report.type else self._against_neighbours(ports, kind)):
                 return reason
             abilities = await ports.abilities()
             if kind not in abilities.kinds:
@@ -57,6 +58,16 @@ class Fitness:
             lambda: {x for name in names for x in initiators.of_disk(self._disks.root, name)}
         )
         return tuple(sorted(found)) if found or not ports.nvme else (await ports.by_any(_host),)
+
+    def _against_neighbours(self, ports: LunPorts, kind: Kind) -> str:
+        """A node that does not reserve could never take the LUN from a dead holder, not even after a fencing.
+
+        Older versions reserve bare SCSI disks too, and do not say so.
+        """
+        for other in self._devices.others.neighbours or () if ports.nvme or kind is not Kind.WE else ():
+            if other.active and ports.lun in other.published.luns and not other.published.reserves:
+                return f"{other.node} sees it and reserves nothing; upgrade that node, and give it [lost] reservation"
+        return ""
 
     def _against_initiators(self, member: Membership) -> str:
         mine = member.initiators

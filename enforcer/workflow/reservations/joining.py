@@ -25,6 +25,7 @@ from enforcer.storage.reservations import is_key, key_of_node, same_node
 
 PATIENCE = 8  # looks at another node's eviction before this one sends an abort too, which spoils the proof of both
 IN_USE = "it was in use here before it was leased"
+WITHOUT = "uses it without a reservation"
 DEPOSED = "this node was evicted from it, and a use from before has not ended"
 
 
@@ -101,6 +102,27 @@ def foreign(report: Report) -> str:
     return f"it has a reservation of type {report.type}, which is none of ours" if report.type not in (0, *Kind) else ""
 
 
+def unreserved_writer(roster: Roster, me: Boot) -> str:
+    """Name a node that a first reservation would shut out of its part of the LUN; "" if there is none."""
+    if any(member.role is Role.WRITER for member in roster.members):
+        return ""
+    for held in roster.leases:
+        lease, boot = held.lease, boot_of(held.lease.holder)
+        writes = lease.mode is not Mode.PR and lease.guarantee is not Guarantee.RESERVATION and not may_take_over(held)
+        if writes and lease.resource.path and boot != me and roster.member(boot) is None:
+            return f"{lease.holder.node} {WITHOUT}"
+    return ""
+
+
+def needs_reservation(roster: Roster, me: Boot) -> str:
+    """Say why the LUN must not be used without a reservation, or ""."""
+    for member in roster.without(me).members:
+        if member.deposed and not roster.leases_of(member.boot):
+            off = fence_command(Holder(*member.boot, ""))
+            return f"{member.node} was evicted from it, and may still write; end its uses, or once it is off: {off}"
+    return ""
+
+
 def advance(roster: Roster, report: Report, goal: Goal, progress: Progress) -> tuple[Roster, Step]:
     """The roster to write, and the step to do after that. ``report`` must be older than ``roster``."""
     if refusal := _against(roster, report, goal):
@@ -163,7 +185,7 @@ def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
             if (member is None or member.role is Role.IDLE) and any(
                 h.lease.guarantee is not Guarantee.RESERVATION for h in leases
             ):
-                return Step(End.REFUSED, f"{victim[0]} uses it without a reservation")
+                return Step(End.REFUSED, f"{victim[0]} {WITHOUT}")
         elif any(h.lease.mode is Mode.CW for h in leases):
             return Step(End.REFUSED, f"{victim[0]} has a cluster filesystem on it, so its cluster must fence it")
         elif leases and not barred and not any(h.liveness is Liveness.PREEMPTIBLE for h in leases):
@@ -211,8 +233,9 @@ def _against_reserving(
             continue
         if member is None and lease.mode is Mode.EX and not lease.resource.path:
             return Step(End.REFUSED, f"{lease.holder.node} has its lease now")
-        if anew and lease.guarantee is not Guarantee.RESERVATION and (member is None or member.role is Role.IDLE):
-            return Step(End.UNFIT, f"{lease.holder.node} uses it without a reservation")
+        idle, holds = member is None or member.role is Role.IDLE, member is not None and member.key == report.holder
+        if (anew or holds) and idle and lease.guarantee is not Guarantee.RESERVATION:
+            return Step(End.UNFIT, f"{lease.holder.node} {WITHOUT}")
     for member in others.members:
         if member.role is Role.WRITER and not report.type and member.key not in report.keys:
             return Step(End.UNFIT, f"the reservation of {member.node} has vanished")

@@ -30,7 +30,7 @@ from enforcer.storage.paths import is_down
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
-from enforcer.workflow.reservations import leaving
+from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations.fitness import Fitness
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
 from enforcer.workflow.reservations.lun_ports import LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
@@ -127,8 +127,11 @@ class Reservations:
             elif in_use or (member.in_use() and member.role is not Role.WRITER):
                 self._troubled(lun, IN_USE)
             else:
-                kind = member.ports.kind(shared=any(r.path for r in wanted if r.lun == lun))
-                self._troubled(lun, await self.fitness.against(member, kind, volatile=self._luns.volatile))
+                try:
+                    if refusal := await self._try(member, shared=any(r.path for r in wanted if r.lun == lun)):
+                        return Denied(Standing.UNKNOWN, refusal, remedy=SHOWS)
+                except EnforcerError as error:
+                    return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         return None
 
     async def take(self, leases: Iterable[Lease], *, counted: int = 0) -> Denied | None:
@@ -249,6 +252,17 @@ class Reservations:
         """The devices by which something here may write to a LUN."""
         return [each.dev for each in self._devices.on_lun(lun) if self._used(each.dev) or each.in_use]
 
+    async def _try(self, member: Membership, *, shared: bool) -> str:
+        """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
+        trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
+        needed = ""
+        if (trouble or shared) and member.role is not Role.WRITER:
+            roster = await member.read()
+            trouble = trouble or joining.unreserved_writer(roster, member.me)
+            needed = trouble and joining.needs_reservation(roster, member.me)
+        self._troubled(member.lun, trouble)
+        return needed and f"{member.lun} cannot be reserved: {trouble}; and {needed}"
+
     async def _join(self, member: Membership, leases: list[Lease]) -> str:
         alone = any(not lease.resource.path and lease.mode is Mode.EX for lease in leases)
         tokens = frozenset((lease.resource, lease.token) for lease in leases)
@@ -304,8 +318,9 @@ class Reservations:
         devices = self._devices.on_lun(lun)
         if sum(sum(self._uses(each.dev)) for each in devices) > self._counted:
             return True
-        unknown = not self.member(lun).ports.paths() and any(map(self._used, self._devices.lost()))
-        return unknown or self._devices.used_uncounted(each.dev for each in devices)
+        member = self.member(lun)
+        lost = self._devices.lost() if member.deposed or not member.known or not member.ports.paths() else []
+        return any(map(self._used, lost)) or self._devices.used_uncounted([*lost, *(each.dev for each in devices)])
 
     def _names(self, lun: str) -> set[str]:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
@@ -314,7 +329,9 @@ class Reservations:
 
 
 def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
-    """Raises EnforcerError if the lease was taken over."""
+    """Raises EnforcerError if the lease was taken over, or only a reservation holds another node back."""
     if not roster.leases_of(me) or ((mine := roster.member(me)) is not None and mine.deposed):
         raise EnforcerError("the lease was taken over meanwhile")
+    if reason := joining.needs_reservation(roster, me):
+        raise EnforcerError(reason)
     return leaving.lowered(roster, me), None

@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
+import itertools
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
@@ -113,6 +115,12 @@ class LunPorts:
             port.rekey(spare, 0, persist=persist)
 
         await self.move(command, [path.dev for path in self.paths()])
+
+    async def withdraw(self, keys: Collection[int]) -> None:
+        """Remove these keys from the live paths that have them. Any other key of a path stays."""
+        for path, key in itertools.product(self.paths(), keys):
+            with contextlib.suppress(OSError):
+                await self.rekey(path.dev, key, 0)
 
     async def by_any(self, command: Callable[[Port], T]) -> T:
         """Send a command that may be repeated, by one path after the other."""

@@ -21,11 +21,14 @@ from enforcer.model.roster import Member, Role
 from enforcer.storage import dmtable
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
-from enforcer.workflow.reservations.joining import DEPOSED
+from enforcer.storage.paths import is_down
+from enforcer.storage.reservations import key_of_node, same_node
+from enforcer.workflow.reservations.joining import DEPOSED, foreign
 from enforcer.workflow.reservations.lun_ports import MOVE_S, LunPorts, why
 from enforcer.workflow.reservations.membership import Membership
 
 FILE = "withheld-paths"  # in the run directory, a line each: LUN, disk. multipathd has forgotten them.
+LOADED_S = 0.5  # from the verdict on a table until the kernel has it
 
 
 class MapPaths:
@@ -36,6 +39,7 @@ class MapPaths:
     ) -> None:
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
         self.withheld: set[tuple[str, str]] = set()
+        self._soon: set[asyncio.Task[None]] = set()
         with contextlib.suppress(OSError, ValueError):
             self.withheld = {line.partition(" ")[::2] for line in self._file.read_text().splitlines()}
 
@@ -85,7 +89,7 @@ class MapPaths:
             if member.joining:
                 async with member.lock:
                     pass
-            entry = member.entry if member.known or not member.in_use() else (await member.read()).member(member.me)
+            entry = await _entry(member)
             if entry is None or entry.role is Role.IDLE or (entry.deposed and not member.in_use()):
                 return ""
             if entry.deposed:
@@ -98,29 +102,53 @@ class MapPaths:
         return ""
 
     async def _admit(self, member: Membership, entry: Member, path: Device) -> str:
-        ports, key = member.ports, entry.key
+        ports, key, admitted = member.ports, entry.key, path.dev in member.registered
         member.registered.discard(path.dev)
-        before = await ports.by(path.dev, lambda port: port.report())
+        try:
+            before = await ports.by(path.dev, lambda port: port.report())
+        except OSError as error:
+            if not is_down(error) or (ports.lun, path.name) not in self.withheld:
+                raise
+            # Each reconfiguration finds the dead path again. A refusal would keep the live ones out, too.
+            self._soon.add(task := asyncio.create_task(self._withhold_soon(member)))
+            task.add_done_callback(self._soon.discard)
+            return ""
         if not before.type:
             return ""  # it has vanished; the watch raises the alarm
-        if before.refuses(key):
+        if not before.held_by(key):
             return DEPOSED
-        if before.type == Kind.WE or self._used(path.dev):
-            registered = await _is_registered(member, entry, path.dev)
-            return "" if registered else "it cannot be registered while the LUN is in use without a map"
-        persist = (await ports.abilities()).can_persist
+        # An older registration may be all that holds the reservation, so no doubt must remove it.
+        older = await ports.rekey(path.dev, key, key)
+        if older and (admitted or before.type != Kind.WEAR):
+            member.registered.add(path.dev)
+            return ""
+        if not older and (before.type == Kind.WE or self._used(path.dev)):
+            return "it cannot be registered while the LUN is in use without a map"
+        if (ports.lun, path.name) in self.withheld:  # it may get a key now, so it must not pass as dead again
+            self._note(self.withheld - {(ports.lun, path.name)})
+        persist, undo = (await ports.abilities()).can_persist, not older
         try:
-            await ports.by(path.dev, lambda port: port.register(key, persist=persist))
+            if not older and not foreign(before):
+                await ports.by(path.dev, lambda port: port.register(key, persist=persist))
+            elif not older and not await ports.rekey(path.dev, 0, key):
+                return "it has a key that may be another program's"
             # If nobody has preempted the key until now, a later preemption removes this registration too.
             after = await ports.by(path.dev, lambda port: port.report())
-            if after.held_by(key) and (after.type != Kind.WEAR or (await member.read()).member(member.me) == entry):
+            undo = not after.held_by(key) or (
+                after.type == Kind.WEAR and (await member.read()).member(member.me) != entry
+            )
+            if not undo:
                 member.registered.add(path.dev)
-                return ""
-            return DEPOSED
+            return DEPOSED if undo else ""
         finally:
-            if path.dev not in member.registered:
+            if undo:
                 with contextlib.suppress(OSError):  # the key goes when this node leaves the LUN
                     await ports.rekey(path.dev, key, 0)
+
+    async def _withhold_soon(self, member: Membership) -> None:
+        """If this fails, the watch tries again."""
+        await asyncio.sleep(LOADED_S)
+        await self.withhold(member)
 
     async def _mapped(self, ports: LunPorts) -> set[DevNum]:
         maps = [each.dev for each in ports.maps()]
@@ -136,6 +164,17 @@ class MapPaths:
         """Raises OSError."""
         atomic_file.write(self._file, "".join(f"{lun} {disk}\n" for lun, disk in sorted(withheld)))
         self.withheld = withheld
+
+
+async def _entry(member: Membership) -> Member | None:
+    """This boot's entry. The store is not asked if the storage has no key of this node. Raises StoreUnavailable."""
+    if member.known or member.role is Role.WRITER or not member.in_use():
+        return member.entry
+    node = key_of_node(member.me[0])
+    with contextlib.suppress(OSError):
+        if not any(same_node(key, node) for key in (await member.ports.report()).keys):
+            return None
+    return (await member.read()).member(member.me)
 
 
 async def _is_registered(member: Membership, entry: Member, path: DevNum) -> bool:

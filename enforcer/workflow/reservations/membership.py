@@ -115,7 +115,9 @@ class Membership:
         except OSError as error:
             report = Report() if error.errno == errno.ENOTSUP else None
         roster, keys = await self.change(partial(leaving.leave, report=report, me=self.me))
-        if report is not None and keys:
+        if report is not None and keys and joining.foreign(report):
+            await self.ports.withdraw(keys)  # to preempt, a path would need our key in the place of fence_scsi's
+        elif report is not None and keys:
             kind = Kind(report.type) if report.type in tuple(Kind) else Kind.WE
             try:
                 await self.ports.unregister(keys, kind, self.newcomer().key)

@@ -45,6 +45,11 @@ def test_a_path_that_was_down_at_the_grant_and_a_new_login_carry_writes(reserved
     works(san, one, " && ".join(stack.mount for stack in stacks))
     on_lun, on_namespace = (writer(one, f"{stack.place}/busy") for stack in stacks)
     assert len(san.reserved(two, san.lun).keys) == 2
+    since = san.now_ns(one)
+    works(san, one, "multipathd reconfigure all")  # it finds the dead path again
+    pace.until(30, lambda: san.new_records(one, since, least=0), "it loads no table")
+    writes_on(on_lun)
+    assert "refuse" not in [record.get("effect") for record in san.new_records(one, since, least=0)]
 
     for transport in (ISCSI, NVME):
         san.array.portal(transport, 2, on=True, nodes=(1,))

@@ -71,6 +71,9 @@ def test_writes_that_were_queued_without_a_path_fail_after_a_takeover(reserved):
     assert "evicted" in alarms(san, one)[0]
     assert "evicted" in refusal(san, one, opens(device))["reason"]
     assert san.reserved(two, volume).type == "WERO", "the loser still has it open"
+    for node in san.nodes:
+        register = f"sg_persist -n --out --register-ignore --param-sark=7 {san.initiators[node].disks(volume)[0]}"
+        assert "node-1 could still write" in refusal(san, node, register)["reason"]
     end(running)
     nothing_left(san, volume, two)
     assert writers(san, volume) == [one.name, two.name]
