@@ -26,6 +26,7 @@ from tools.model.reserving.state import (
     NAMES,
     RESOURCES,
     Fate,
+    Node,
     Scenario,
     Store,
     World,
@@ -45,11 +46,17 @@ def permitted(world: World, n: int, resource: str, *, blind: bool) -> World:
     succeeds nobody.
     """
     if not any(row[:2] == (n, resource) for row in world.store.leases):
-        return world
+        node = world.nodes[n]
+        late = not node.fate and any(not other.fate and _meets(other.uses, resource) for other in _others(world, n))
+        return world.having(n, node._replace(fate=Fate.EXCUSED if world.forgot else Fate.REPLACED)) if late else world
     for m, node in enumerate(world.nodes):
         if m != n and _meets(node.uses | {node.run.resource} if node.run.doing == "permit" else node.uses, resource):
             world = world.having(m, node._replace(fate=Fate.EXCUSED if blind and world.forgot else Fate.REPLACED))
     return world
+
+
+def _others(world: World, n: int) -> tuple[Node, ...]:
+    return (*world.nodes[:n], *world.nodes[n + 1 :])
 
 
 def _meets(uses: frozenset[str], resource: str) -> bool:

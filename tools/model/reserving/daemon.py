@@ -38,6 +38,7 @@ from tools.model.reserving.state import (
     written,
 )
 
+_PREEMPTIONS = 3  # of different keys in one run. Without a limit, as the product has one, a search may never end.
 _BEGUN = Progress(patience=0)  # to wait for another node's eviction is the same as to begin later
 
 
@@ -96,10 +97,13 @@ def _ask(world: World, n: int, _scenario: Scenario) -> Iterator[Next]:
 
 
 def _read(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
+    run = world.nodes[n].run
     if unanswered(world, n, scenario):
         yield "refuses, because a command has no answer", world.running(n, Run())
+    elif run.progress is not None and len(run.progress.preempted) > _PREEMPTIONS:
+        yield "refuses: it changes hands again and again", world.running(n, Run())
     else:
-        run = world.nodes[n].run._replace(doing="advance", report=report(world.array), outdated=False)
+        run = run._replace(doing="advance", report=report(world.array), outdated=False)
         yield "reads the array", world.running(n, run)
 
 
