@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Two nodes and no third machine: leases through sanlock on one LUN of the SAN, and reservations on the other."""
+"""Two nodes and no third machine: leases through sanlock on a small shared disk, and reservations on the SAN."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_pair_refuses_a_live_holders_lun_and_takes_that_of_a_paused_one(pair: 
         print((done := pair.set_up(node, host_id)).out, flush=True)
         assert done.ok, done
         assert "use_watchdog=1" in node.run("sanlock client status -D", check=True).out
-    assert {write.node for write in pair.array.writes(pair.lease_disk)} == {one.name, two.name}
+    assert all(pair.lease_disk.writes_of(node) for node in pair.nodes)
 
     one.run(f"mkfs.ext4 -qF -E nodiscard {device}", 120, check=True)
     pair.wait_free(one, device)

@@ -6,6 +6,8 @@ The guests have no systemd, so a script stands in for systemctl. It starts the r
 
 from __future__ import annotations
 
+from tools.lab.cluster import NAME, WWN
+from tools.lab.disk import SharedDisk
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI
@@ -40,27 +42,30 @@ done
 
 
 class Pair(San):
-    """Each node has a watchdog, and enforces alone with the sqlite store. ``lease_disk`` is a blank LUN."""
+    """Each node has a watchdog, and enforces alone with the sqlite store. ``lease_disk`` is blank."""
 
     def __init__(self, kernel: str = "6.12", *, save: bool = True) -> None:
         super().__init__(kernel, store="sqlite", policy=POLICY, save=save)
         self.initiators = {node: Initiator(node, quick=True) for node in self.nodes}
 
-    def _first_volumes(self) -> None:
-        super()._first_volumes()
-        self.lease_disk = self.array.create("leases", ISCSI, 68, lun=2)
+    def _disks(self) -> list[SharedDisk]:
+        """The leases are not on the array: sanlock reads 3 MiB for each change, and emulated iSCSI needs seconds."""
+        self.lease_disk = SharedDisk("leases", 68 << 20, wwn=WWN, serial="LEASES")
+        return [self.lease_disk]
 
     def _log_in(self, node: Node) -> None:
         initiator = self.initiators[node]
         initiator.begin()
         initiator.login(ISCSI)
-        for volume in (self.lun, self.lease_disk):
-            initiator.wait_for(volume)
+        initiator.wait_for(self.lun)
 
     def set_up(self, node: Node, host_id: int) -> Result:
         """Run the command as an administrator does after installing sanlock."""
         node.put("/run/bin/systemctl", SYSTEMCTL, 0o755)
         node.run("modprobe softdog && mkdir -p /dev/shm", check=True)
-        device = Initiator.device(self.lease_disk)
+        device = node.device(self.lease_disk)
+        # The disk was there before udev ran. sanlock opens it through the group.
+        node.run(f"chgrp disk {device} && chmod 660 {device}", check=True)
+        node.run(f"mkdir -p /dev/disk/by-id && ln -sf {device} /dev/disk/by-id/{NAME}", check=True)
         command = self.cli(f"setup --pair {device} --host-id {host_id} --reserve {self.lun.lun} --yes")
         return node.run(f"export PATH=/run/bin:$PATH; {command}", 300)
