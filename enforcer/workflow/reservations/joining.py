@@ -206,7 +206,7 @@ def _barring(roster: Roster, report: Report, goal: Goal) -> Roster:
         leases = [h for h in roster.leases_of(victim) if h.lease.guarantee is Guarantee.RESERVATION]
         if not leases or (entry is not None and entry.role is not Role.IDLE):
             continue
-        # Version 0.2.0 reserves whole SCSI disks without a roster, and a restored store may have lost an entry.
+        # An older version reserves whole SCSI disks without a roster, and a restored store may have lost an entry.
         node = key_of_node(victim[0])
         keys = sorted((key for key in report.keys if same_node(key, node)), key=lambda key: key != report.holder)
         if entry is None and (keys or (not goal.nvme and any(not h.lease.resource.path for h in leases))):

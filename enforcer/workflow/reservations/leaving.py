@@ -24,7 +24,7 @@ def leave(roster: Roster, report: Report | None, me: Boot) -> tuple[Roster, tupl
     """The roster after this boot's last use has ended, and the keys to unregister then.
 
     It stays as an idle member while its key may be all that holds a deposed boot back, or if the storage does not
-    answer. Version 0.2.0 kept no roster: its keys say that somebody was preempted, and nothing ever ends that.
+    answer. An older version kept no roster: its keys say that somebody was preempted, and nothing ends that.
     """
     mine = roster.member(me)
     others = roster.without(me, *(m.boot for m in roster.members if m.node == me[0] and m.role is Role.IDLE))
@@ -60,7 +60,7 @@ def examine(roster: Roster, report: Report, me: Member) -> tuple[Roster, Standin
     promised = any(h.lease.guarantee is Guarantee.RESERVATION for h in roster.leases_of(me.boot))
     if me.role is Role.IDLE and (mine.role is Role.IDLE if mine is not None else not promised):
         return roster, Standing.SOUND  # its uses promise no reservation
-    # Without its entry, it was upgraded from 0.2.0 under a use, or the store was restored.
+    # Without its entry, it was upgraded under a use, or the store was restored.
     own = sorted(key for key in report.keys if same_node(key, key_of_node(me.node)))
     known = [each.key for each in (me, mine) if each is not None and each.key]
     key = next((key for key in (*known, *([] if known else own)) if key in report.keys), known[0] if known else 0)
