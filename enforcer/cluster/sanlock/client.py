@@ -156,6 +156,9 @@ class SanlockDaemon:
         if done == 0:
             body = space.resource(resource, space.sizes) + _disk(space.device, offset)
             done = await self._call(_Call.WRITE_RESOURCE, body, budget_s=budget_s)
+        if done == -errno.ENODEV:  # its answer for every failed open
+            hint = "let the user that sanlock runs as read and write the disk; /var/log/sanlock.log has the reason"
+            raise StoreUnavailable(f"sanlock cannot open {space.device}", hint=hint)
         if done:
             raise self._trouble(f"cannot format {space.device}: {meaning(done)}")
 

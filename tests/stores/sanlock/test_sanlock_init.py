@@ -11,7 +11,9 @@ import pytest
 from lab_sanlock import IO_TIMEOUT_S, Disk, SanlockHosts
 
 from enforcer.cli.main import main
-from enforcer.cluster.sanlock.area import BODY_BYTES, HOSTS, LOCK_AT, Geometry
+from enforcer.cluster.sanlock.area import BODY_BYTES, HOSTS, LOCK, LOCK_AT, Geometry
+from enforcer.cluster.sanlock.client import SanlockDaemon
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.resource import ResourceId
 
@@ -63,3 +65,10 @@ def test_a_blank_disk_becomes_a_store_and_one_in_use_or_with_anything_on_it_is_r
     token = asyncio.run(use(leave=True))
     assert main(init) == 0, "nobody is in it, and nobody holds anything"
     assert asyncio.run(use(leave=True)) > token
+
+
+def test_a_disk_that_sanlock_cannot_open_is_named_with_a_remedy(sanlock_hosts: SanlockHosts, tmp_path: Path) -> None:
+    space = Disk(sanlock_hosts, tmp_path).space(1)
+    with pytest.raises(StoreUnavailable, match="sanlock cannot open") as refusal:
+        asyncio.run(SanlockDaemon(sanlock_hosts.host(1).socket).format(space, LOCK, LOCK_AT, budget_s=30))
+    assert "read and write" in refusal.value.hint
