@@ -38,8 +38,8 @@ MUTANTS = (
         "path-admitted-unchecked",
         "B: a path that was registered after an eviction gets into no table.",
         "enforcer/workflow/reservations/map_paths.py",
-        "            if after.held_by(key) and (",
-        "            if key in after.keys or (",
+        "            undo = not after.held_by(key) or (",
+        "            undo = key not in after.keys and (",
         f"{UNIT}_watched.py::test_a_path_that_was_registered_just_after_an_eviction_stays_out",
     ),
     Mutant(

@@ -220,6 +220,8 @@ def _lower(world: World, n: int, _scenario: Scenario) -> Iterator[Next]:
     before, entry = roster(world.store), entry_of(world.store, n)
     if not before.leases_of(boot(n)) or (entry is not None and entry.deposed):
         yield "refuses: the lease was taken over meanwhile", world.running(n, Run())
+    elif why := joining.needs_reservation(before, boot(n)):
+        yield f"refuses: {why}", world.running(n, Run())
     else:
         run = Run("read to leave", world.nodes[n].run.resource)
         yield "lowers its lease", _stored(world, n, written(world.store, leaving.lowered(before, boot(n))), run)

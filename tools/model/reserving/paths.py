@@ -30,13 +30,16 @@ def admitting(world: World, n: int) -> Iterator[Next]:
         yield from _returns(world, n)
         return
     doing, port, entry = node.admission
-    if doing == "unregister" and port in node.registered:  # a join has registered it meanwhile
-        label, then = "keeps the new path out", ""
+    older = world.array.keys[port] == entry.key
+    if doing == "check" or (doing == "check or admit" and not older):
+        label, then = "tries the key of the new path", "read" if older else "register"
     elif doing in ("register", "unregister"):
         world = world._replace(array=carry_out(world.array, Command(doing, port, entry.key), nvme=False).array)
         label, then = f"{doing}s the new path", "read" if doing == "register" else ""
-    elif not (now.held_by(entry.key) if doing == "read" else entry_of(world.store, n) == entry):
+    elif doing == "read" and not now.held_by(entry.key):
         label, then = "refuses the new path", "unregister"
+    elif doing == "read the roster" and entry_of(world.store, n) != entry:
+        label, then = "refuses the new path by the roster", "unregister"
     elif doing == "read" and now.type == Kind.WEAR:
         label, then = "reads the array by the new path", "read the roster"
     else:
@@ -55,6 +58,7 @@ def _returns(world: World, n: int) -> Iterator[Next]:
             return
         if entry is None or entry.role is not Role.WRITER or not now.type:
             yield "a path returns unregistered", world.having(n, node._replace(withheld=node.withheld - {port}))
-        elif not now.refuses(entry.key):
-            held = node._replace(registered=node.registered - {port}, admission=Admission("register", port, entry))
+        elif now.held_by(entry.key):
+            check = "check" if now.type == Kind.WEAR and port not in node.registered else "check or admit"
+            held = node._replace(registered=node.registered - {port}, admission=Admission(check, port, entry))
             yield "a path returns", world.having(n, held)
