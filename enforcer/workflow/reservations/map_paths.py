@@ -141,7 +141,7 @@ class MapPaths:
                 member.registered.add(path.dev)
             return DEPOSED if undo else ""
         finally:
-            if undo:
+            if undo and path.dev not in member.registered:  # a join may have registered it meanwhile
                 with contextlib.suppress(OSError):  # the key goes when this node leaves the LUN
                     await ports.rekey(path.dev, key, 0)
 

@@ -33,6 +33,8 @@ def admitting(world: World, n: int) -> Iterator[Next]:
     older = world.array.keys[port] == entry.key
     if doing == "check" or (doing == "check or admit" and not older):
         label, then = "tries the key of the new path", "read" if older else "register"
+    elif doing == "unregister" and port in node.registered:  # a join has registered it meanwhile
+        label, then = "keeps the new path out", ""
     elif doing in ("register", "unregister"):
         world = world._replace(array=carry_out(world.array, Command(doing, port, entry.key), nvme=False).array)
         label, then = f"{doing}s the new path", "read" if doing == "register" else ""
