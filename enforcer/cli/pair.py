@@ -69,6 +69,7 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
         output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})
         return Exit.OK
     output.line(f"{for_terminal(now.node.name)} has joined as host id {options.host_id}.")
+    output.line("Once a rule guards your LUNs, see whether they can be reserved: enforcer reservation test DEVICE")
     if options.host_id == disk.FIRST_HOST:
         masks = [word for mask in options.reserve for word in ("--reserve", mask)]
         command = shlex.join(["enforcer", "setup", "--pair", device, "--host-id", "2", *masks])

@@ -53,7 +53,8 @@ def _show(data: Mapping[str, object], output: Output) -> None:
     if data.get("fit") is not True:
         output.line(f"No reservation can be promised on {lun}.")
         return
-    output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}. No write was tried.")
+    output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}.")
+    output.line("No write, reset or loss of power was tried: for those, only the storage's own word stands.")
     if data.get("shared") is not True:
         output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
     if data.get("persists") is not True:
