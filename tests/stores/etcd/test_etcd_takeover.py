@@ -107,6 +107,7 @@ def test_who_reserves_takes_over_from_who_reserved_and_that_is_no_fencing(
         one, two = await holds(c, Guarantee.RESERVATION), await c.boot("node-2")
         assert isinstance(two.store, EtcdStore)
         two.store._guarantee = lambda _: Guarantee.RESERVATION
+        two.store._preempts = True  # the default, for programs that preempt after the grant; the daemon evicts first
         await one.crash()
         assert isinstance(await two.take("a"), Denied), "not at once"
         await asyncio.sleep(margin_s(c.ttl_s) + 0.1)

@@ -120,7 +120,7 @@ async def test_a_foreign_key_that_comes_meanwhile_stays(world, by):
 async def test_nothing_is_sent_with_a_dead_path_a_key_of_multipathd_or_the_host_identifier_of_another_node(world):
     dead, keyed, clone = world.node("node-1", "map"), world.node("node-2", "map"), world.node("node-3", "nvme")
     dead.links[1].down, keyed.multipathd.key = True, "0x2"
-    published = SimpleNamespace(initiators=frozenset({"nvme." + b"node-3".ljust(16, b"\0").hex()}))
+    published = SimpleNamespace(luns=(), initiators=frozenset({"nvme." + b"node-3".ljust(16, b"\0").hex()}))
     clone.neighbours.append(SimpleNamespace(node="node-4", active=True, published=published))
     for node, said in ((dead, "sdb: No such device"), (keyed, "has a reservation_key"), (clone, "from node-4")):
         assert said in str(failed(await trial_of(node).run()))
