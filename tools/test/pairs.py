@@ -15,6 +15,7 @@ from tools.chaos import session
 from tools.lab import kernels, pace
 from tools.lab.cluster import Cluster
 from tools.lab.san.cluster import San
+from tools.lab.san.reserved import ReservedSan
 from tools.lab.saved import StateError
 from tools.lab.vm import CommandFailed, LostVM
 
@@ -34,9 +35,10 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 
 
 def main() -> None:
-    """Save the pair of the chaos run, one for each kernel series, and the SAN."""
+    """Save the pair of the chaos run, one for each kernel series, and the SAN with and without reservations."""
     plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in kernels.SERIES}
-    save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, "SAN": partial(San, say=_say)})
+    sans = {"SAN": partial(San, say=_say), "reserved SAN": partial(ReservedSan, say=_say)}
+    save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, **sans})
 
 
 if __name__ == "__main__":
