@@ -37,7 +37,7 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 def main() -> None:
     """Save the pair of the chaos run, one for each kernel series, and the SAN with and without reservations."""
     plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in kernels.SERIES}
-    sans = {"SAN": partial(San, say=_say), "reserved SAN": partial(ReservedSan, say=_say)}
+    sans: dict[str, Callable[[], San]] = {"SAN": partial(San, say=_say), "reserved SAN": partial(ReservedSan, say=_say)}
     save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, **sans})
 
 
