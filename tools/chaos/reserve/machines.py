@@ -29,7 +29,7 @@ class ReservedChaosSan(ChaosSan, ReservedSan):
     def _first_volumes(self) -> None:
         self.array.forget()
         self.stacks = [
-            Stack(layer, self.array.create(f"{layer}{number}", transport, MIB, lun=number + 1))
+            Stack(layer, self.array.create(f"{layer}{number}", transport, 2 * MIB, lun=number + 1))
             for number, (layer, transport) in enumerate(STACKS)
         ]
         self.sides = {stack: Side(stack.layer, stack.volume) for stack in self.stacks if stack.layer is Layer.VOLUME}
