@@ -103,8 +103,8 @@ def test_a_cut_of_a_map_and_a_namespace_outlasts_every_reconnection(san, one, da
     log_in_anew(one)
     one.run("iscsiadm -m session --rescan", check=True)
     initiator.login(NVME)
-    if daemon == "hangs":  # else multipathd would only wait for it
-        san.stop_daemon(one, "KILL")
+    if daemon == "hangs":  # the keeper ends it; until then multipathd would only wait for it
+        one.run("flock /run/enforcer/enforcerd.lock true", 120, check=True)
     one.run("multipathd reconfigure", 120)
     stays_silent(san, one, mark, boot_id)
     assert one.run(f"dmsetup table {initiator.device(san.lun)}", check=True).out.split()[2] == "error"
