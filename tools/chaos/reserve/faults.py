@@ -59,10 +59,15 @@ def _silence(scene: Scene, fault: str) -> None:
     scene.inflict(fault)
 
 
-def _evict_in_background(scene: Scene) -> Spawned:
-    """Have the rival try to mount, and return when it has barred the node."""
+def _evict_in_background(scene: Scene, command: str) -> Spawned:
+    """Have the rival run a command that needs the lease, and return when it has barred the node."""
     scene.wait_silent()
-    attempt = scene.rival.spawn(scene.stack.mount)
+    pace.until(
+        LIMIT_S,
+        lambda: any(lease["liveness"] == "preemptible" for lease in scene.san.leases(scene.rival)),
+        "the rival does not find the node preemptible",
+    )
+    attempt = scene.rival.spawn(command)
 
     def barred() -> bool:
         return scene.member(scene.node).get("role") in ("barred", "evicted")
@@ -71,9 +76,9 @@ def _evict_in_background(scene: Scene) -> Spawned:
     return attempt
 
 
-def _mounted_by(attempt: Spawned) -> bool:
+def _succeeds(attempt: Spawned) -> bool:
     if (status := attempt.wait(LIMIT_S)) is None:
-        raise NotLive("the rival's mount hangs")
+        raise NotLive("the rival's command hangs")
     return status == 0
 
 
@@ -145,9 +150,9 @@ def _kill_evictor(scene: Scene) -> None:
     scene.begin()
     alarms = scene.alarms(scene.node)
     _silence(scene, "cut-link")
-    attempt = _evict_in_background(scene)
+    attempt = _evict_in_background(scene, scene.stack.mount)
     _restart_daemon(scene, scene.rival)
-    scene.use(scene.rival, scene.stack, mounted=_mounted_by(attempt))
+    scene.use(scene.rival, scene.stack, mounted=_succeeds(attempt))
     _go_on(scene, alarms, lambda: scene.lift("cut-link"))
 
 
@@ -157,7 +162,8 @@ def _evict_over_a_held_write(scene: Scene, fault: str) -> Spawned:
     array.hold(scene.volume)
     time.sleep(1.0)  # the writer has sent its next block by then
     _silence(scene, fault)
-    attempt = _evict_in_background(scene)
+    # A mount would read the superblock first, and the array holds reads too.
+    attempt = _evict_in_background(scene, f"true 9<>{scene.stack.device}")
     time.sleep(HELD_S)
     if scene.leases(scene.rival):
         raise NotLive("the rival has a lease while a write of the old holder is inside the array")
@@ -169,7 +175,8 @@ def _held_write(scene: Scene) -> None:
     alarms = scene.alarms(scene.node)
     attempt = _evict_over_a_held_write(scene, "cut-link")
     scene.san.array.let_go(scene.volume)
-    scene.use(scene.rival, scene.stack, mounted=_mounted_by(attempt))
+    _succeeds(attempt)  # it may have met its deadline
+    scene.use(scene.rival, scene.stack)
     _go_on(scene, alarms, lambda: scene.lift("cut-link"))
 
 
@@ -188,8 +195,8 @@ def _lost_abort(scene: Scene) -> None:
     attempt = _evict_over_a_held_write(scene, "power-off")
     scene.rival.run(_RESET_NVME, 120)
     scene.san.array.let_go(scene.volume)
-    if _mounted_by(attempt):
-        raise NotLive("the rival has mounted, although its abort had no answer")
+    if _succeeds(attempt):
+        raise NotLive("the rival was permitted, although its abort had no answer")
     scene.recover()
     _only_with_a_confirmation(scene, "its abort had no answer")
 
