@@ -105,6 +105,7 @@ def _go_on(scene: Scene, alarms: int, lift: Callable[[], None]) -> None:
     scene.wait_for_alarm(scene.node, alarms)
     scene.recover()
     scene.end(scene.node, deposed=True)
+    scene.recover()
     _move(scene, scene.rival, scene.node)
 
 

@@ -136,12 +136,16 @@ class Scene:
         faults.ACTS[fault][1](faults.Scene(self.san, self.node, self._etcd))
 
     def recover(self) -> None:
-        """Wait until sessions and paths are back. Nobody types anything for that."""
+        """Wait until sessions and paths are back. Nobody types anything for that.
+
+        A path that returns to a deposed node stays out of the map until that node's uses have ended.
+        """
 
         def recover(node: Node) -> None:
             self.san.ready(node)
             pace.until(90, lambda: self._renews(node), f"{node.name} gets no session")
-            self.san.wait_for_paths(node)
+            barred = node in self.deposed and any(use.node is node for use in self.uses)
+            self.san.wait_for_paths(node, but=self.volume if barred else None)
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(recover, [node for node in self.san.nodes if node.alive]))

@@ -56,13 +56,13 @@ class ChaosSan(San):
         super().boot(node)
         node.run(" && ".join(stack.activate for stack in self.stacks), check=True)
 
-    def wait_for_paths(self, node: Node) -> None:
+    def wait_for_paths(self, node: Node, but: Volume | None = None) -> None:
         """Wait until each volume has all of its paths, and udev has done its work. Raises TooLate."""
-        initiator = self.initiators[node]
+        initiator, volumes = self.initiators[node], [each for each in self.volumes() if each != but]
 
         def lacking() -> list[str]:
             live = initiator.paths(ISCSI) | initiator.paths(NVME)
-            return [each.name for each in self.volumes() if live.get(initiator.device(each)) != list(PORTALS)]
+            return [each.name for each in volumes if live.get(initiator.device(each)) != list(PORTALS)]
 
         pace.until(90, lambda: not lacking(), lambda: f"{node.name} lacks paths of {lacking()}", every_s=1)
         pace.until(120, initiator.settled, f"udev of {node.name} does not settle")
