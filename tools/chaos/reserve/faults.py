@@ -157,12 +157,12 @@ def _kill_evictor(scene: Scene) -> None:
     _go_on(scene, alarms, lambda: scene.lift("cut-link"))
 
 
-def _evict_over_a_held_write(scene: Scene, fault: str) -> Spawned:
+def _evict_over_a_held_write(scene: Scene) -> Spawned:
     """Keep a write of the node inside the array, and check that the rival gets no lease meanwhile."""
     array = scene.san.array
     array.hold(scene.volume)
     time.sleep(1.0)  # the writer has sent its next block by then
-    _silence(scene, fault)
+    _silence(scene, "cut-link")
     # A mount would read the superblock first, and the array holds reads too.
     attempt = _evict_in_background(scene, f"true 9<>{scene.stack.device}")
     time.sleep(HELD_S)
@@ -174,7 +174,7 @@ def _evict_over_a_held_write(scene: Scene, fault: str) -> Spawned:
 def _held_write(scene: Scene) -> None:
     scene.begin()
     alarms = scene.alarms(scene.node)
-    attempt = _evict_over_a_held_write(scene, "cut-link")
+    attempt = _evict_over_a_held_write(scene)
     scene.san.array.let_go(scene.volume)
     _succeeds(attempt)  # it may have met its deadline
     scene.use(scene.rival, scene.stack)
@@ -190,14 +190,18 @@ def _only_with_a_confirmation(scene: Scene, why: str) -> None:
 
 
 def _lost_abort(scene: Scene) -> None:
-    """The rival's controllers are reset while its abort waits for the held write."""
+    """The rival's controllers are reset while its abort waits for the held write.
+
+    The node is switched off only after that: nvmet 6.18 may crash if a controller ends while an abort waits for it.
+    """
     scene.san.array.enable_anew(scene.volume)
     scene.begin()
-    attempt = _evict_over_a_held_write(scene, "power-off")
+    attempt = _evict_over_a_held_write(scene)
     scene.rival.run(_RESET_NVME, 120)
     scene.san.array.let_go(scene.volume)
     if _succeeds(attempt):
         raise NotLive("the rival was permitted, although its abort had no answer")
+    scene.inflict("power-off")
     scene.recover()
     _only_with_a_confirmation(scene, "its abort had no answer")
 
