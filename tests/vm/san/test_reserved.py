@@ -176,7 +176,7 @@ def test_of_two_takers_that_want_two_luns_one_gets_both(reserved, rounds=ROUNDS)
                     20, lambda: all(x["liveness"] == "preemptible" for n in san.nodes for x in san.leases(n)), ""
                 )
             won = [node for node, ok in zip(san.nodes, pool.map(take, san.nodes, tables), strict=True) if ok]
-            assert len(won) == 1, (number, [san.records(node)[-1] for node in san.nodes])
+            assert len(won) == 1, f"round {number}: {[san.records(node)[-1]['reason'] for node in san.nodes]}"
             for volume in volumes:
                 writing = [node for node, role in roles(san, volume).items() if role == "writer"]
                 assert writing == [won[0].name.replace("node", "node-")], number
