@@ -28,7 +28,7 @@ class ReservedChaosSan(ChaosSan, ReservedSan):
 
     def _first_volumes(self) -> None:
         self.array.forget()
-        self.stacks = [
+        self.stacks = [  # of twice the size, because a group has a second logical volume here
             Stack(layer, self.array.create(f"{layer}{number}", transport, 2 * MIB, lun=number + 1))
             for number, (layer, transport) in enumerate(STACKS)
         ]
