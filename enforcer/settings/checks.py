@@ -15,6 +15,7 @@ _INSTEAD = {
     StoreKind.SQLITE: "no other node ever takes over what the sqlite store holds",
     StoreKind.SANLOCK: "sanlock itself resets a node that cannot renew, through wdmd",
     StoreKind.EXTERNAL: "what silences a lost node is up to the external store",
+    StoreKind.KUBERNETES: "the taint node.kubernetes.io/out-of-service frees the leases of a lost node",
 }
 
 
@@ -38,6 +39,8 @@ def check(settings: Settings, document: Document) -> None:
         return
     if settings.store.kind is StoreKind.ETCD and not settings.store.endpoints:
         document.problem(("store", "kind"), "the etcd store has no endpoints", 'Add endpoints = ["https://host:2379"]')
+    if settings.store.kind is StoreKind.KUBERNETES:
+        _check_kubernetes(settings.store, document)
     _check_access(settings.store, document)
     if settings.store.kind is StoreKind.EXTERNAL:
         _check_external(settings.store, document)
@@ -83,6 +86,16 @@ def _check_access(store: Store, document: Document) -> None:
             document.problem(
                 ("store", "username"), "the password would cross the network in clear text", "Make the endpoints https"
             )
+
+
+def _check_kubernetes(store: Store, document: Document) -> None:
+    remedy = "Run enforcer setup --kubernetes, which takes them from the kubelet"
+    if not store.endpoints:
+        document.problem(("store", "kind"), "the kubernetes store has no endpoints", remedy)
+    elif not store.endpoints[0].startswith("https:"):
+        document.problem(("store", "endpoints", 0), "an API server is reached by https", "Make the endpoints https")
+    elif not store.cert and not store.key:
+        document.problem(("store", "kind"), "the kubernetes store needs cert and key", remedy)
 
 
 def _check_external(store: Store, document: Document) -> None:

@@ -25,6 +25,7 @@ class StoreKind(StrEnum):
     ETCD = "etcd"
     EXTERNAL = "external"
     SANLOCK = "sanlock"
+    KUBERNETES = "kubernetes"
 
 
 class OnConflict(StrEnum):
@@ -58,18 +59,22 @@ class Store:
     """[store]"""
 
     kind: StoreKind = _setting(  # noqa: RUF009, it is a field()
-        StoreKind.SQLITE, "Where leases are kept: sqlite (one node), etcd, sanlock or external", kind="store"
+        StoreKind.SQLITE,
+        "Where leases are kept: sqlite (one node), etcd, kubernetes, sanlock or external",
+        kind="store",
     )
     path: str = _setting("", "Database of the sqlite store; leases.sqlite in state_dir if empty", kind="path")
     cluster: str = _setting("default", "Name that the nodes of one cluster have in common", kind="name")
     endpoints: tuple[str, ...] = _setting(
-        (), "etcd members, as https://192.0.2.1:2379; all of them https, or all http without any secret", kind="strings"
+        (),
+        "etcd members or API servers, as https://192.0.2.1:2379; all https, or all http without any secret",
+        kind="strings",
     )
-    ca: str = _setting("", "PEM file of the authorities that sign etcd's certificates; for https", kind="path")
-    cert: str = _setting("", "PEM file of this node's client certificate, if etcd wants one", kind="path")
+    ca: str = _setting("", "PEM file of the authorities that sign the servers' certificates; for https", kind="path")
+    cert: str = _setting("", "PEM file of this node's client certificate, if the server wants one", kind="path")
     key: str = _setting("", "PEM file of its private key, without passphrase; not readable by others", kind="path")
     server_name: str = _setting(
-        "", "Name in etcd's certificates; that of each endpoint if empty, and it is always checked", kind="name"
+        "", "Name in the servers' certificates; that of each endpoint if empty, and it is always checked", kind="name"
     )
     username: str = _setting("", "User of etcd, if authentication is enabled there; https only", kind="word")
     password_file: str = _setting("", "File that holds its password and nothing else, of mode 0600", kind="path")
@@ -90,7 +95,7 @@ class Store:
     @property
     def renews(self) -> bool:
         """Whether the keeper tells the kernel until when this node's leases are live."""
-        return self.kind in (StoreKind.ETCD, StoreKind.SANLOCK)
+        return self.kind in (StoreKind.ETCD, StoreKind.SANLOCK, StoreKind.KUBERNETES)
 
     def deadlines(self) -> Deadlines:
         """The arithmetic of this node's session; etcd grants whole seconds only, sanlock has its own times.
@@ -99,7 +104,7 @@ class Store:
         """
         if self.kind is StoreKind.SANLOCK:
             return Deadlines(8 * self.io_timeout_s, 2 * self.io_timeout_s)
-        return Deadlines(float(max(1, int(self.ttl_s))) if self.kind is StoreKind.ETCD else self.ttl_s, self.renew_s)
+        return Deadlines(float(max(1, int(self.ttl_s))) if self.renews else self.ttl_s, self.renew_s)
 
 
 @dataclass(frozen=True, slots=True)

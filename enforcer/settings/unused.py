@@ -9,9 +9,10 @@ from enforcer.lost.options import Pauses
 from enforcer.policy.document import Document, Problem
 from enforcer.settings.sections import SETTINGS, Settings, StoreKind, ViewKind
 
+_OF_SERVERS = ("endpoints", "ca", "cert", "key", "server_name", "ttl", "renew")  # Kubernetes has these too
 _ONLY_FOR = {
     StoreKind.SQLITE: ("path",),
-    StoreKind.ETCD: ("endpoints", "ca", "cert", "key", "server_name", "username", "password_file", "ttl", "renew"),
+    StoreKind.ETCD: (*_OF_SERVERS, "username", "password_file"),
     StoreKind.EXTERNAL: ("command", "socket", "schema"),
     StoreKind.SANLOCK: ("host_id", "io_timeout"),
 }
@@ -34,9 +35,11 @@ def _ignored(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
     """Section and key of all that these settings ignore, with the cause and the way to make it count."""
     kind = settings.store.kind
     with_store = f"with the {kind} store"
+    own = _OF_SERVERS if kind is StoreKind.KUBERNETES else _ONLY_FOR[kind]
     for other, keys in _ONLY_FOR.items():
-        if other is not kind:
-            yield from (("store", key, with_store, f'set kind = "{other}" in [store]') for key in keys)
+        yield from (("store", key, with_store, f'set kind = "{other}" in [store]') for key in keys if key not in own)
+    if kind is StoreKind.KUBERNETES:
+        yield "store", "cluster", f"{with_store}, which is one for each cluster", 'set kind = "etcd" in [store]'
     if kind is not StoreKind.SANLOCK:
         yield "store", "device", f"{with_store}, except that this disk is never guarded", 'set kind = "sanlock"'
     if kind is StoreKind.SQLITE:
