@@ -170,6 +170,7 @@ def _judged(judged: Judged, *, source_cut: bool) -> dict[str, object]:
             unidentified=for_terminal(device.unidentified),
             twins=[_strings(pair, 2) for pair in (*device.renamed, *device.twins)],
             backing=[_strings(pair, 2) for pair in device.backing],
+            transports=_strings(sorted(device.all_transports), MAX_ALIASES),
         )
         for device, seen_by in judged.devices[:MAX_RESOURCES]
     ]

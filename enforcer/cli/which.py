@@ -15,7 +15,7 @@ from enforcer.cli.this_node import ThisNode
 from enforcer.model.errors import Exit
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, UseKind
+from enforcer.model.resource import TRANSPORTS, Device, UseKind
 from enforcer.policy.engine import Facts, PolicyVerdict
 from enforcer.policy.match import Answer
 from enforcer.policy.rules import Policy, Rule, RuleMode, only_recording
@@ -121,6 +121,8 @@ def _print(found: _Found, output: Output) -> None:
     output.line("\nA rule can name it by:")
     for name in _names(device):
         output.line(f"  {for_terminal(name)}")
+    if words := [word for word in TRANSPORTS if word in device.all_transports]:
+        output.line(f"or by transport: {', '.join(words)}")
 
 
 def _names(device: Device) -> list[str]:
@@ -148,7 +150,7 @@ def _condition(rule: Rule, key: str) -> str:
     """The value of a condition as it stands in the file."""
     if key == "on":
         return ", ".join(sorted(rule.on))
-    value = getattr(rule.match if key in ("device", "fstype", "target", "source") else rule.match.subject, key)
+    value = getattr(rule.match if hasattr(rule.match, key) else rule.match.subject, key)
     if isinstance(value, tuple):
         return ", ".join(value) or "any device with a LUN"
     return str(value)

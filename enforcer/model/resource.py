@@ -19,6 +19,11 @@ from enforcer.model.extents import Extents
 #: What helps if nothing but the hardware's constants names a disk.
 GIVE_A_NAME = "give it a name in [disks] of enforcer.toml"
 
+#: The transports that a rule can name.
+TRANSPORTS = ("iscsi", "fc", "sas", "nvme-fabrics", "rbd", "local")
+OTHER_TRANSPORT = "other"  # surely none of those: nbd, ublk, DRBD
+UNKNOWN_TRANSPORT = "unknown"  # perhaps any of those: the paths have gone
+
 
 class DevNum(NamedTuple):
     """A block device number. It has no identity of its own: minors are reused at once."""
@@ -119,7 +124,7 @@ class Device:
     below: tuple[DevNum, ...] = ()  # the devices it stands on, nearest first
     size_bytes: int = 0
     system: str = ""  # why it can never be guarded ("holds /usr"), or empty
-    attached_by: str = "local"  # transport that the hardware reports: local, iscsi, fc, sas, nvme-fabrics
+    attached_by: str = "local"  # transport that the hardware reports: one of TRANSPORTS
     carrier: bool = False  # a multipath map or path: opens are not uses
     problem: str = ""  # why it could not be resolved; such a device is denied, by name
     in_use: str = ""  # used on this node before enforcement began ("mounted at /srv"), or empty
@@ -137,3 +142,11 @@ class Device:
     )
     extents: tuple[tuple[ResourceId, Extents], ...] = ()  # of those resources that are partitions or volumes
     lun_unknown: bool = False  # it lies on a LUN whose disks have gone, and which ``resources`` may lack
+    transports: frozenset[str] = frozenset()  # of all disks that it lies on; ``attached_by`` tells only one
+
+    @property
+    def all_transports(self) -> frozenset[str]:
+        """The same as ``transports``, also for a device that was described without them."""
+        if self.transports or not (self.resources or self.problem):
+            return self.transports
+        return frozenset({UNKNOWN_TRANSPORT if self.problem and self.attached_by == "local" else self.attached_by})

@@ -55,6 +55,8 @@ class EarlierRules:
         if device is not None:
             for text in names_of(device):
                 found.update(self._tables["device"].fitting(text))
+            for text in device.all_transports:
+                found.update(self._tables["transport"].fitting(text))
         return [found[place] for place in sorted(found)]
 
 

@@ -19,6 +19,7 @@ from enforcer.model.resource import GIVE_A_NAME, Device, UseKind
 from enforcer.policy.match import (
     NETWORK_LIKE,
     Answer,
+    guards_a_part,
     match_device,
     match_rule,
     rules_about,
@@ -124,14 +125,18 @@ def decide(policy: Policy, intent: Intent, facts: Facts = NO_FACTS) -> Decision:
     if device is None and (intent.dev is not None or facts.unresolved):
         return _unknown(policy, facts.unresolved or f"device {intent.dev} could not be described")
     candidates: list[Decision] = []
+    in_part = False
     for rule in rules_about(policy, intent):
         answer = match_rule(rule, intent)
         if answer is not Answer.NO:
             candidates.append(_by_rule(policy, rule, device, facts, intent.fstype))
         if answer is Answer.YES:
             break
+        in_part = in_part or guards_a_part(rule, intent)
     else:
-        candidates.append(_by_default(policy, device, facts))
+        default = _by_default(policy, device, facts)
+        if not (in_part and default.default == "multi_attached"):  # the rule's lease is for all disks of the stack
+            candidates.append(default)
     return max(candidates, key=lambda decision: decision.strictness)  # the first of equals
 
 

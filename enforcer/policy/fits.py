@@ -78,9 +78,9 @@ def hold_against(policy: Policy, disks: Disks) -> Findings:
 
 def _spared(rule: Rule, system: _Names) -> list[Problem]:
     """A note if a rule would guard disks that the system itself needs."""
-    if not rule.match.device or rule.mode is RuleMode.OFF:
+    if not rule.match.needs_device or rule.mode is RuleMode.OFF:
         return []
-    like = system.like(spellings.masks(rule.match.device)[0])
+    like = system.like(spellings.masks(rule.match.device or ("*",))[0])
     own = [each.name for each in system.in_order(like) if match_device(rule, each) is Answer.YES]
     if not own:
         return []

@@ -20,8 +20,8 @@ from enforcer.policy.rule import Rule, RuleVerdict
 
 # A rule is filed under the first of these conditions that has only whole names, or else under the first that it has.
 # Those that tell most rules apart come first.
-CONDITIONS = ("device", "source", "target", "unit", "exe", "comm", "uid", "fstype")
-LISTS = frozenset({"device", "source", "target", "fstype"})  # conditions with several masks
+CONDITIONS = ("device", "source", "target", "unit", "exe", "comm", "uid", "fstype", "transport")
+LISTS = frozenset({"device", "source", "target", "fstype", "transport"})  # conditions with several masks
 
 _FEW = 8  # so many masks of a rule are compared sooner than left out
 
@@ -118,7 +118,8 @@ def _has(rule: Rule, condition: str) -> bool:
 
 
 def _has_wildcards(rule: Rule, condition: str) -> bool:
-    return any(has_wildcard(mask) for mask, _ in _masks(rule, condition))
+    """A transport counts as one, because it tells as few rules apart."""
+    return condition == "transport" or any(has_wildcard(mask) for mask, _ in _masks(rule, condition))
 
 
 def _masks(rule: Rule, condition: str) -> Iterator[tuple[str, str]]:

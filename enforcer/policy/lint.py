@@ -105,7 +105,11 @@ def never_reached(rule: Rule, deciders: Iterable[Rule], where: str = "") -> Prob
 
 def _decides_for(other: Rule, rule: Rule, kind: UseKind) -> bool:
     """True if ``other`` surely decides all that ``rule`` could, for one kind of use."""
-    return conditions_covered(other, rule, kind) and _devices_covered(other.match.device, rule.match.device)
+    return (
+        conditions_covered(other, rule, kind)
+        and _devices_covered(other.match.device, rule.match.device)
+        and _all_covered(other.match.transport, rule.match.transport)
+    )
 
 
 def conditions_covered(other: Rule, rule: Rule, kind: UseKind) -> bool:
@@ -156,7 +160,7 @@ def _subject_covers(wide: Subject, narrow: Subject) -> bool:
 def _uses(rule: Rule) -> list[Problem]:
     if rule.mode is RuleMode.OFF or rule.match.source or not rule.on.intersection(WRITING_USES):
         return []
-    if rule.match.fstype and not rule.match.device:
+    if rule.match.fstype and not rule.match.needs_device:
         return []  # about a type, and only mounts have one
     missing = [str(kind) for kind in WRITING_USES if kind not in rule.on]
     if not missing:
@@ -166,7 +170,7 @@ def _uses(rule: Rule) -> list[Problem]:
 
 
 def _network(rule: Rule) -> list[Problem]:
-    if rule.mode is RuleMode.OFF or rule.verdict is RuleVerdict.REFUSE or rule.match.device:
+    if rule.mode is RuleMode.OFF or rule.verdict is RuleVerdict.REFUSE or rule.match.needs_device:
         return []
     if not rule.match.source and not any_mask(rule.match.fstype, NETWORK_LIKE):
         return []

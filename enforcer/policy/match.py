@@ -14,7 +14,7 @@ from enum import IntEnum
 from fnmatch import fnmatchcase
 
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, UseKind
+from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, UseKind
 from enforcer.policy import spellings
 from enforcer.policy.rules import Match, Policy, Rule, RuleMode, RuleVerdict, Subject
 
@@ -54,6 +54,9 @@ class Answer(IntEnum):
     YES = 2
 
 
+_SOME_DISKS = ("transport", Answer.PERHAPS)
+
+
 def any_mask(globs: Iterable[str], values: Iterable[str]) -> bool:
     """True if one of the masks matches one of the values."""
     values = tuple(values)
@@ -61,6 +64,33 @@ def any_mask(globs: Iterable[str], values: Iterable[str]) -> bool:
 
 
 def match_device(rule: Rule, device: Device) -> Answer:
+    """Whether a rule is about a device, whoever uses it and how."""
+    answer = _by_name(rule, device)
+    return min(answer, _by_transport(rule.match.transport, device)) if rule.match.transport else answer
+
+
+def _by_transport(words: tuple[str, ...], device: Device | None) -> Answer:
+    """Whether the disks below a device are attached so. If only some are, or if nobody can tell: perhaps."""
+    found = device.all_transports if device else frozenset()
+    if found.isdisjoint((*words, UNKNOWN_TRANSPORT)):
+        return Answer.NO
+    return Answer.YES if found.issubset(words) else Answer.PERHAPS
+
+
+def guards_a_part(rule: Rule, intent: Intent) -> bool:
+    """True if a rule is not off, and would surely match but that some disks of the device are attached otherwise."""
+    if not rule.match.transport or rule.mode is RuleMode.OFF or _transports(intent.device) is None:
+        return False
+    return all(found is Answer.YES or (key, found) == _SOME_DISKS for key, found in conditions(rule, intent))
+
+
+def _transports(device: Device | None) -> frozenset[str] | None:
+    """The transports of a device as the index takes them: None if they are not known."""
+    found = device.all_transports if device else frozenset()
+    return None if UNKNOWN_TRANSPORT in found else found
+
+
+def _by_name(rule: Rule, device: Device) -> Answer:
     """Whether a rule is about a device, by identity alone.
 
     A LUN's name means everything that lies on it. A device that lies on several LUNs of which only some are
@@ -112,7 +142,7 @@ def _acts_without_lun(rule: Rule) -> bool:
 
 def names_fstype(rule: Rule, fstype: str) -> bool:
     """True if a rule is about a type without a device: it names it, or a source of a network's."""
-    if UseKind.MOUNT not in rule.on or rule.match.device:
+    if UseKind.MOUNT not in rule.on or rule.match.needs_device:
         return False
     if rule.match.fstype:
         return any_mask(rule.match.fstype, [fstype])
@@ -141,6 +171,7 @@ def rules_about(policy: Policy, intent: Intent) -> list[Rule]:
         "exe": _known(caller.exe),
         "comm": _known(caller.comm),
         "uid": (str(caller.uid),),
+        "transport": _transports(intent.device),
     }
     if intent.device is not None:
         known |= {"device": names_of(intent.device), "source": (), "fstype": _known(intent.fstype, of_mount)}
@@ -153,16 +184,18 @@ def _known(value: str, counts: bool = True) -> tuple[str] | None:
 
 def rules_about_device(policy: Policy, device: Device) -> list[Rule]:
     """The same for all that anybody may do with a device."""
-    return policy.index.about({"device": names_of(device), "source": ()})
+    return policy.index.about({"device": names_of(device), "source": (), "transport": _transports(device)})
 
 
 def conditions(rule: Rule, intent: Intent) -> Iterator[tuple[str, Answer]]:
     """Each condition of a rule by its key in the policy file, and whether it holds."""
     yield "on", Answer.YES if intent.kind in rule.on else Answer.NO
     if intent.device is not None:
-        yield "device", match_device(rule, intent.device)
+        yield "device", _by_name(rule, intent.device)
     else:
         yield "fstype", Answer.YES if names_fstype(rule, intent.fstype) else Answer.NO
+    if rule.match.transport:
+        yield "transport", _by_transport(rule.match.transport, intent.device)
     yield from _of_mount(rule.match, intent)
     yield from _of_subject(rule.match.subject, intent.caller)
 

@@ -119,6 +119,8 @@ def _fstype(glob: str) -> Finding | None:
 
 
 def _fstype_beside(glob: str, match: Match) -> Finding | None:
+    if match.transport and glob in NO_DEVICE:
+        return "that type lies on no device, and the rule names a transport", "Make a rule without transport for it"
     if match.device and glob in NO_DEVICE:
         return "that type lies on no device, and the rule names one", "Make a rule without device for it"
     if match.source and glob in _ON_A_DEVICE:

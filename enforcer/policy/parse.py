@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from enforcer.linux.presence import exists
-from enforcer.model.resource import UseKind
+from enforcer.model.resource import TRANSPORTS, UseKind
 from enforcer.policy import masks, steps
 from enforcer.policy.document import Document, KeyPath, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields, show_duration, suggest
@@ -61,7 +61,7 @@ KEYS: dict[str, tuple[str, ...]] = {
         *("prepare", "undo_after_use", "on_mounted", "on_gone", "on_umount"),
     ),
     "rule.prepare": steps.KEYS,
-    "rule.match": ("device", "fstype", "target", "source", "subject"),
+    "rule.match": ("device", "fstype", "target", "source", "subject", "transport"),
     "rule.match.subject": ("unit", "uid", "exe", "comm"),
 }
 
@@ -81,6 +81,19 @@ _VERDICT_REMEDIES = {word: _MODE_REMEDIES[word] for word in ("permit", "allow")}
 _FAIL_REMEDIES = dict.fromkeys(
     ("permit", "allow"), 'Silence never permits. To refuse nothing, use mode = "audit", or boot with enforcer=audit'
 )
+_TRANSPORT_REMEDIES = {
+    **dict.fromkeys(("fibre-channel", "fibrechannel", "fiber-channel", "fcoe", "fcp"), 'Did you mean "fc"'),
+    **dict.fromkeys(("nvme", "nvmeof", "nvme-of", "nvme-tcp", "nvme-rdma", "nvme-fc"), 'Did you mean "nvme-fabrics"'),
+    **dict.fromkeys(("ceph", "krbd"), 'Did you mean "rbd"'),
+    **dict.fromkeys(("longhorn", "iser"), 'Did you mean "iscsi"'),
+    **dict.fromkeys(("sata", "ata", "usb", "pcie", "virtio"), 'Did you mean "local"'),
+    **dict.fromkeys(
+        ("nbd", "rbd-nbd", "ublk"),
+        "Nodes have no common name for such a disk: name it in [disks] of enforcer.toml, and match it by device",
+    ),
+    "drbd": 'Write device = "drbd-*"',
+    "*": 'Leave transport out for "any"',
+}
 
 
 class PolicyErrors(LocatedErrors):
@@ -295,7 +308,17 @@ def _match(fields: Fields) -> Match:
         target=_masks(fields, "target", masks.check_target),
         source=_masks(fields, "source", None),
         subject=_subject(fields.table("subject", KEYS["rule.match.subject"])) if fields.has("subject") else ANYBODY,
+        transport=_transports(fields),
     )
+
+
+def _transports(fields: Fields) -> tuple[str, ...]:
+    words = fields.strings("transport")
+    for index, word in enumerate(words):
+        if word not in TRANSPORTS:
+            remedy = _TRANSPORT_REMEDIES.get(word.lower()) or suggest(word.lower(), TRANSPORTS)
+            fields.problem(("transport", index), f'"transport" cannot hold "{word}"', remedy)
+    return words
 
 
 def _masks(fields: Fields, key: str, check: masks.Check | None) -> tuple[str, ...]:
@@ -353,8 +376,9 @@ def _uid(fields: Fields) -> UidMask | None:
 def _check_sense(rule: Rule, fields: Fields) -> None:
     """Conditions that exclude each other, so that the rule could never match."""
     match = rule.match
-    if match.source and match.device:
-        what = 'the rule can never match: "source" is for types without a device, "device" for the others'
+    if match.source and match.needs_device:
+        other = "device" if match.device else "transport"
+        what = f'the rule can never match: "source" is for types without a device, "{other}" for the others'
         fields.problem(("match", "source"), what, "Make two rules of it")
     for key, command in (("on_mounted", rule.on_mounted), ("on_gone", rule.on_gone)):
         if command and (match.source or (rule.on and UseKind.MOUNT not in rule.on)):

@@ -97,6 +97,12 @@ class Match:
     target: tuple[str, ...] = ()  # narrows mounts; says nothing about other uses
     source: tuple[str, ...] = ()  # for types without a device only: ``server:/export``
     subject: Subject = ANYBODY
+    transport: tuple[str, ...] = ()  # words of TRANSPORTS, no masks: how the disks below a device are attached
+
+    @property
+    def needs_device(self) -> bool:
+        """True if a filesystem without a device cannot be meant."""
+        return bool(self.device or self.transport)
 
 
 @dataclass(frozen=True, slots=True)

@@ -196,6 +196,7 @@ def _rule_form(rule: Rule) -> dict[str, object]:
             "target": sorted(set(match.target)),
             "source": sorted(set(match.source)),
             "subject": subject,
+            **({"transport": sorted(set(match.transport))} if match.transport else {}),
         },
         "verdict": rule.verdict,
         "errno": errno.errorcode.get(rule.errno, str(rule.errno)),

@@ -162,7 +162,7 @@ def refuse_unidentified(disk: Hardware) -> Hardware:
 
 
 def transport(disk: Path) -> str:
-    """``iscsi``, ``fc``, ``sas``, ``nvme-fabrics`` or ``local``, from the path of the device. Raises
+    """``iscsi``, ``fc``, ``sas``, ``nvme-fabrics``, ``rbd`` or ``local``, from the path of the device. Raises
     Unreadable.
 
     The names of the directories are those of the transport classes: ``session1`` (scsi_transport_iscsi.c),
@@ -171,10 +171,19 @@ def transport(disk: Path) -> str:
     if wire := _WIRE.search(f"{real_path(disk)}/"):
         return str(wire.lastgroup)
     if not disk.name.startswith("nvme"):
-        return LOCAL
+        return "rbd" if re.fullmatch(r"rbd\d+", disk.name) else LOCAL
+    return "nvme-fabrics" if _nvme_wires(disk) & {"tcp", "rdma", "fc", "loop"} else LOCAL
+
+
+def lacks_controller(disk: Path) -> bool:
+    """True for an NVMe multipath head whose controllers have all gone. Raises Unreadable."""
+    return "nvme-subsystem" in disk.parts and not any(_nvme_wires(disk))
+
+
+def _nvme_wires(disk: Path) -> set[str | None]:
     controller = disk / "device"
     # Without native multipath "device" is the controller; with it, the subsystem, which links its
     # controllers.
     wires = {read_text(f"{controller}/transport")}
     wires |= {read_text(controller / name / "transport") for name in children(controller) if name.startswith("nvme")}
-    return "nvme-fabrics" if wires & {"tcp", "rdma", "fc", "loop"} else LOCAL
+    return wires

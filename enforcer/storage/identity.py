@@ -36,7 +36,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from enforcer.model.extents import Extents, union
-from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.model.resource import OTHER_TRANSPORT, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
 from enforcer.model.volumes import is_volume
 from enforcer.storage import dmtable, hardware, names, sysfs
 from enforcer.storage.disk_names import DiskNames
@@ -78,6 +78,7 @@ class _Found:
     writes: bool = False  # by itself, right on a disk
     disk: hardware.Hardware | None = None  # of a device that names a LUN
     lun_unknown: bool = False  # as in ``Device``
+    transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
 
 
 @dataclass(slots=True)
@@ -240,6 +241,7 @@ class Identities:
             start=found.start,
             extents=_extents_by_all_names(found),
             lun_unknown=found.lun_unknown,
+            transports=found.transports,
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -271,7 +273,7 @@ class Identities:
         found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
         if layer.gone:
             problem = f"{layer.gone[0]} below {layer.dm_name or layer.name} went away"
-            return replace(found, problem=problem, lun_unknown=True)
+            return replace(found, problem=problem, lun_unknown=True, transports=found.transports | {UNKNOWN_TRANSPORT})
         if not names.is_multipath(layer.dm_uuid):
             return replace(found, lun_unknown=True) if any(each.lun_unknown for each in lower) else found
         if self._memory and lower and lower[0].disk and found.resources and not found.problem:
@@ -340,6 +342,7 @@ def _of_stack(layer: Layer, lower: list[_Found]) -> _Found:
         tuple(dict.fromkeys(pair for each in lower for pair in each.twins)),
         tuple(dict.fromkeys(pair for each in lower for pair in each.renamed)),
         tuple(dict.fromkeys(pair for each in lower for pair in each.backing)),
+        transports=frozenset().union(*(each.transports for each in lower)),
     )
 
 
@@ -363,7 +366,18 @@ def _of_disk(layer: Layer, disk: hardware.Hardware, lower: list[_Found]) -> _Fou
             *(pair for each in lower for pair in each.backing),
         ),
         disk=disk,
+        transports=frozenset({_transport(layer, disk)}).union(*(each.transports for each in lower)),
     )
+
+
+def _transport(layer: Layer, disk: hardware.Hardware) -> str:
+    """The transport of a device that names a LUN. Raises Unreadable."""
+    if names.is_multipath(layer.dm_uuid):  # it has no path, so only the memory can tell
+        return disk.attached_by if disk.lun else UNKNOWN_TRANSPORT
+    if layer.kind is not Kind.DISK:
+        return OTHER_TRANSPORT
+    untold = disk.attached_by == hardware.LOCAL and hardware.lacks_controller(layer.directory)
+    return UNKNOWN_TRANSPORT if untold else disk.attached_by
 
 
 def _below(layer: Layer, lower: list[_Found]) -> tuple[DevNum, ...]:

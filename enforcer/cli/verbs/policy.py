@@ -114,7 +114,7 @@ def _held_against_disks(policy: Policy, socket: Path) -> Findings:
     """What the disks of this node, and those that other nodes have published, say of the rules."""
     from enforcer.policy.fits import Disks, Findings, hold_against
 
-    if not any(rule.match.device for rule in policy.rules):
+    if not any(rule.match.needs_device for rule in policy.rules):
         return Findings()
     from enforcer.cli import this_node
 

@@ -175,4 +175,4 @@ class Catalogue:
 
 def _place(device: Device) -> tuple[object, ...]:
     """All of a device that those above it inherit."""
-    return device.resources, device.extents, device.problem
+    return device.resources, device.extents, device.problem, device.transports

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from enforcer.kernel.abi import GuardFlag
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy.engine import guards
 from enforcer.policy.loops import against_loops
@@ -30,6 +30,13 @@ _LOOPS = {
     RuleMode.AUDIT: GuardFlag.LOOP,
     RuleMode.ENFORCE: GuardFlag.LOOP | GuardFlag.LOOP_REFUSE,
 }
+
+
+def _still_attached(now: Device, before: Device) -> frozenset[str]:
+    """The transports of a device in use. Those of disks that have gone are known from before."""
+    if not before.all_transports:
+        return now.all_transports
+    return before.all_transports | (now.all_transports - {UNKNOWN_TRANSPORT})
 
 
 class Classifier:
@@ -77,6 +84,7 @@ class Classifier:
             aliases = device.aliases or before.device.aliases
             unknown = device.lun_unknown and before.device.lun_unknown
             device = replace(device, resources=resources, aliases=aliases, extents=extents, lun_unknown=unknown)
+            device = replace(device, transports=_still_attached(device, before.device))
         device = widened(device, self._coming.get(dev, {}).values())
         also = self._other_nodes.names.also_taken(device, self._table.grips)
         device = replace(device, resources=tuple(sorted({*device.resources, *also}))) if also else device
@@ -129,7 +137,7 @@ class Classifier:
 
     def expect(self, request: int, coming: Device) -> None:
         """A map may get a table that makes it so. Until :meth:`arrived`, it needs the leases for both."""
-        self._coming.setdefault(coming.dev, {})[request] = coming
+        self._coming.setdefault(coming.dev, {})[request] = self._attached(coming)
         self.judge_anew(coming.dev)
 
     def stays_unguarded(self, coming: Device) -> bool:
@@ -137,8 +145,17 @@ class Classifier:
         known = self._catalogue.known.get(coming.dev)
         if known is None or known.guarding.guarded:
             return False
-        device = widened(known.device, [coming])
+        device = widened(known.device, [self._attached(coming)])
         return not guards(self._policy.now, device, self._other_nodes.facts(device, device.problem)).guarded
+
+    def _attached(self, coming: Device) -> Device:
+        """A coming map with the transports of all its disks. It was described by the first one alone."""
+        luns = {resource.lun for resource in coming.resources}
+        if len(luns) < 2:
+            return coming
+        there = (device for lun in luns for device in self._catalogue.beside_volumes(lun))
+        disks = (device.all_transports for device in there if device.start is not None)
+        return replace(coming, transports=coming.all_transports.union(*disks))
 
     def can_wait(self, coming: Device) -> bool:
         """True if a new device is guarded without an entry as it would be with one: nothing passes without asking."""

@@ -45,11 +45,14 @@ class Known:
 
 
 def widened(device: Device, others: Collection[Device]) -> Device:
-    """The device with the resources and extents of the others, too."""
+    """The device with the resources, extents and transports of the others, too."""
     if not others:
         return device
     extents = dict(device.extents)
     for resource, there in (pair for each in others for pair in each.extents):
         extents[resource] = union(extents.get(resource, ()), there)
     resources = {resource for each in (device, *others) for resource in each.resources}
-    return replace(device, resources=tuple(sorted(resources)), extents=tuple(sorted(extents.items())))
+    transports = device.all_transports.union(*(each.all_transports for each in others))
+    return replace(
+        device, resources=tuple(sorted(resources)), extents=tuple(sorted(extents.items())), transports=transports
+    )
