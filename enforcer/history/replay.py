@@ -6,7 +6,7 @@ Only the policy is asked again. What the lease store, the cluster manager and th
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
 
 from enforcer.audit.line import Line, LineDevice
@@ -42,6 +42,7 @@ class JudgedDevice:
     unidentified: str = ""
     twins: tuple[tuple[str, ...], ...] = ()
     backing: tuple[tuple[str, ...], ...] = ()
+    transports: tuple[str, ...] = ()
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -57,9 +58,17 @@ class Judged:
 
 
 @dataclass(slots=True)
+class AttachedDevice(LineDevice):
+    """The device of a record, with the one transport that older versions wrote, too."""
+
+    attached_by: str = ""
+
+
+@dataclass(slots=True)
 class JudgedLine(Line):
     """A record with what the policy went by. Older versions did not write that."""
 
+    device: AttachedDevice | None = None
     judged: Judged | None = None
 
 
@@ -102,6 +111,7 @@ class Replaying:
         self._decide, self._device = lru_cache(_KEPT)(self._decided), lru_cache(_KEPT)(self._described)
         self._by_caller = any(not rule.match.subject.empty for rule in policy.rules)
         self._by_target = any(rule.match.target for rule in policy.rules)
+        self._by_transport = any(rule.match.transport for rule in policy.rules)
 
     def take(self, lines: list[JudgedLine]) -> None:
         """The next records."""
@@ -109,13 +119,9 @@ class Replaying:
             if line.kind not in _USES or line.source == "caller-gone":
                 continue
             if line.judged is not None:
-                self._compare(line, line.judged)
+                self._take(line, line.judged, older=False)
             elif (line.rule or line.default) and line.source in ("policy", *_AFTER_THE_POLICY, *_BY_THE_KERNEL):
-                if guessed := self._guessed(line):
-                    self._found.older += 1
-                    self._compare(line, guessed)
-                else:
-                    self._found.unjudged += 1
+                self._take(line, self._guessed(line), older=True)
             elif line.source in ("deadline", "prepare") or line.effect in STOPPED:
                 self._found.unjudged += 1
 
@@ -130,6 +136,15 @@ class Replaying:
         by = line.caller
         who = (by.uid, by.comm, by.exe, "", by.cgroup, by.unit) if self._by_caller else (0, "", "", "", "", "")
         return self._decide(kind, mount, who, judged, line.device is not None)
+
+    def _take(self, line: JudgedLine, judged: Judged | None, *, older: bool) -> None:
+        if judged is not None and self._by_transport and any(map(_lacks_transports, judged.devices)):
+            judged, older = _with_transport(line, judged), True
+        if judged is None:
+            self._found.unjudged += 1
+        else:
+            self._found.older += older
+            self._compare(line, judged)
 
     def _compare(self, line: Line, judged: Judged) -> None:
         self._found.judged += 1
@@ -176,6 +191,7 @@ class Replaying:
         twins, backing = (tuple((x[0], x[-1]) for x in pairs if x) for pairs in (told.twins, told.backing))
         device = Device(_SOME, "it", tuple(map(ResourceId.parse, told.resources)), told.aliases, system=told.system)
         device = replace(device, problem=told.problem, unidentified=told.unidentified, twins=twins, backing=backing)
+        device = replace(device, transports=frozenset(told.transports))
         facts = Facts(frozenset(told.seen_by), told.problem, alone)
         return device, facts, guards(self._policy, device, facts)
 
@@ -194,3 +210,18 @@ class Replaying:
         if rule is not None and match_device(rule, self._device(told, False)[0]) is Answer.NO:
             return None
         return Judged(verdict, devices=(told,))
+
+
+def _lacks_transports(told: JudgedDevice) -> bool:
+    return not told.transports and bool(told.resources or told.problem)
+
+
+def _with_transport(line: JudgedLine, judged: Judged) -> Judged | None:
+    """Complete an older record by ``attached_by``. None if that cannot speak for all of its devices."""
+    first, *others = judged.devices
+    word = line.device.attached_by if line.device else ""
+    if others or not word or (first.problem and word == "local"):  # "local" also stood for "nobody can tell"
+        return None
+    # The decoder makes look-alikes of dataclasses, which replace() does not take.
+    told = replace(JudgedDevice(*(getattr(first, each.name) for each in fields(JudgedDevice))), transports=(word,))
+    return Judged(judged.verdict, judged.mode, (told,), judged.unresolved, judged.alone, judged.source_cut)

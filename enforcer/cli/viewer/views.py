@@ -133,7 +133,8 @@ def _read(options: Namespace, logs: Logs, views: Sequence[str], wanted: Wanted) 
     """Go through the logs once, and decode only the keys that these views need."""
     by_disk = options.device or ("timeline" in views and options.view[1:])
     by_name = by_disk or options.caller or options.node_pid
-    read, shape = _Read(seen=Sightings(examples=bool(by_disk))), Line
+    read = _Read(seen=Sightings(examples=bool(by_disk)))
+    shape: type[Line] = Line
     if by_disk:  # it has all names of a disk
         from enforcer.history.replay import JudgedLine
 
