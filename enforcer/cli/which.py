@@ -142,6 +142,8 @@ def _why(answer: RuleAnswer) -> str:
     keys = ", ".join(f"{key} = {_condition(answer.rule, key)}" for key in answer.because)
     if answer.matches is Answer.NO:
         return f"does not hold: {keys}"
+    if answer.because == ("transport",):
+        return f"holds for only some of its disks, or is not known: {keys}"
     options = [_NOT_TOLD[key] for key in answer.because if key in _NOT_TOLD]
     return f"not known: {keys}" + (f" (say {' and '.join(options)})" if options else "")
 
@@ -173,6 +175,7 @@ def _as_json(found: _Found, policy: Policy) -> dict[str, object]:
             "system": device.system,
             "problem": device.problem,
             "unidentified": device.unidentified,
+            "transports": sorted(device.all_transports),
         },
         "use": str(found.use),
         "verdict": spelling(decision.action),

@@ -15,17 +15,17 @@ from enum import StrEnum
 from pathlib import Path
 
 from enforcer.model.intent import Caller, Intent
-from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
+from enforcer.model.resource import OTHER_TRANSPORT, TRANSPORTS, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId, UseKind
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.engine import Decision, Facts, Guarding, PolicyVerdict, decide, guards
 from enforcer.policy.fields import Fields, errno_name
-from enforcer.policy.parse import load, parse
+from enforcer.policy.parse import load, parse, transports
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.policy.words import spelling
 
 CASE_KEYS = {
     "": ("policy", "policy_files", "device", "case"),
-    "device": ("name", "dev", "resources", "aliases", "system", "problem", "carrier"),
+    "device": ("name", "dev", "resources", "aliases", "system", "problem", "carrier", "transport"),
     "case": ("name", "intent", "seen_by", "unresolved", "expect"),
     "case.intent": ("kind", "device", "fstype", "source", "target", "unit", "exe", "comm", "uid"),
     "case.expect": ("verdict", "action", "mode", "rule", "default", "errno", "guarded"),  # action: the older verdict
@@ -156,6 +156,7 @@ def _device(fields: Fields) -> Device:
         system=fields.string("system"),
         problem=fields.string("problem"),
         carrier=bool(fields.boolean("carrier")),
+        transports=frozenset(transports(fields, (*TRANSPORTS, OTHER_TRANSPORT, UNKNOWN_TRANSPORT))),
     )
 
 

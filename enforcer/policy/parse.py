@@ -308,15 +308,16 @@ def _match(fields: Fields) -> Match:
         target=_masks(fields, "target", masks.check_target),
         source=_masks(fields, "source", None),
         subject=_subject(fields.table("subject", KEYS["rule.match.subject"])) if fields.has("subject") else ANYBODY,
-        transport=_transports(fields),
+        transport=transports(fields),
     )
 
 
-def _transports(fields: Fields) -> tuple[str, ...]:
+def transports(fields: Fields, known: Sequence[str] = TRANSPORTS) -> tuple[str, ...]:
+    """The words of the key ``transport``. Notes a problem for each that is not known."""
     words = fields.strings("transport")
     for index, word in enumerate(words):
-        if word not in TRANSPORTS:
-            remedy = _TRANSPORT_REMEDIES.get(word.lower()) or suggest(word.lower(), TRANSPORTS)
+        if word not in known:
+            remedy = _TRANSPORT_REMEDIES.get(word.lower()) or suggest(word.lower(), known)
             fields.problem(("transport", index), f'"transport" cannot hold "{word}"', remedy)
     return words
 

@@ -279,3 +279,15 @@ def test_which_believes_the_daemon_about_who_sees_a_disk(
     dev = asked(enforcer, capsys, rules, "mpatha")["device"]["dev"]
     daemon.replies["who"]["devices"] = [{"dev": dev, "seen_by": ["node-2"]}]
     assert asked(enforcer, capsys, rules, "mpatha")["seen_by"] == ["node-2"]
+
+
+def test_which_and_show_tell_the_transport(enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (rules / "10-a.toml").write_text(f'[[rule]]\nid = "a"\n{USES}match = {{ transport = ["fc"] }}\n')
+    enforcer("which", "--dir", str(rules), "--json", "mpatha")
+    told = json.loads(printed(capsys))
+    assert (told["verdict"], told["device"]["transports"]) == ("lease", ["fc"])
+    enforcer("which", "--dir", str(rules), "sdd1")
+    text = printed(capsys)
+    assert "transport = fc" in text and "or by transport: local" in text
+    enforcer("show", "--dir", str(rules))
+    assert "transport=fc" in printed(capsys)

@@ -39,6 +39,7 @@ _many_masks = st.lists(st.sampled_from(MASKS), min_size=9, max_size=12).map(tupl
 _some_mask = st.builds(Mask, st.sampled_from(MASKS), st.booleans())
 _subject_masks = st.none() | _some_mask
 _fstypes = st.sampled_from([("ext4",), ("nfs",), ("nfs*", "tmpfs"), ("*",)])
+_transports = st.lists(st.sampled_from(["iscsi", "fc", "local"]), min_size=1, max_size=2).map(tuple)
 _subjects = st.builds(
     Subject,
     unit=_subject_masks,
@@ -49,8 +50,10 @@ _subjects = st.builds(
 _matches = st.one_of(  # one condition, or any number of them
     *(st.builds(Match, **{name: _masks}) for name in ("device", "source", "target")),
     *(st.builds(Match, subject=st.builds(Subject, **{name: _some_mask})) for name in ("unit", "exe", "comm")),
+    st.builds(Match, transport=_transports),
     st.builds(
         Match,
+        transport=st.just(()) | st.just(()) | _transports,
         device=st.just(()) | _masks | _many_masks,
         fstype=st.just(()) | _fstypes,
         target=st.just(()) | _masks,
@@ -76,7 +79,7 @@ def _alike(draw: st.DrawFn) -> tuple[Rule, ...]:
     found = [first]
     for other in others:
         name = draw(st.sampled_from(["on", "mode", "verdict", "multi_attached"]))
-        condition = draw(st.sampled_from(["device", "fstype", "target", "source", "subject"]))
+        condition = draw(st.sampled_from(["device", "fstype", "target", "source", "subject", "transport"]))
         match = replace(first.match, **{condition: getattr(other.match, condition)})
         found.append(replace(first, id=other.id, match=match, **{name: getattr(other, name)}))
     return tuple(found)
@@ -112,7 +115,10 @@ def devices(draw: st.DrawFn) -> Device:
     luns = st.sampled_from([ResourceId(name, path) for name in NAMES if "/" not in name for path in ((), ("p1",))])
     found = draw(st.lists(luns, max_size=2, unique=True).map(sorted))
     more = draw(st.sampled_from([{}, {}, {}, {"problem": "p"}, {"system": "holds /"}, {"unidentified": "u"}]))
-    return device(*found, aliases=draw(st.lists(st.sampled_from(NAMES), max_size=2).map(tuple)), **more)
+    transports = draw(st.frozensets(st.sampled_from(["iscsi", "fc", "local", "other", "unknown"]), max_size=2))
+    return device(
+        *found, transports=transports, aliases=draw(st.lists(st.sampled_from(NAMES), max_size=2).map(tuple)), **more
+    )
 
 
 @st.composite
