@@ -30,6 +30,7 @@ from enforcer.model import extents
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
+    POD,
     SELF_FENCING,
     UNHEARD,
     Claim,
@@ -260,9 +261,11 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
     if live:
         first = live[0].lease
         reason = f"in use on {first.holder.node} since {first.since}" + (" by a reader" * (first.mode is Mode.PR))
-        return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking)
+        return Denied(Standing.ELSEWHERE, reason + _pod(first) + _others(blocking), blocking)
     first = blocking[0].lease
-    reason = f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but not proven silent"
+    reason = (
+        f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but not proven silent{_pod(first)}"
+    )
     reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
     return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking, "; ".join(commands))
@@ -347,6 +350,10 @@ def _handed_over(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) 
     if mine is not None:
         return mine.handover == handover
     return handover.goes_to(me) and held.liveness is Liveness.LIVE
+
+
+def _pod(lease: Lease) -> str:
+    return f" (pod {lease.facts[POD]})" if lease.facts.get(POD) else ""
 
 
 def _others(blocking: tuple[HeldLease, ...]) -> str:

@@ -20,6 +20,14 @@ then over, and ``Granted.leases`` tells the new one.
 records of the set before, and no other node could write since. After a restart the first grant is fresh
 although the records were ours all the time: the process before us may have died between its grant and the
 dropping of its caches, and nobody can tell. The same holds for a grant whose answer was lost.
+
+**Kubernetes promises less**, because it writes one object at a time. The daemon needs no more:
+
+- Tokens grow for each LUN, not over all of them. The daemon only compares the tokens of one resource.
+- A crash or a lost answer can leave half a set. Nobody was permitted to use it, and the daemon gives back every lease
+  of its own that nothing uses. Until then it may refuse another node.
+- ``last_grants`` tells only of LUNs that are held. A fresh grant drops the caches in any case.
+- A node counts as live until this process has watched it for a whole ttl. That only delays a takeover.
 """
 
 from __future__ import annotations
@@ -124,6 +132,17 @@ class TellsAtOnce(Protocol):
 async def look(store: LeaseStore) -> Telling:
     """For a caller with several questions: one look, if the store can do that. Raises StoreUnavailable."""
     return await store.look() if isinstance(store, TellsAtOnce) else store
+
+
+@runtime_checkable
+class TellsNearby(Protocol):
+    """A store that cannot afford to tell every node everything in every round."""
+
+    async def nearby(self) -> Telling:
+        """Tell of this node's leases, of those in its way, and of at least one other node for each shared LUN.
+
+        What other nodes have done may be missing for a while. Raises StoreUnavailable.
+        """
 
 
 @runtime_checkable

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from enforcer.cluster.board import Board, HasBoard, NoBoard
 from enforcer.cluster.identity import node_name, read_session
@@ -31,13 +31,18 @@ from enforcer.workflow.requests.consent import locate
 
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.access import EtcdAccess
+    from enforcer.cluster.kubernetes.api import Api
 
 log = logging.getLogger(__name__)
 OfName = Callable[[ResourceId], Guarantee]
 
 
-def make_access(settings: Settings) -> EtcdAccess | None:
-    """The way to etcd, which a reload may change; None for every other store."""
+def make_access(settings: Settings) -> EtcdAccess | Api | None:
+    """The way to etcd or Kubernetes, which a reload may change; None for every other store."""
+    if settings.store.kind is StoreKind.KUBERNETES:
+        from enforcer.cluster.kubernetes.api import Api
+
+        return Api(settings.store)
     if settings.store.kind is not StoreKind.ETCD:
         return None
     from enforcer.cluster.etcd.access import EtcdAccess
@@ -67,18 +72,23 @@ class Guarantees:
         return promises.guarantee(resources)
 
 
-def make_store(settings: Settings, me: Holder, access: EtcdAccess | None, guarantees: Guarantees) -> LeaseStore:
+def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, guarantees: Guarantees) -> LeaseStore:
     """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
     store, state_dir = settings.store, Path(settings.paths.state_dir)
+    run_dir = Path(settings.paths.run_dir)
+    if store.kind is StoreKind.KUBERNETES:
+        from enforcer.cluster.kubernetes.store import KubernetesStore
+
+        return KubernetesStore(cast("Api", access), me, store.deadlines(), run_dir, lambda: read_session(run_dir)[0])
     if access is not None:
         from enforcer.cluster.etcd.same_cluster import SameCluster
         from enforcer.cluster.etcd.store import EtcdStore
 
         return EtcdStore(
-            SameCluster(access, state_dir, store.cluster, me.node, grants=True),
+            SameCluster(cast("EtcdAccess", access), state_dir, store.cluster, me.node, grants=True),
             store.cluster,
             me,
-            session=lambda: read_session(Path(settings.paths.run_dir))[0],
+            session=lambda: read_session(run_dir)[0],
             ttl_s=store.ttl_s,
             guarantee=guarantees.of,
             preempts=False,

@@ -16,7 +16,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy import never
 from enforcer.policy.document import Problem
 from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings, Store, StoreKind
+from enforcer.settings import Settings, Store
 from enforcer.settings import load as load_settings
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 
 class Configuration:
-    """What the files say. ``access`` is the way to etcd; None for every other store."""
+    """What the files say. ``access`` is the way to etcd or Kubernetes; None for every other store."""
 
     def __init__(self, settings: Settings, *, audit_only: bool) -> None:
         """``audit_only``: no rule refuses anything. Raises BadConfiguration."""
@@ -43,8 +43,8 @@ class Configuration:
         """
         fresh, policy = await asyncio.to_thread(self._read, generation)
         # not in the thread: its connections belong to the loop
-        if self.access is not None and fresh.kind is StoreKind.ETCD and self.access.change(fresh):
-            log.info("etcd is reached by %s now", " ".join(fresh.endpoints))
+        if self.access is not None and fresh.kind is self._settings.store.kind and self.access.change(fresh):
+            log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
         return policy
 
     def _read(self, generation: int) -> tuple[Store, Policy]:

@@ -30,6 +30,10 @@ from enforcer.settings import Settings, StoreKind
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.access import EtcdAccess
     from enforcer.cluster.etcd.session import EtcdSession
+    from enforcer.cluster.kubernetes.api import Api
+    from enforcer.cluster.kubernetes.session import KubernetesSession
+
+    Session = EtcdSession | KubernetesSession
 
 log = logging.getLogger("enforcer-keeper")
 RETRY_S = 1.0
@@ -45,7 +49,7 @@ class Keeper:
         self._progress = Progress(self._run_dir, chosen.keeper.restart, chosen.keeper.progress_timeout_s)
         self._tables: Tables | None = None
         self._pinned_as = 0
-        self._access: EtcdAccess | None = None
+        self._access: EtcdAccess | Api | None = None
         self._tiers = chosen.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace"))
         self._lifeline = Lifeline(chosen.lost.watchdog, self._tiers, pins=self._pins, run_dir=self._run_dir)
         self._promised: Tiers | None = self._lifeline.tiers  # as the daemon was told; None if that failed
@@ -60,16 +64,17 @@ class Keeper:
         """Go by the endpoints, certificates and user that the settings name now; the session goes on."""
         try:
             store = settings.load(self._settings.file or None, fencing=False).store
-            changed = self._access is not None and self._access.change(store)
+            changed = store.kind is self._settings.store.kind and self._access and self._access.change(store)
         except EnforcerError as error:
             log.error("the settings were not read again, those before stay in force: %s", error)
             return
-        log.info("reload: %s", f"etcd is reached by {' '.join(store.endpoints)} now" if changed else "nothing changed")
+        reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"
+        log.info("reload: %s", reached if changed else "nothing changed")
 
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
         duties = [asyncio.ensure_future(self._watch_daemon()), asyncio.ensure_future(self._watch_revoker())]
-        if self._settings.store.kind is StoreKind.ETCD:
+        if self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
             try:
                 promise_nothing(self._run_dir)  # what the keeper before us could, this one perhaps cannot
             except OSError:
@@ -92,17 +97,28 @@ class Keeper:
             if ended is not stopping and not ended.cancelled():
                 ended.result()  # raises what ended a duty
 
-    async def _keep_session(self) -> None:
+    def _make_session(self) -> tuple[EtcdAccess | Api, Session]:
+        store, state_dir = self._settings.store, Path(self._settings.paths.state_dir)
+        if store.kind is StoreKind.KUBERNETES:
+            from enforcer.cluster.kubernetes.api import Api
+            from enforcer.cluster.kubernetes.session import KubernetesSession
+
+            api = Api(store)
+            return api, KubernetesSession(api, store, self._holder, self._run_dir, state_dir)
         from enforcer.cluster.etcd.access import EtcdAccess
-        from enforcer.cluster.etcd.client import EtcdRefused
         from enforcer.cluster.etcd.same_cluster import SameCluster
         from enforcer.cluster.etcd.session import EtcdSession
 
+        access, ttl_s = EtcdAccess(store, self._holder.node), int(store.deadlines().ttl_s)
+        same = SameCluster(access, state_dir, store.cluster, self._holder.node)
+        return access, EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=self._tiers)
+
+    async def _keep_session(self) -> None:
+        from enforcer.cluster.etcd.client import EtcdRefused
+
         store = self._settings.store
-        access = self._access = EtcdAccess(store, self._holder.node)
-        ttl_s, tiers = int(store.deadlines().ttl_s), self._tiers
-        same = SameCluster(access, Path(self._settings.paths.state_dir), store.cluster, self._holder.node)
-        session = EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=tiers)
+        access, session = self._make_session()
+        self._access, ttl_s = access, int(store.deadlines().ttl_s)
         told = ""
         ours = False  # until the first answer the kernel's deadline is that of the keeper before us, and stays
         try:
@@ -140,7 +156,7 @@ class Keeper:
         finally:
             await access.close()
 
-    async def _until_next(self, deadline_ns: int | None, pause_s: float, session: EtcdSession | None = None) -> None:
+    async def _until_next(self, deadline_ns: int | None, pause_s: float, session: Session | None = None) -> None:
         """Wait for the next renewal; a gate that comes into force meanwhile is told at once, and so is the daemon
         what became of the watchdog of ``session``."""
         end_ns = boot_ns() + int(pause_s * 1e9)

@@ -26,6 +26,7 @@ SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 
 
 FOR_A_READER = ", for a reader"  # in the reason of a permit: the views learn the mode of its lease from this
+POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (cluster/rebuilding.py)
 
 

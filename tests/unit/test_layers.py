@@ -65,6 +65,7 @@ FOLDERS = {
         "etcd": set(),
         "external": set(),
         "filesystems": set(),
+        "kubernetes": {"etcd"},  # HTTP, TLS, and how facts and times are written
         "manager": set(),
         "sanlock": {"etcd"},  # how facts and times are written
     },

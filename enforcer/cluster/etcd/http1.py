@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""HTTP/1.1 (RFC 9112) as far as the client of etcd needs it: POST on a stream, answers with a length or in chunks.
+"""HTTP/1.1 (RFC 9112) as far as etcd and Kubernetes need it: requests on a stream, answers with a length or in chunks.
 
 What comes back is a stranger's text: every number is checked, every size has a limit, and whatever is not understood
 is an error. http.client would block, and whole HTTP libraries bring more than the keeper may hold in memory.
@@ -87,9 +87,13 @@ class Connection:
         return cls(endpoint, epoch, reader, writer)
 
     async def post(self, path: str, payload: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
+        """See :meth:`send`."""
+        return await self.send("POST", path, payload, headers)
+
+    async def send(self, method: str, path: str, payload: bytes, headers: Mapping[str, str]) -> tuple[int, bytes]:
         """Send one request, return status and body. Raises OSError, EOFError, ValueError."""
         self.reusable = False
-        lines = [f"POST {path} HTTP/1.1", f"Host: {self.endpoint}", f"Content-Length: {len(payload)}"]
+        lines = [f"{method} {path} HTTP/1.1", f"Host: {self.endpoint}", f"Content-Length: {len(payload)}"]
         lines += [f"{name}: {value}" for name, value in headers.items()]
         self._writer.write("\r\n".join([*lines, "", ""]).encode("latin-1") + payload)
         await self._writer.drain()

@@ -44,7 +44,7 @@ class StoreRebuild:
         """End a stop. It takes up to one ttl, and goes on if the peer goes away."""
         if self._rebuilder is None:
             hint = "end all guarded uses, and follow the hint that enforcer status gives"
-            raise EnforcerError(f"only etcd can be rebuilt, and the lease store is {self._store.name}", hint=hint)
+            raise EnforcerError(f"the lease store {self._store.name} cannot be rebuilt", hint=hint)
         done = await self._rebuilder.rebuild(force=request.get("force") is True)
         unheard: dict[tuple[str, str], list[str]] = {}
         for lease in done.stranded:

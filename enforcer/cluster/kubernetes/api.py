@@ -1,0 +1,182 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""JSON requests to the API servers of [store], with the kubelet's certificate.
+
+Every write of ours names the version that it replaces, or creates an object. So a request may be sent twice, and a
+conflict may mean that its first copy was carried out. A request that got 429 was not carried out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import urlencode
+
+from enforcer.cluster.etcd.http1 import Connection, Endpoint
+from enforcer.cluster.etcd.tls import Tls, TlsFiles
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.escape import for_terminal
+from enforcer.settings import Store
+
+GROUP = "mount-enforcer.internal"
+ROOT = f"/apis/{GROUP}/v1"
+CALL_S = 5.0  # for one request, with all its tries
+BUSY_S = 1.0  # the mean pause after a 429, which is what the server's Retry-After asks for at first
+IDLE_S = 45.0  # a load balancer may drop an older connection without a word
+MOST_IDLE = 4
+PAGE = 100  # objects in one answer to a long list
+APPLY = "apply the manifest mount-enforcer.yaml with kubectl"
+LOOK = "kubectl get --raw /readyz; enforcer doctor"
+
+Json = dict[str, Any]
+_HEADERS = {"Accept": "application/json", "Content-Type": "application/json", "User-Agent": "mount-enforcer"}
+_PATCH_HEADERS = _HEADERS | {"Content-Type": "application/merge-patch+json"}
+
+
+class Api:
+    """Belongs to one event loop. Every request raises StoreUnavailable."""
+
+    def __init__(self, store: Store) -> None:
+        self._endpoints, self._tls = _way(store)
+        self._at = random.randrange(len(self._endpoints))
+        self._idle: list[tuple[Connection, float]] = []
+
+    def change(self, store: Store) -> bool:
+        """Use other endpoints and certificates from now on; False if they are the same. Raises EnforcerError."""
+        endpoints, tls = _way(store)
+        if (endpoints, tls.files) == (self._endpoints, self._tls.files):
+            return False
+        tls.check()
+        self._endpoints, self._tls, self._at = endpoints, tls, 0
+        return True
+
+    async def close(self) -> None:
+        """Drop idle connections."""
+        self._drop_idle()
+
+    async def get(self, path: str) -> Json | None:
+        """Read one object, linearizably. None if the server knows its kind and not the object."""
+        return await self.send("GET", path, otherwise=("NotFound",))
+
+    async def items(self, path: str, query: Mapping[str, str], *, cached: bool = False) -> list[Json]:
+        """List objects. ``cached``: from the server's memory, which is cheap and may be behind."""
+        # With a selector, a limit would only make the server scan in more steps.
+        asked = {**query, "resourceVersion": "0"} if cached else dict(query or {"limit": str(PAGE)})
+        found: list[Json] = []
+        while True:
+            answer = await self.send("GET", f"{path}?{urlencode(asked)}") or {}
+            items = answer.get("items")
+            if not isinstance(items, list) or not all(isinstance(item, dict) for item in items):
+                raise StoreUnavailable(f"the API server's answer to {path} is no list", hint=LOOK)
+            found += items
+            if not (more := answer["metadata"].get("continue")):
+                return found
+            asked["continue"] = str(more)
+
+    async def send(
+        self, method: str, path: str, body: Json | None = None, *, otherwise: tuple[str, ...] = ()
+    ) -> Json | None:
+        """Send a request. None if it is refused for one of these reasons, which is about the named object."""
+        payload = b"" if body is None else json.dumps(body, separators=(",", ":")).encode()
+        status = 0
+        try:
+            async with asyncio.timeout(CALL_S):
+                status, raw = await self._ask_any(method, path, payload)
+                while status == 429:
+                    await asyncio.sleep(BUSY_S * random.uniform(0.5, 1.5))
+                    status, raw = await self._ask_any(method, path, payload)
+        except TimeoutError:
+            how = "is overloaded (429), and did not serve this node" if status == 429 else "did not answer"
+            raise StoreUnavailable(f"the API server {how} within {CALL_S:g} s", hint=LOOK) from None
+        answer = _parsed(raw)
+        if status < 300 and isinstance(answer.get("metadata"), dict):
+            return answer
+        # A 404 that names no object may be for a whole kind. It must not pass for a free disk.
+        if answer.get("reason") in otherwise and isinstance(about := answer.get("details"), dict) and about.get("name"):
+            return None
+        raise _refusal(status, answer)
+
+    async def _ask_any(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
+        context, troubles = await self._tls.context(), list[str]()
+        while len(troubles) < len(self._endpoints):
+            at, epoch, answered = self._at, (self._tls, self._tls.generation), False
+            endpoint, line = self._endpoints[at], self._take_idle(epoch)
+            try:
+                name = self._tls.files.server_name or endpoint.host
+                line = line or await Connection.open(endpoint, epoch, context, name)
+                status, raw = await line.send(method, path, payload, _PATCH_HEADERS if method == "PATCH" else _HEADERS)
+                answered = True
+                if status >= 500 or status == 401:  # the next request may be luckier elsewhere
+                    self._leave(at)
+                    line.reusable = False
+                return status, raw
+            except (OSError, EOFError, ValueError) as error:
+                if line is None or not line.answered:  # else the server has only closed an idle connection
+                    why, _ = self._tls.explain(error) or (_words(error), "")
+                    troubles.append(f"{endpoint}: {why}")
+            finally:
+                if line is not None and line.reusable and len(self._idle) < MOST_IDLE:
+                    self._idle.append((line, asyncio.get_running_loop().time()))
+                elif line is not None:
+                    line.abort()
+                if not answered:
+                    self._leave(at)
+        raise StoreUnavailable(f"the API server cannot be reached: {'; '.join(troubles)}", hint=LOOK)
+
+    def _take_idle(self, epoch: object) -> Connection | None:
+        """The server checks the certificate at each request, so a connection ends when that is renewed."""
+        while self._idle:
+            line, since_s = self._idle.pop()
+            if line.epoch == epoch and not line.dead and asyncio.get_running_loop().time() < since_s + IDLE_S:
+                return line
+            line.abort()
+        return None
+
+    def _leave(self, at: int) -> None:
+        if self._at == at:
+            self._at = (at + 1) % len(self._endpoints)
+            self._drop_idle()
+
+    def _drop_idle(self) -> None:
+        while self._idle:
+            self._idle.pop()[0].abort()
+
+
+async def check(store: Store, node: str) -> str:
+    """Try whether this node could use the store, and write nothing. Raises EnforcerError with a remedy."""
+    api = Api(store)
+    try:
+        for kind in ("DiskLease", "NodeSession", "NodeDisk", "StoreState"):
+            empty = {"apiVersion": f"{GROUP}/v1", "kind": kind, "metadata": {"name": node}, "spec": {}}
+            await api.send("POST", f"{ROOT}/{kind.lower()}s?dryRun=All", empty, otherwise=("AlreadyExists",))
+    finally:
+        await api.close()
+    return f"the API server has the kinds of the manifest, and lets {node} write them"
+
+
+def _way(store: Store) -> tuple[list[Endpoint], Tls]:
+    return [*map(Endpoint.parse, store.endpoints)], Tls(TlsFiles(store.ca, store.cert, store.key, store.server_name))
+
+
+def _parsed(raw: bytes) -> Json:
+    try:
+        answer = json.loads(raw)
+    except (ValueError, RecursionError):
+        answer = None
+    return answer if isinstance(answer, dict) else {"message": raw[:200].decode(errors="replace").strip()}
+
+
+def _words(error: Exception) -> str:
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused"
+    return "it hung up" if isinstance(error, EOFError) else str(error) or type(error).__name__
+
+
+def _refusal(status: int, answer: Json) -> StoreUnavailable:
+    said = for_terminal(str(answer.get("message", "")), 400)
+    if status == 404:
+        return StoreUnavailable("the API server does not know the kinds of the lease store", hint=APPLY)
+    hints = {401: "see whether the kubelet's certificate has expired", 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
+    return StoreUnavailable(f"the API server says {status}: {said}", hint=hints.get(status, LOOK))

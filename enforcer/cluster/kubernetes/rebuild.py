@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reports and the rebuild in Kubernetes: the rules of ``cluster/rebuilding.py``, one DiskLease after the other.
+
+Each write judges its DiskLease as it was just read. So both may be cut short and begun again, and need no session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from enforcer.cluster import rebuilding
+from enforcer.cluster.etcd.records import utc_now
+from enforcer.cluster.kubernetes.parts import Parts
+from enforcer.cluster.kubernetes.records import StoreState, oldest
+from enforcer.cluster.rebuilding import Changes, Rebuilt, Report
+from enforcer.cluster.session import SLACK_S
+from enforcer.model.clock import boot_ns
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import UNHEARD, Holder, Lease
+
+GAP = 10**9  # tokens between two rebuilds, for grants that no reporter has seen
+
+
+class KubernetesRebuild:
+    """The Rebuilder of one node. ``reported()`` is called when this node's leases have changed."""
+
+    def __init__(self, parts: Parts, ttl_s: float, reported: Callable[[], None]) -> None:
+        self._parts, self._ttl_s, self._reported = parts, ttl_s, reported
+        self._stop_seen = "", 0  # the id of a stop, and the boot clock when this process first saw it
+
+    async def _state(self) -> StoreState:
+        state = await self._parts.stops.read()
+        if state.stopped and self._stop_seen[0] != state.stop:
+            self._stop_seen = state.stop, boot_ns()
+        return state
+
+    async def report(self, gather: Callable[[], Awaitable[Report]]) -> bool:
+        parts, me = self._parts, self._parts.me
+        state, record = await self._state(), await parts.own.read(anew=True)
+        if record.report.stop == state.stop and not (state.stopped and record.report.boot_id != me.boot_id):
+            return False  # it has reported, or the keeper has not stopped the store yet
+        if not state.stop:
+            return False
+        luns = {*record.copies, *parts.disk_leases.known, *(x.stored.of for x in await parts.disk_leases.all(me.node))}
+        async with parts.disk_leases.turn(luns):  # a grant that the stop has overtaken ends first
+            report = await gather()
+        highest = max([1, *(lease.token for lease in (*report.uses, *parts.sure.values()))])
+        uses = [replace(use, token=use.token or highest, since=use.since or utc_now()) for use in report.uses]
+        if uses and await self._was_fenced(state):
+            uses = []
+        luns |= {use.resource.lun for use in uses}
+        async with parts.disk_leases.turn(luns):
+            parts.sure.clear()
+            await parts.own.drop(partial(rebuilding.speaks_for, me))
+            for lun in luns:
+                await parts.disk_leases.change(lun, partial(self._as_reported, lun, uses, state))
+            known = parts.disk_leases.known
+            await parts.own.copy({lun: known[lun].leases for lun in luns if lun in known})
+            ours = (x for lun in luns if lun in known for x in known[lun].leases if parts.own.is_mine(x))
+            parts.sure.update((lease.resource, lease) for lease in ours)
+        sees = {node: sorted(seen) for node, seen in report.sees.items()}
+        said = {"stop": state.stop, "boot": me.boot_id, "highest": highest, "sees": sees}
+        await parts.own.change(lambda _: {"report": said})
+        self._reported()
+        return not state.stopped
+
+    async def _was_fenced(self, state: StoreState) -> bool:
+        """A fencing of the unheard node was one of this boot, if that still uses anything. Others may have written."""
+        sessions, me = self._parts.sessions, self._parts.me
+        while (session := await sessions.get(me.node)) and me.boot_id not in session.fenced:
+            if UNHEARD + state.stop not in session.fenced:
+                return False
+            await sessions.fence(session, me.boot_id, "as an unheard node")
+        return session is not None
+
+    def _as_reported(self, lun: str, uses: Collection[Lease], state: StoreState, now: Sequence[Lease]) -> list[Lease]:
+        here = [use for use in uses if use.resource.lun == lun]
+        return _changed(now, rebuilding.reported(self._parts.me, here, oldest(now), stopped=bool(state.stopped)))
+
+    async def rebuild(self, *, force: bool) -> Rebuilt:
+        parts = self._parts
+        if not (await self._state()).stopped:
+            if not force:
+                raise EnforcerError(
+                    "the lease store is not stopped: no node has found that it went back in time",
+                    hint="if you know that it was restored, repeat with --force",
+                )
+            await parts.stops.stop("an administrator wants it rebuilt")
+            await self._state()
+        stop, since_ns = self._stop_seen
+        await asyncio.sleep(self._ttl_s + SLACK_S - (boot_ns() - since_ns) / 1e9)
+        while (state := await self._state()).stop == stop and state.stopped:
+            await self._strand_unheard(state)
+        if state.stop != stop:
+            raise EnforcerError("the lease store was restored or stopped again meanwhile", hint="try again")
+        leases = [lease for disk in await parts.disk_leases.all() for lease in disk.leases]
+        nodes = [lease.holder.node for lease in leases]
+        counts = {node: nodes.count(node) for node in sorted(await self._heard(stop))}
+        return Rebuilt(state.base, counts, tuple(filter(rebuilding.is_unheard, leases)))
+
+    async def _heard(self, stop: str) -> set[str]:
+        return {record.holder.node for record in await self._parts.own.others() if record.report.stop == stop}
+
+    async def _strand_unheard(self, state: StoreState) -> None:
+        """End the stop, unless a node has reported meanwhile."""
+        parts, records = self._parts, await self._parts.own.others()
+        reports = {record.holder.node: record.report for record in records if record.report.stop == state.stop}
+        boots = {session.holder.node: session.holder.boot_id for session in await parts.sessions.all()}
+        sees = {record.holder.node: {*record.sees, *record.copies} for record in records}
+        for node, luns in (pair for report in reports.values() for pair in report.sees.items()):
+            sees.setdefault(node, set()).update(luns)
+        stored = [lease for disk in await parts.disk_leases.all() for lease in disk.leases]
+        unheard = {*sees, *boots, *(lease.holder.node for lease in stored)} - reports.keys()
+        by_holder = {Holder(node, boots.get(node, ""), ""): frozenset(sees.get(node, ())) for node in unheard}
+        changes = rebuilding.rebuilt(stored, reports, by_holder, state.stop)
+        for lun in {lease.resource.lun for lease in (*changes.put, *changes.drop)}:
+            async with parts.disk_leases.turn([lun]):
+                await parts.disk_leases.change(lun, partial(_as_rebuilt, lun, reports.keys(), by_holder, state))
+        for node in unheard:  # so that its keeper does not stop the store again
+            while (session := await parts.sessions.ensure(node)).unheard != state.stop:
+                if await parts.sessions.change(session, unheard=state.stop):
+                    break
+        if await self._heard(state.stop) == reports.keys():
+            highest = max([state.base, *(x.highest for x in reports.values()), *(lease.token for lease in stored)])
+            await parts.stops.resume(state.stop, max(highest + GAP, time.time_ns() // 10**6))
+
+
+def _as_rebuilt(
+    lun: str, heard: Collection[str], sees: Mapping[Holder, frozenset[str]], state: StoreState, now: Sequence[Lease]
+) -> list[Lease]:
+    changes = rebuilding.rebuilt(now, heard, {holder: luns & {lun} for holder, luns in sees.items()}, state.stop)
+    return _changed(now, Changes([replace(lease, since=utc_now()) for lease in changes.put], changes.drop))
+
+
+def _changed(leases: Sequence[Lease], changes: Changes) -> list[Lease]:
+    over = {(lease.resource, lease.holder.node) for lease in (*changes.put, *changes.drop)}
+    return [lease for lease in leases if (lease.resource, lease.holder.node) not in over] + changes.put

@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The specs of the manifest's kinds: the format that all nodes of a cluster share. No I/O.
+
+=============  ========================================================================================================
+kind           spec; each also has ``v`` and ``nonce``, and an empty field is left out
+=============  ========================================================================================================
+DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
+               shown: the columns of kubectl
+NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, ended;
+               other nodes write fenced (boot -> by, at), unheard, retired
+NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
+               uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, sees
+StoreState     name; stop: the id of the last stop; stopped: its reason, until the rebuild; base: of tokens
+=============  ========================================================================================================
+
+Every reader raises StoreUnavailable for a record that it does not understand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+
+from enforcer.cluster import terms
+from enforcer.cluster.board import DoubleUse
+from enforcer.cluster.kubernetes.api import Json
+from enforcer.cluster.kubernetes.objects import Stored, number, reading, text, texts
+from enforcer.model import disk_facts
+from enforcer.model.lease import CLAIM, POD, Holder, Lease
+from enforcer.model.resource import Mode, ResourceId
+
+MOST_SHOWN = 3
+
+
+def write_lease(lease: Lease) -> Json:
+    """The record of a lease, without its disk and its node."""
+    return {
+        "path": list(lease.resource.path),
+        "boot": lease.holder.boot_id,
+        "session": lease.holder.session,
+        "mode": lease.mode.value,
+        "token": lease.token,
+        "since": lease.since,
+        "facts": dict(lease.facts),
+        **terms.written(lease),
+    }
+
+
+def _read_lease(lun: str, node: str, record: Json) -> Lease:
+    holder = Holder(node, text(record["boot"]), text(record["session"]))
+    facts = {name: text(fact) for name, fact in record["facts"].items()}
+    resource, token = ResourceId(lun, texts(record["path"])), number(record["token"])
+    return terms.read(Lease(resource, Mode(record["mode"]), holder, token, text(record["since"]), facts=facts), record)
+
+
+def _records(value: object) -> list[Json]:
+    if not isinstance(value, list):
+        raise TypeError("a list is expected")
+    return value
+
+
+def place(lease: Lease) -> tuple[ResourceId, str, str]:
+    """The resource and the boot of a lease."""
+    return lease.resource, lease.holder.node, lease.holder.boot_id
+
+
+def oldest(leases: Iterable[Lease]) -> list[Lease]:
+    """Keep one lease for each place. A node has two while it writes a set, and uses only the older one."""
+    found: dict[object, Lease] = {}
+    for lease in sorted(leases, key=lambda each: each.token):
+        found.setdefault(place(lease), lease)
+    return list(found.values())
+
+
+@dataclass(frozen=True, slots=True)
+class DiskLease:
+    """All leases on one LUN, the lowest token first."""
+
+    stored: Stored
+    leases: tuple[Lease, ...]
+
+    @classmethod
+    def read(cls, stored: Stored) -> DiskLease:
+        with reading(stored.kind, stored.metadata["name"]):
+            holders = stored.spec.get("holders", {}).items()
+            leases = [_read_lease(stored.of, node, each) for node, records in holders for each in _records(records)]
+        return cls(stored, tuple(sorted(leases, key=lambda lease: lease.token)))
+
+    def spec_with(self, leases: Collection[Lease]) -> Json:
+        """The spec for these leases. A record that stays is written as it was read, with keys that we do not know."""
+        holders: dict[str, list[Json]] = {}
+        before = self.stored.spec.get("holders", {})
+        for lease in leases:
+            node = lease.holder.node
+            same = (each for each in before.get(node, ()) if each["token"] == lease.token)
+            kept = next((each for each in same if _read_lease(self.stored.of, node, each) == lease), None)
+            holders.setdefault(node, []).append(kept or write_lease(lease))
+        columns = {key: _column(lease.facts.get(key, "") for lease in leases) for key in (POD, CLAIM)}
+        columns |= {"node": _column(holders), "mode": _column(lease.mode.value for lease in leases)}
+        columns |= {"since": min((lease.since for lease in leases), default="")}
+        return {"holders": holders, "shown": {key: shown for key, shown in columns.items() if shown}}
+
+
+def _column(values: Iterable[str]) -> str:
+    found = sorted(set(values) - {""})
+    return ",".join(found[:MOST_SHOWN]) + (f" and {len(found) - MOST_SHOWN} more" if found[MOST_SHOWN:] else "")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSession:
+    """The renewals of one node's last boot, and the facts about its boots."""
+
+    stored: Stored
+    holder: Holder  # without a boot id if the node has never renewed
+    beat: int
+    renewed: str
+    ttl_s: int
+    saw_taint: bool
+    ended: bool
+    fenced: Mapping[str, str]  # boot id -> when it was recorded
+    unheard: str  # the id of the stop after which it has not reported
+    retired: bool
+
+    @classmethod
+    def read(cls, stored: Stored) -> NodeSession:
+        get = stored.spec.get
+        with reading(stored.kind, stored.metadata["name"]):
+            return cls(
+                stored,
+                Holder(stored.of, text(get("boot", "")), text(get("session", "")), texts(get("after", []))),
+                number(get("beat", 0)),
+                text(get("renewed", "")),
+                number(get("ttl", 0)),
+                bool(get("sawTaint")),
+                bool(get("ended")),
+                {boot: text(fact["at"]) for boot, fact in get("fenced", {}).items()},
+                text(get("unheard", "")),
+                bool(get("retired")),
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class NodeReport:
+    """A node's word that its leases say what it uses, after this stop of the store."""
+
+    stop: str
+    boot_id: str
+    highest: int  # token
+    sees: Mapping[str, tuple[str, ...]]  # node -> LUNs, as far as the reporter remembers
+
+
+@dataclass(frozen=True, slots=True)
+class NodeDisk:
+    """All that one node writes about itself, except its renewals."""
+
+    stored: Stored
+    holder: Holder
+    entries: tuple[str, ...]  # as it has published them (model/disk_facts.py)
+    policy: str
+    sees: frozenset[str]
+    shared: frozenset[str]
+    tells: frozenset[str]
+    uses: tuple[DoubleUse, ...]
+    copies: Mapping[str, tuple[Lease, ...]]  # by LUN
+    report: NodeReport
+
+    @classmethod
+    def read(cls, stored: Stored) -> NodeDisk:
+        get, node = stored.spec.get, stored.of
+        with reading(stored.kind, stored.metadata["name"]):
+            entries, said = texts(get("luns", [])), get("report", {})
+            sees = {name: texts(luns) for name, luns in said.get("sees", {}).items()}
+            return cls(
+                stored,
+                Holder(node, text(get("boot", "")), text(get("session", ""))),
+                entries,
+                text(get("policy", "")),
+                luns_in(entries),
+                frozenset(texts(get("shared", []))),
+                frozenset(texts(get("tells", []))),
+                tuple(_read_use(node, use) for use in _records(get("uses", []))),
+                {
+                    lun: tuple(_read_lease(lun, node, each) for each in _records(records))
+                    for lun, records in get("copies", {}).items()
+                },
+                NodeReport(
+                    text(said.get("stop", "")), text(said.get("boot", "")), number(said.get("highest", 0)), sees
+                ),
+            )
+
+    def copies_on(self, lun: str, state: StoreState) -> tuple[Lease, ...]:
+        """Its copies for one LUN. A rebuild has replaced those of a node that has not reported."""
+        return self.copies.get(lun, ()) if state.stop in ("", self.report.stop) else ()
+
+
+def luns_in(entries: Collection[str]) -> frozenset[str]:
+    """All names by which a node that has published these entries knows its LUNs."""
+    told = disk_facts.read(entries)
+    return told.luns | told.former
+
+
+def write_use(use: DoubleUse) -> Json:
+    """The record of a use without a lease."""
+    return {"boot": use.boot_id, "resource": str(use.resource), "says": use.says, "holders": list(use.holders)}
+
+
+def _read_use(node: str, use: Json) -> DoubleUse:
+    resource = ResourceId.parse(text(use["resource"]))
+    return DoubleUse(node, text(use["boot"]), resource, text(use["says"]), texts(use["holders"]))
+
+
+@dataclass(frozen=True, slots=True)
+class StoreState:
+    """The last stop of the store. All is empty if there never was one."""
+
+    stop: str = ""
+    stopped: str = ""
+    base: int = 0
+
+    @classmethod
+    def read(cls, stored: Stored | None) -> StoreState:
+        if stored is None:
+            return cls()
+        get = stored.spec.get
+        with reading(stored.kind, stored.of):
+            return cls(text(get("stop", "")), text(get("stopped", "")), number(get("base", 0)))

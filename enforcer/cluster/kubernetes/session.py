@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""This node's session in Kubernetes: a counter that the keeper raises. The deadlines are those of etcd's session.
+
+A renewal is one write that names the version of the last one. It fails if anything else has happened to the object: a
+fencing, another machine with this name, a restore. Only then does the keeper read.
+
+A lower counter than this node remembers means that the store went back in time. The keeper then stops the store for
+all nodes, and renews on, because a stop cuts nobody off.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from pathlib import Path
+
+from enforcer.cluster.etcd.records import MOST_AFTER, utc_now
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes.mark import Mark, read_mark, write_mark
+from enforcer.cluster.kubernetes.records import NodeSession
+from enforcer.cluster.kubernetes.sessions import Sessions
+from enforcer.cluster.kubernetes.stops import Stops
+from enforcer.cluster.session import SessionFacts
+from enforcer.model.clock import boot_ns
+from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
+from enforcer.model.lease import Holder
+from enforcer.settings import Store
+
+log = logging.getLogger(__name__)
+POLL_S = 1.0  # while the session of another boot runs out
+
+
+class KubernetesSession:
+    """The session of one holder. Not safe for concurrent use: one task renews."""
+
+    last_pet_ns = 0  # no watchdog is fed with this store
+
+    def __init__(self, api: Api, store: Store, holder: Holder, run_dir: Path, state_dir: Path) -> None:
+        self.holder = holder
+        self.facts: SessionFacts | None = None  # None: there is no session, or it was lost
+        self._sessions, self._stops, self._ca = Sessions(api, holder), Stops(api), Path(store.ca)
+        self._deadlines, self._run_dir, self._state_dir = store.deadlines(), run_dir, state_dir
+        self._mark, self._renewed_ns = Mark(), 0
+        self._last: NodeSession | None = None
+        self._saving: asyncio.Task[None] | None = None
+
+    @property
+    def deadline_ns(self) -> int:
+        """CLOCK_BOOTTIME nanoseconds until which this node may begin to write; 0 without a session."""
+        return self._deadlines.stop_ns(self._renewed_ns) if self.facts is not None else 0
+
+    async def open(self) -> SessionFacts:
+        """Begin to renew. The session of another boot must stand still for its ttl first.
+
+        Raises BadConfiguration if somebody renews that, LeaseLost if this boot is fenced, and StoreUnavailable.
+        """
+        self._mark = self._mark if self._mark.owner else await asyncio.to_thread(self._recall)
+        first = 0
+        while True:
+            found = await self._read()
+            if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found):
+                first = first or found.beat
+                if found.beat > first + 1:  # one renewal may have been on its way
+                    raise BadConfiguration(
+                        f"two nodes use the name {self.holder.node!r}: boot id {found.holder.boot_id} keeps it alive",
+                        hint="give every node a name of its own, or stop the other one",
+                    )
+                await asyncio.sleep(POLL_S)
+            elif done := await self._beat(found, self._deadlines.ttl_s / 4):
+                self.facts = SessionFacts(0, done.beat, done.ttl_s)
+                return self.facts
+
+    async def renew(self, *, budget_s: float) -> None:
+        """Renew once. Raises LeaseLost if only :meth:`open` can help, and StoreUnavailable."""
+        try:
+            async with asyncio.timeout(budget_s):
+                found = self._last or await self._read()
+                while self.facts is not None and found.holder == self.holder:
+                    if await self._beat(found, budget_s / 2):
+                        return
+                    found = await self._read()
+            raise LeaseLost("the node's record in the lease store is gone or not ours any more")
+        except TimeoutError:
+            raise StoreUnavailable(f"the session was not renewed within {budget_s:.1f} s") from None
+        except LeaseLost:
+            self.facts = None
+            raise
+
+    async def end(self) -> None:
+        """End the session at once. What the node still holds is stranded. Raises StoreUnavailable, LeaseLost."""
+        self.facts = None
+        while (found := await self._read()).holder == self.holder:
+            if await self._sessions.change(found, ended=True):
+                return
+
+    async def _read(self) -> NodeSession:
+        found, mark = await self._sessions.ensure(self.holder.node), self._mark
+        if found.beat < mark.beat:
+            if found.unheard in ("", mark.excused):  # else a rebuild has already counted this node as unheard
+                why = f"it shows renewal {found.beat} of {self.holder.node}, after {mark.beat}"
+                await self._stops.stop(f"the lease store went back in time ({why})")
+            mark = mark._replace(beat=found.beat, excused=found.unheard or mark.excused)
+        await self._note(mark)
+        if self.holder.boot_id in found.fenced:
+            raise LeaseLost(
+                f"this boot of {self.holder.node} was confirmed fenced, others may have taken over what it held",
+                hint="reboot this node",
+            )
+        return found
+
+    async def _beat(self, found: NodeSession, taint_s: float) -> NodeSession | None:
+        me, saw_taint = self.holder, True  # in doubt, no taint fences this boot
+        with contextlib.suppress(StoreUnavailable, TimeoutError):
+            async with asyncio.timeout(taint_s):
+                saw_taint = await self._sessions.tainted(me.node)
+        after = me.after if me.after is not None else (found.holder.boot_id, *(found.holder.after or ()))
+        sent_ns = boot_ns()
+        done = self._last = await self._sessions.change(
+            found,
+            boot=me.boot_id,
+            session=me.session,
+            after=[boot for boot in after if boot and boot != me.boot_id][:MOST_AFTER],
+            ttl=int(self._deadlines.ttl_s),
+            beat=found.beat + 1,
+            renewed=utc_now(),
+            sawTaint=saw_taint,
+            **dict.fromkeys(("ended", "unheard", "retired")),
+        )
+        if done is not None:
+            self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())
+            await self._note(self._mark._replace(beat=done.beat))
+        return done
+
+    def _recall(self) -> Mark:
+        """The mark of this boot, or else of an earlier one. A node that has joined another cluster has none."""
+        try:
+            owner = f"{self.holder.node} {hashlib.sha256(self._ca.read_bytes().strip()).hexdigest()[:16]}"
+        except OSError as error:
+            raise StoreUnavailable(f"{self._ca} cannot be read: {error.strerror}", hint="enforcer doctor") from None
+        if (mark := read_mark(self._run_dir)).owner != owner:
+            mark = read_mark(self._state_dir)._replace(since_ns=0, reached_ns=0)
+        return mark if mark.owner == owner else Mark(owner)
+
+    async def _note(self, mark: Mark) -> None:
+        """Remember an answer of the store. A disk that hangs must not delay the next renewal."""
+        now_ns, before = boot_ns(), self._mark
+        away = not mark.reached_ns or now_ns - mark.reached_ns > self._deadlines.ttl_s / 2 * 1e9
+        self._mark = mark._replace(since_ns=now_ns if away else mark.since_ns, reached_ns=now_ns)
+        try:
+            write_mark(self._run_dir, self._mark)
+        except OSError as error:
+            log.error("enforcerd cannot be told of the renewal: %s", error)
+        if mark.beat != before.beat and (self._saving is None or self._saving.done()):
+            self._saving = asyncio.create_task(self._save())
+            await asyncio.wait({self._saving}, timeout=0.2)
+
+    async def _save(self) -> None:
+        saved = None
+        while saved is None or saved.beat != self._mark.beat:
+            saved = self._mark
+            try:
+                await asyncio.to_thread(write_mark, self._state_dir, saved, durable=True)
+            except OSError as error:
+                log.error("after a reboot, this node may not notice a restore of the lease store: %s", error)

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reads the sessions of nodes, judges who lives, and records fencing facts.
+
+No session expires in the store. A node is gone when this process has seen its renewals stand still for their ttl, on
+its own boot clock. So a process that has only begun to watch a node calls it live.
+
+**The taint** becomes a fencing fact about a node's last boot, if that boot is gone and its last renewal did not see the
+taint. So a forgotten taint does not fence the next boot, nor a node that ran on under it. A deleted Node proves
+nothing. The fact is written into the session's own object, so of a fact and a renewal only one can win.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+
+from enforcer.cluster.claims import Witness
+from enforcer.cluster.etcd.records import utc_now
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes.objects import Objects, name_of, reading
+from enforcer.cluster.kubernetes.records import NodeSession
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import margin_s
+from enforcer.model.lease import Holder
+
+log = logging.getLogger(__name__)
+TAINT = "node.kubernetes.io/out-of-service"
+
+
+class Sessions:
+    """Remembers the last session that it has read of each node. Every request raises StoreUnavailable."""
+
+    def __init__(self, api: Api, me: Holder) -> None:
+        self._api, self._me, self._objects = api, me, Objects(api, "NodeSession", "node")
+        self._last: dict[str, tuple[NodeSession, int, int]] = {}  # the same since when, and when it was asked for
+
+    async def get(self, node: str) -> NodeSession | None:
+        asked_ns = boot_ns()
+        if (stored := await self._objects.get(node)) is None:
+            self._last.pop(node, None)
+            return None
+        return self._saw(NodeSession.read(stored), asked_ns)
+
+    async def ensure(self, node: str) -> NodeSession:
+        asked_ns = boot_ns()
+        return self._saw(NodeSession.read(await self._objects.ensure(node)), asked_ns)
+
+    async def all(self) -> list[NodeSession]:
+        asked_ns = boot_ns()
+        found = [self._saw(NodeSession.read(stored), asked_ns) for stored in await self._objects.all()]
+        self._last = {each.holder.node: self._last[each.holder.node] for each in found}
+        return found
+
+    async def change(self, old: NodeSession, **fields: object) -> NodeSession | None:
+        """Write these fields. None if the session has changed."""
+        asked_ns = boot_ns()
+        stored = await self._objects.swap(old.stored, old.stored.spec | fields)
+        return None if stored is None else self._saw(NodeSession.read(stored), asked_ns)
+
+    async def fence(self, old: NodeSession, boot_id: str, by: str) -> NodeSession | None:
+        """Record that a boot is proven silent. None if the session has changed."""
+        return await self.change(old, fenced={boot_id: {"by": by, "at": utc_now()}} | old.stored.spec.get("fenced", {}))
+
+    async def tainted(self, node: str) -> bool:
+        """True if the Node exists and has the taint."""
+        found = await self._api.get(f"/api/v1/nodes/{name_of(node)}") or {}
+        with reading("Node", node):
+            return any(taint["key"] == TAINT for taint in found.get("spec", {}).get("taints") or ())
+
+    async def witness(self, nodes: Collection[str]) -> Witness:
+        """Read the sessions of these nodes, and the taints of those that are gone."""
+        for node in nodes:
+            await self.get(node)
+        await self.heed_taints(nodes)
+        return self.known(nodes)
+
+    async def heed_taints(self, nodes: Iterable[str]) -> None:
+        """Make fencing facts of the taints of those nodes that were gone at the last read."""
+        for session in [self._last[node][0] for node in nodes if node in self._last]:
+            node, boot_id = session.holder.node, session.holder.boot_id
+            settled = not boot_id or boot_id in session.fenced or (node, boot_id) == (self._me.node, self._me.boot_id)
+            if settled or session.saw_taint or self.left_s(session) or not await self.tainted(node):
+                continue
+            if await self.fence(session, boot_id, f"the taint {TAINT}"):
+                log.warning("boot %s of %s is gone and has the taint %s: it counts as fenced", boot_id, node, TAINT)
+            else:
+                await self.get(node)
+
+    def known(self, nodes: Iterable[str]) -> Witness:
+        """Tell what the last reads have shown of these nodes."""
+        present, fenced = dict[str, Holder](), set[tuple[str, str]]()
+        for session in (self._last[node][0] for node in nodes if node in self._last):
+            holder, live = session.holder, bool(self.left_s(session))
+            present |= {holder.node: holder} if live else {}
+            # The proof that earlier boots are over stays true when the boot that gave it is gone too.
+            fenced |= {(holder.node, boot) for boot in (*session.fenced, *(() if live else holder.after or ()))}
+        return Witness(present, fenced)
+
+    def left_s(self, session: NodeSession) -> float:
+        """Seconds for which a session that was just read must still stand still to be gone; 0 if it is gone."""
+        if session.ended or not session.holder.boot_id or session.holder.boot_id in session.fenced:
+            return 0.0
+        last, since_ns, asked_ns = self._last.get(session.holder.node, (session, 0, 0))
+        still_s = (asked_ns - since_ns) / 1e9 if _renewal(last) == _renewal(session) else 0.0
+        return max(0.0, session.ttl_s + margin_s(session.ttl_s) - still_s)
+
+    def _saw(self, session: NodeSession, asked_ns: int) -> NodeSession:
+        last, since_ns, _ = self._last.get(session.holder.node, (None, 0, 0))
+        same = last is not None and _renewal(last) == _renewal(session)
+        self._last[session.holder.node] = session, since_ns if same else boot_ns(), asked_ns
+        return session
+
+
+def _renewal(session: NodeSession) -> tuple[int, str]:
+    """After a restore, a beat can come a second time."""
+    return session.beat, session.renewed

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Leases in the Kubernetes API (1.30 or later). ``cluster/store.py`` says where this store promises less."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from enforcer.cluster.board import DoubleUse
+from enforcer.cluster.claims import check_fence, fence_command
+from enforcer.cluster.kubernetes.api import LOOK, Api
+from enforcer.cluster.kubernetes.disk_leases import DiskLeases
+from enforcer.cluster.kubernetes.grants import Grants
+from enforcer.cluster.kubernetes.looks import Look, Looks
+from enforcer.cluster.kubernetes.neighbours import Neighbours
+from enforcer.cluster.kubernetes.own_leases import OwnLeases
+from enforcer.cluster.kubernetes.own_record import OwnRecord
+from enforcer.cluster.kubernetes.parts import Parts
+from enforcer.cluster.kubernetes.rebuild import KubernetesRebuild
+from enforcer.cluster.kubernetes.records import NodeSession, place
+from enforcer.cluster.kubernetes.sessions import Sessions
+from enforcer.cluster.kubernetes.standing import Standing as OwnStanding
+from enforcer.cluster.kubernetes.stops import Stops
+from enforcer.cluster.retiring import check_retire
+from enforcer.cluster.session import SessionFacts
+from enforcer.model.deadlines import Deadlines
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
+from enforcer.model.resource import ResourceId
+
+
+class KubernetesStore:
+    """The LeaseStore on Kubernetes. ``session()`` tells the keeper's session, and ``run_dir`` holds its mark."""
+
+    name = "kubernetes"
+
+    def __init__(
+        self, api: Api, holder: Holder, deadlines: Deadlines, run_dir: Path, session: Callable[[], SessionFacts | None]
+    ) -> None:
+        self.ttl_s: float | None = deadlines.ttl_s
+        self.gone_after_s = deadlines.ttl_s + deadlines.margin_s
+        self.api, self.holder = api, holder
+        sessions, stops, own = Sessions(api, holder), Stops(api), OwnRecord(api, holder)
+        self.standing = OwnStanding(holder, sessions, stops, own, deadlines, run_dir, session)
+        parts = self._parts = Parts(holder, DiskLeases(api, holder.node), sessions, own, stops, self.standing)
+        self._grants, self._own_leases, self._neighbours = Grants(parts), OwnLeases(parts), Neighbours(holder, own)
+        self._looks = Looks(parts, self._own_leases, self._neighbours)
+        self._rebuild = KubernetesRebuild(parts, deadlines.ttl_s, self._looks.sweep_soon)
+
+    @property
+    def joining(self) -> str:
+        """See Joins."""
+        return self.standing.joining
+
+    def rebuilder(self) -> KubernetesRebuild:
+        """See HasRebuilder."""
+        return self._rebuild
+
+    def board(self) -> KubernetesStore:
+        """See HasBoard."""
+        return self
+
+    async def post(self, mine: Sequence[DoubleUse]) -> None:
+        """See Board."""
+        await self._neighbours.post(mine)
+
+    async def read(self) -> tuple[DoubleUse, ...]:
+        """See Board."""
+        return (await self.look()).uses()
+
+    async def open(self) -> None:
+        """Nothing to prepare: on a node of the control plane, the API server starts after the daemon."""
+
+    async def close(self) -> None:
+        await self.api.close()
+
+    async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
+        if not claims:
+            return Denied(Standing.UNKNOWN, "nothing was asked for")
+        try:
+            async with asyncio.timeout(budget_s):
+                return await self._grants.acquire(claims, facts)
+        except TimeoutError:
+            self._looks.sweep_soon()
+            if self._grants.waits and (why := self.joining):
+                return Denied(Standing.UNKNOWN, why, remedy="try again")
+            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
+            return Denied(Standing.UNKNOWN, reason, remedy=LOOK)
+        except EnforcerError as error:
+            self._looks.sweep_soon()
+            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+
+    async def release(self, resources: frozenset[ResourceId], token: int) -> None:
+        await self._grants.release(resources, token)
+
+    async def note(self, resources: Collection[ResourceId], facts: Mapping[str, str]) -> None:
+        """Add facts for people to leases of this node. Raises StoreUnavailable."""
+        await self._grants.note(resources, facts)
+
+    async def look(self) -> Look:
+        """See TellsAtOnce. It lists one kind after the other, so it is of nearly one moment."""
+        return await self._looks.everything()
+
+    async def nearby(self) -> Look:
+        """See TellsNearby."""
+        return await self._looks.nearby()
+
+    async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
+        return (await self.look()).held if lun is None else await self._looks.on(lun)
+
+    async def last_grants(self) -> Mapping[str, tuple[str, int]]:
+        return await (await self.look()).last_grants()
+
+    async def fences(self) -> Mapping[tuple[str, str], str]:
+        return {(x.holder.node, boot): at for x in await self._parts.sessions.all() for boot, at in x.fenced.items()}
+
+    async def nodes(self) -> tuple[NodeRecord, ...]:
+        return (await self.look()).records
+
+    async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
+        await self.standing.check()
+        await self._neighbours.publish(luns, policy_digest)
+
+    async def adopt(self) -> tuple[Lease, ...]:
+        return await self._own_leases.adopt()
+
+    async def forget_old_boots(self) -> tuple[Lease, ...]:
+        return await self._own_leases.forget_old_boots()
+
+    async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
+        sessions, seen = self._parts.sessions, await self.look()
+        known = [*(held.lease.holder for held in seen.held), *(record.holder for record in seen.records)]
+        known += [Holder(use.node, use.boot_id, "") for use in seen.posted]
+        while True:
+            session = await sessions.get(node)
+            try:
+                check_fence(sessions.known([node]), known, self.holder, node, boot_id, force=force)
+            except EnforcerError as error:
+                raise self._with_wait(error, session) from None
+            if session is None:
+                await sessions.ensure(node)
+            elif boot_id in session.fenced or await sessions.fence(session, boot_id, by):
+                return
+
+    async def retire(self, node: str) -> None:
+        """See Retires. Its session stays, because that bars a fenced boot that comes back."""
+        parts = self._parts
+        while True:
+            session, record = await parts.sessions.get(node), await parts.own.objects.get(node)
+            seen = await self.look()
+            try:
+                leases = check_retire(node, self.holder, seen.records, seen.held)
+            except EnforcerError as error:
+                raise self._with_wait(error, session) from None
+            if use := next((use for use in seen.posted if use.node == node), None):
+                hint = fence_command(Holder(node, use.boot_id, ""))
+                raise EnforcerError(f"{node} said that {use.says} there, and is not proven silent", hint=hint)
+            for lun in {lease.resource.lun for lease in leases}:
+                async with parts.disk_leases.turn([lun]):
+                    await parts.disk_leases.remove(lun, partial(_is_among, leases))
+            if record is not None and not await parts.own.objects.delete(record):
+                continue
+            if session is None or await parts.sessions.change(session, retired=True):
+                self._looks.sweep_soon()
+                return
+
+    def _with_wait(self, error: EnforcerError, session: NodeSession | None) -> EnforcerError:
+        """A node that is off counts as live until this one has watched it for a whole ttl."""
+        left_s = self._parts.sessions.left_s(session) if session is not None else 0
+        if not left_s or " is live" not in str(error):
+            return error
+        return EnforcerError(str(error), hint=f"if it is off, repeat this in {math.ceil(left_s)} s; else {error.hint}")
+
+
+def _is_among(leases: Collection[Lease], lease: Lease) -> bool:
+    return any(place(each) == place(lease) for each in leases)
