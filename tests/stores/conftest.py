@@ -16,7 +16,8 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "unit/cluster"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "unit/released"))
 
 from lab_cluster import Cluster, EtcdServer, serve
-from lab_engines import Engine, Etcd, EtcdMembers, External, Sanlock, Sqlite
+from lab_engines import Engine, Etcd, EtcdMembers, External, Kubernetes, Sanlock, Sqlite
+from lab_kubernetes import KubernetesCluster
 from lab_sanlock import Disk, SanlockHosts
 from lab_tls import Secured, secured
 
@@ -27,12 +28,15 @@ from enforcer.cluster.etcd import session as etcd_session
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd import tls as etcd_tls
 from enforcer.cluster.external import store as external_store
+from enforcer.cluster.kubernetes import api as kubernetes_api
 from enforcer.cluster.sanlock import rosters as sanlock_rosters
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.model.errors import StoreUnavailable
 from tools.lab import pace
 from tools.lab.etcd import EtcdServer as Members
+from tools.lab.kubernetes.control_plane import ControlPlane
+from tools.lab.kubernetes.programs import NoKubernetes
 from tools.lab.process import prefer
 from tools.test.suites import STARVED
 
@@ -72,6 +76,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "CALL_S", 30.0)
     for call in (SqliteStore._write, SqliteStore._read):
         monkeypatch.setattr(call, "__defaults__", (30.0,))
+    monkeypatch.setattr(kubernetes_api, "CALL_S", 30.0)
     monkeypatch.setattr(etcd_access, "LOGIN_TRY_S", 30.0)
     monkeypatch.setattr(etcd_tls, "LOOK_WAIT_S", 30.0)
 
@@ -139,10 +144,41 @@ def sanlock_hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SanlockH
     hosts.stop()
 
 
+@pytest.fixture(scope="session")
+def control_plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    """One API server with the manifest, for all tests."""
+    try:
+        made = ControlPlane(tmp_path_factory.mktemp("kubernetes"))
+    except NoKubernetes as missing:
+        pytest.skip(str(missing))
+    try:
+        made.start()
+        made.apply_manifest()
+        yield made
+    finally:
+        made.stop()
+
+
+@pytest.fixture
+def kubernetes(control_plane: ControlPlane, tmp_path: Path) -> KubernetesCluster:
+    """An empty store in a cluster without nodes and pods."""
+    control_plane.start()
+    control_plane.wipe("minions", "pods", "persistentvolumes", "persistentvolumeclaims", "events")
+    return KubernetesCluster("kubernetes", tmp_path, plane=control_plane)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """So make test needs no Kubernetes."""
+    for item in items:
+        given = getattr(getattr(item, "callspec", None), "params", {})
+        if "control_plane" in item.fixturenames or "kubernetes" in (given.get("cluster"), given.get("engine")):
+            item.add_marker(pytest.mark.thorough)
+
+
 OVER_TLS = [pytest.param(name, marks=pytest.mark.thorough) for name in ("etcd-cert", "etcd-password")]
 
 
-@pytest.fixture(params=["sqlite", "etcd", *OVER_TLS, "external", "sanlock"])
+@pytest.fixture(params=["sqlite", "etcd", *OVER_TLS, "external", "sanlock", "kubernetes"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Cluster:
     """A fresh store of each kind, and etcd reached in each way."""
     if request.param == "sqlite":
@@ -150,6 +186,8 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Cluster:
     if request.param in ("etcd-cert", "etcd-password"):
         made = request.getfixturevalue(request.param.replace("-", "_"))
         return Cluster("etcd", made.server.url, access=made.store)
+    if request.param == "kubernetes":
+        return request.getfixturevalue("kubernetes")
     if request.param == "external":
         return Cluster("external", tmp_path)
     if request.param == "sanlock":
@@ -167,6 +205,8 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
     if request.param == "sanlock":
         disk = Disk(request.getfixturevalue("sanlock_hosts"), tmp_path)
         return Sanlock(Cluster("sanlock", tmp_path, disk=disk), monkeypatch)
+    if request.param == "kubernetes":
+        return Kubernetes(request.getfixturevalue("kubernetes"))
     if request.param == "etcd-members":
         return EtcdMembers(Cluster("etcd", ""), request.getfixturevalue("members"))
     server = request.getfixturevalue("etcd")

@@ -27,6 +27,9 @@ from enforcer.cluster.etcd.client import EtcdCaller, EtcdClient
 from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.external.store import ExternalStore
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes.session import KubernetesSession
+from enforcer.cluster.kubernetes.store import KubernetesStore
 from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.cluster.sqlite_store import SqliteStore
 from enforcer.model.lease import Denied, Granted, Guarantee, Holder
@@ -110,7 +113,7 @@ class Node(lab_asking.Node):
     """One node with its store and, on etcd, its session."""
 
     client: EtcdCaller | None = None
-    session: EtcdSession | None = None
+    session: EtcdSession | KubernetesSession | None = None
     disk: Disk | None = None
 
     async def take(self, *names: str, mode: Mode = Mode.EX, budget_s: float = 30.0) -> Granted | Denied:
@@ -169,7 +172,7 @@ class Cluster:
     ttl_s: int = 30
     nodes: list[Node] = field(default_factory=list)
     disk: Disk | None = None  # of sanlock
-    access: Store | None = None  # [store], for an etcd that wants more than an URL
+    access: Store | None = None  # [store], for an etcd that wants more than an URL, and for Kubernetes
     cluster: str = field(default_factory=lambda: f"test/{uuid.uuid4().hex}")
     schema: int = 1  # that the next node speaks with an external store
     promises: Guarantee = Guarantee.NONE  # what nodes offer for their next leases, with etcd and sanlock
@@ -192,6 +195,8 @@ class Cluster:
             node = Node(holder, SqliteStore(holder, Path(self.where), multi_attached=lambda _lun: False))
         elif self.kind == "external":
             node = Node(holder, external(holder, Path(self.where), self.schema))
+        elif self.kind == "kubernetes":
+            node = await self.on_kubernetes(holder, self.access)
         elif self.disk is not None:
             node = Node(holder, await self.disk.open(holder, guarantee=self._offer), disk=self.disk)
         else:
@@ -214,6 +219,17 @@ class Cluster:
             await node.store.open()
         self.nodes.append(node)
         return node
+
+    async def on_kubernetes(self, holder: Holder, access: Store, *, opens: bool = True) -> Node:
+        """A node that need not wait for the others. Its state directory outlasts its boots."""
+        access, api = replace(access, ttl_s=self.ttl_s), Api(access)
+        machine = Path(self.where) / urllib.parse.quote(holder.node, safe="")
+        live = KubernetesSession(api, access, holder, machine / holder.boot_id, machine)
+        store = KubernetesStore(api, holder, access.deadlines(), machine / holder.boot_id, lambda: live.facts)
+        store.standing.join_s = 0
+        if opens:
+            await live.open()
+        return Node(holder, store, session=live)
 
     def _offer(self, _resources: object) -> Guarantee:
         return self.promises

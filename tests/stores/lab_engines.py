@@ -27,10 +27,12 @@ from typing import Any, ClassVar
 import lab_external
 import pytest
 from lab_cluster import Cluster, EtcdServer, Node, external
+from lab_kubernetes import late_copy
 
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.external import store as external_store
+from enforcer.cluster.kubernetes import api as kubernetes_api
 from enforcer.cluster.sanlock import area as sanlock_area
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sqlite_store import SqliteStore
@@ -324,6 +326,38 @@ class Sanlock(Engine):
         await node.crash()
 
 
+class Kubernetes(Engine):
+    """One API server."""
+
+    module = kubernetes_api
+    ttl_s = 1.0
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster)
+        self._plane = cluster.plane
+
+    async def away(self, how: Absence) -> None:
+        if how is Absence.KILLED:
+            self._plane.kill()
+        else:
+            await asyncio.to_thread(self._plane.pause)
+
+    async def back(self) -> None:
+        self._plane.resume()
+        await asyncio.to_thread(self._plane.start)
+
+    async def slow(self, seconds: float) -> None:
+        """A grant takes many requests. Only the last of its writes is answered late, or no grant would be made."""
+        for node in self.cluster.nodes[:1]:
+            self.cluster.wire(node).fate = late_copy(seconds) if seconds else None
+
+    async def renew(self, node: Node) -> None:
+        await node.session.renew(budget_s=30)
+
+    async def silence(self, node: Node) -> None:
+        """Its ttl runs from the last renewal."""
+
+
 class Relay:
     """Passes bytes on to a server, and its answers ``delay_s`` later; connections come one by one."""
 
@@ -366,5 +400,11 @@ class Relay:
             loop.call_at(when, writer.write, chunk)
 
 
-ENGINES: dict[str, type[Engine]] = {"sqlite": Sqlite, "etcd": Etcd, "external": External, "sanlock": Sanlock}
+ENGINES: dict[str, type[Engine]] = {
+    "sqlite": Sqlite,
+    "etcd": Etcd,
+    "external": External,
+    "sanlock": Sanlock,
+    "kubernetes": Kubernetes,
+}
 WITH_ABSENCES: dict[str, type[Engine]] = {**ENGINES, "etcd-members": EtcdMembers}

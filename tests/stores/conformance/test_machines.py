@@ -16,8 +16,8 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Liveness
 from enforcer.model.resource import ResourceId
 
-SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock"], indirect=True)
-ALL = pytest.mark.parametrize("cluster", ["sqlite", "etcd", "external", "sanlock"], indirect=True)
+SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
+ALL = pytest.mark.parametrize("cluster", ["sqlite", "etcd", "external", "sanlock", "kubernetes"], indirect=True)
 
 
 async def gone(c: Cluster, node: Node) -> None:

@@ -6,6 +6,8 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import os
+import signal
 import ssl
 import subprocess
 import time
@@ -106,6 +108,16 @@ class ControlPlane:
         if self.process is not None:
             self.process.kill()
             self.process.wait()
+
+    def pause(self) -> None:
+        """Freeze the API server: connections stay, and nothing answers."""
+        if self.process is not None:
+            self.process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WNOWAIT)
+
+    def resume(self) -> None:
+        if self.process is not None:
+            self.process.send_signal(signal.SIGCONT)
 
     def stop(self) -> None:
         """End the API server and etcd."""

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Nodes on a real API server, each with its kubelet's identity, and a wire on which requests can be lost or late."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import dataclass, field
+
+from lab_cluster import Cluster, Node
+
+from enforcer.cluster.kubernetes.api import ROOT
+from enforcer.cluster.kubernetes.objects import name_of
+from enforcer.cluster.kubernetes.sessions import TAINT
+from enforcer.model.lease import Holder
+from enforcer.settings import Store, StoreKind
+from tools.lab.kubernetes.control_plane import ControlPlane
+
+
+class Wire:
+    """Lies between a node and the network. ``fate(method, path, payload, send)`` stands in for ``send()``."""
+
+    def __init__(self, api):
+        self.fate, self.requests, self.bytes, self._send = None, [], 0, api._ask_any
+        api._ask_any = self._ask
+
+    async def _ask(self, method, path, payload):
+        def send():
+            return self._send(method, path, payload)
+
+        self.requests.append((method, path))
+        status, raw = await (self.fate(method, path, payload, send) if self.fate else send())
+        self.bytes += len(payload) + len(raw)
+        return status, raw
+
+
+def late_copy(seconds):
+    """The answer to the write of a node's copies comes late."""
+
+    async def fate(method, path, _payload, send):
+        answer = await send()
+        await asyncio.sleep(seconds if method == "PUT" and "/nodedisks/" in path else 0)
+        return answer
+
+    return fate
+
+
+@dataclass
+class KubernetesCluster(Cluster):
+    """Its administrator's calls block the loop, so nothing else happens meanwhile."""
+
+    plane: ControlPlane | None = None
+    wires: dict = field(default_factory=dict)
+
+    def access_of(self, name):
+        """A name that no kubelet can have gets the administrator's identity."""
+        pem = str(self.plane.kubelet_identity(name) if name_of(name) == name else self.plane.admin)
+        return Store(StoreKind.KUBERNETES, endpoints=(self.plane.url,), ca=str(self.plane.ca), cert=pem, key=pem)
+
+    async def boot(self, name, *, boot="", session="s1", after=None, opens=True) -> Node:
+        holder = Holder(name, boot or f"boot-of-{name}", session, after)
+        self.nodes.append(node := await self.on_kubernetes(holder, self.access_of(name), opens=opens))
+        return node
+
+    def wire(self, node) -> Wire:
+        if id(node) not in self.wires:
+            self.wires[id(node)] = Wire(node.store.api)
+        return self.wires[id(node)]
+
+    def admin(self, method, path, body=None):
+        status, answer = self.plane.call(method, path if path.startswith("/") else f"{ROOT}/{path}", body)
+        assert status < 300, json.dumps(answer)
+        return answer
+
+    def names(self, kind):
+        return [item["metadata"]["name"] for item in self.admin("GET", kind)["items"]]
+
+    def taint(self, node, *, tainted=True):
+        """Create the Node if there is none."""
+        self.plane.call("POST", "/api/v1/nodes", {"metadata": {"name": node}})
+        taints = [{"key": TAINT, "value": "nodeshutdown", "effect": "NoExecute"}] * tainted
+        self.admin("PATCH", f"/api/v1/nodes/{node}", {"spec": {"taints": taints}})
+
+    def delete_by_force(self, lun):
+        self.admin("PATCH", f"diskleases/{lun}", {"metadata": {"finalizers": None}})
+        self.plane.call("DELETE", f"{ROOT}/diskleases/{lun}")
+        assert lun not in self.names("diskleases")
