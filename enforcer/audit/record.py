@@ -17,7 +17,7 @@ from typing import Final
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.intent import Caller, Intent, Judged, Verdict
-from enforcer.model.lease import HeldLease
+from enforcer.model.lease import CLAIM, POD, HeldLease
 
 SCHEMA: Final = 1
 GAP: Final = "gap"  # the kind of a record that says how many others were lost, and why
@@ -63,6 +63,8 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
         remedy=for_terminal(verdict.remedy, 1024),
         veto=for_terminal(verdict.veto),
     )
+    if intent.workload is not None:
+        record.update((name, for_terminal(fact, 1024)) for name, fact in intent.workload.facts().items())
     if verdict.judged is not None:
         record["judged"] = _judged(verdict.judged, source_cut=intent.source_cut)
     record["prev"] = ""
@@ -125,6 +127,7 @@ def _holder(blocking: tuple[HeldLease, ...]) -> dict[str, object] | None:
         "mode": str(lease.mode),
         "token": lease.token,
         "others": len(blocking) - 1,
+        **{name: for_terminal(lease.facts[name]) for name in (POD, CLAIM) if name in lease.facts},
     }
 
 

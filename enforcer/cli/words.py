@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Final
 
+from enforcer.audit import loose
 from enforcer.audit.sentence import in_zone, local, since
 from enforcer.audit.view import DeviceView, HolderView, Record, parse_time
 from enforcer.cli import advice
@@ -88,6 +89,7 @@ def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None)
         return Explanation(record.reason or record.kind, tuple(rows), ())
     rows = [
         ("who", _who(record)),
+        ("pod", _pod(record)),
         ("wanted", _wanted(record)),
         ("when", _at(record, zone)),
         ("decided", _decided(record)),
@@ -97,10 +99,10 @@ def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None)
         ("took", _took(record)),
     ]
     if record.holder:
-        rows.insert(6, ("holder", _holder(record.holder, record, zone)))
+        rows.insert(7, ("holder", _holder(record.holder, record, zone)))
     elif record.effect == Effect.PERMIT and record.token:
         store = f" in {record.store}" if record.store else ""
-        rows.insert(6, ("lease", f"held by {record.node} under token {record.token}{store}"))
+        rows.insert(7, ("lease", f"held by {record.node} under token {record.token}{store}"))
     kept = tuple((label, text) for label, text in rows if text)
     return Explanation(_headline(record), kept, _next_steps(record))
 
@@ -128,6 +130,11 @@ def _who(record: Record) -> str:
     if by.build_id:
         text += f" (build {by.build_id[:12]})"
     return text
+
+
+def _pod(record: Record) -> str:
+    pod, claim = (loose.text(record.raw, key, 1024) for key in ("pod", "claim"))
+    return f"{pod}, with the claim {claim}" if claim else pod
 
 
 def _wanted(record: Record) -> str:

@@ -32,6 +32,7 @@ from enforcer.daemon.fencing import wiring as fencing_wiring
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.judging import wiring as judging_wiring
 from enforcer.daemon.judging.selftest_verb import SelftestVerb
+from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
 from enforcer.daemon.leasing import wiring as leasing_wiring
 from enforcer.daemon.lvm import wiring as lvm_wiring
 from enforcer.daemon.mounted import wiring as mounted_wiring
@@ -102,6 +103,7 @@ async def put_together(
     in_the_way = InTheWay(fencing.fencings, fencing.fences)
     named = await stack.enter_async_context(named_wiring.wired(base, core, in_the_way, leasing.news))
     lvm = lvm_wiring.wire(base, core)
+    kubernetes = kubernetes_wiring.wire(base, core)
     consent = Consent(view, core.leases)
     resolver = Resolver(devices, core.leases, kernel.tables, base.disks)
     preparing = await stack.enter_async_context(preparing_wiring.wired(base, core, resolver))
@@ -117,6 +119,7 @@ async def put_together(
             volumes=lvm.volumes,
             preparation=preparing.preparation,
             look_soon=disks.hotplug.look_soon,
+            pods=kubernetes.stages,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
@@ -124,7 +127,7 @@ async def put_together(
     rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases)
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts))
     features: Feature = together(
-        queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds
+        queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes
     )
 
     # The parts that stand in front of all features.

@@ -9,6 +9,7 @@ from enum import StrEnum
 from enforcer.model.effect import Effect
 from enforcer.model.lease import HeldLease
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.workload import Workload
 
 __all__ = ["DENIED", "Caller", "Effect", "Intent", "Judged", "Source", "Verdict"]
 
@@ -63,6 +64,7 @@ class Intent:
     device: Device | None = None
     asked_ns: int = 0  # CLOCK_BOOTTIME at which the kernel asked
     source_cut: bool = False  # the source was longer than the kernel hands on: ``source`` is only how it begins
+    workload: Workload | None = None  # in Kubernetes
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,10 +36,10 @@ def whole_disk(root: Path, dev: DevNum) -> DevNum | None:
     return DevNum(*map(int, (place.parent / "dev").read_text().split(":")))
 
 
-def set_read_only(disks: DiskAccess, dev: DevNum) -> None:
-    """Do what ``blockdev --setro`` does. Raises OSError."""
+def set_read_only(disks: DiskAccess, dev: DevNum, *, read_only: bool = True) -> None:
+    """Do what ``blockdev --setro`` or ``--setrw`` does. Raises OSError."""
     with disks.opened(dev) as disk:
-        disk.ioctl(BLKROSET, struct.pack("=i", 1))
+        disk.ioctl(BLKROSET, struct.pack("=i", read_only))
 
 
 def skips_journal(root: Path, name: str) -> bool:

@@ -21,7 +21,7 @@ from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.cut_maps import CutMaps
-from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.judge import Judge, PodStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
@@ -52,6 +52,7 @@ async def wired(
     volumes: Volumes,
     preparation: Preparation,
     look_soon: Callable[[DevNum], None],
+    pods: PodStages,
 ) -> AsyncIterator[Judging]:
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -69,6 +70,7 @@ async def wired(
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach)),
         paths=PathStage(core.reservations, policy).admit,
         cut_maps=CutMaps(base.run_dir).refuse,
+        pods=pods,
     )
     in_time = AnswerInTime(judge, preparation, policy, devices, base.store.name, core.leases.covered)
     reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)

@@ -17,7 +17,6 @@ from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.named_leases import NamedLeases
-from enforcer.workflow.leasing.sharing import want_in_use
 from enforcer.workflow.portions import in_portions
 
 
@@ -91,7 +90,7 @@ class StoreRebuild:
                 continue
             counted = self._leases.uses.seems_used(device.dev) and not self._devices.table.of_metadata(device)
             if device.in_use or counted:
-                mode, extents = (await want_in_use(device)).mode, dict(device.extents)
+                mode, extents = (await self._leases.want_in_use(device)).mode, dict(device.extents)
                 facts = {"use": device.in_use or "open"}
                 found += [
                     Lease(r, mode, self._me, 0, "", facts=facts, extents=extents.get(r, ())) for r in device.resources

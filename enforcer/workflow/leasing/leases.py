@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.store import Telling
@@ -18,10 +18,9 @@ from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
-from enforcer.model.lease_names import is_name
 from enforcer.model.lifecycle import Action, step
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
-from enforcer.model.volumes import CHANGE, WISHES
+from enforcer.model.volumes import CHANGE
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
@@ -32,6 +31,7 @@ from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing.adoption import adopt, is_disk
 from enforcer.workflow.leasing.holdings import Held, forgetful, grows
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
@@ -84,6 +84,7 @@ class Leases:
         self.readers = Readers(devices, uses, disks)
         self._sharing = Sharing(self._held, devices, uses, self.readers)
         self.kept = KeptLeases(self._held)
+        self.want_in_use: Callable[[Device], Awaitable[Want]] = want_in_use  # the mode for a use without a lease
         # what is done with the disks themselves
         self.paths = paths or PathChecks(devices, disks)
         self._partitions = PartitionTables(devices, disks)
@@ -197,7 +198,7 @@ class Leases:
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
-        want, facts = await want_in_use(device), {"use": device.in_use or "open"}
+        want, facts = await self.want_in_use(device), {"use": device.in_use or "open"}
         want = replace(want, handover=self.as_held(device).handover)
         outcome = await self._take(_Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
@@ -359,32 +360,7 @@ class Leases:
 
         Returns sentences for the audit log. Raises StoreUnavailable, LeaseLost.
         """
-        old = await self._store.forget_old_boots()
-        ours = [lease for lease in await self._store.adopt() if _is_disk(lease.resource)]
-        told = [f"{lease.resource} was held by an earlier boot of this node and is released" for lease in old]
-        on_luns: dict[str, list[Lease]] = {}
-        for lease in ours:
-            on_luns.setdefault(lease.resource.lun, []).append(lease)
-        async for leases in in_portions(on_luns.values()):
-            told += self._take_up(leases)
-        self.paths.ask_again(dev for lease in ours for dev in self._devices.counted_for(lease.resource))
-        return told
-
-    def _take_up(self, told: list[Lease]) -> list[str]:
-        """All leases of one LUN, at once: a use counts for the narrowest of them. One that was given back since the
-        store told of it may be another node's."""
-        leases = [lease for lease in told if not self._held.outdated(lease)]
-        new = [lease for lease in leases if lease.resource not in self._held]  # somebody may have asked meanwhile
-        for lease in leases:
-            self._held.happened(lease.resource, lifecycle.Adopted(lease.token, idle=True), lease)
-        self._ledger.publish()
-        for held in (self._held[lease.resource] for lease in leases):
-            held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
-        for resource in (lease.resource for lease in new):
-            if any(self._uses.seems_used(dev) for dev in self._devices.counted_for(resource)):
-                self._held.happened(resource, lifecycle.Freshened())  # it never was out of our hands
-        self._ledger.publish()
-        return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
+        return await adopt(self._ledger, self._uses, self.paths)
 
     def covered(self, device: Device) -> bool:
         """True if everything that the device lies on is held here, and the store has not said otherwise.
@@ -424,7 +400,7 @@ class Leases:
         everything = await now.leases()
         stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
         async for known in in_portions(everything):
-            if not _is_disk(known.lease.resource):
+            if not is_disk(known.lease.resource):
                 continue
             if self._client.is_mine(known):
                 stored[known.lease.resource] = known.lease.token, known.lease.guarantee
@@ -481,7 +457,7 @@ class Leases:
         near = {r: self._held[r] for r in self._held.on(*touched)}
         ours = {r for r, held in near.items() if held.hold is Hold.LIVE and not held.stale}
         # what is in use here already has marks of our own, and a refusal would prevent nothing
-        look = self._vetoes.look(stale if not in_use else ())
+        look = self._vetoes.look(stale if not in_use and not want.raw else ())
         marks = list[object]()
         for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
             more = look.questions if number == len(luns) else ()
@@ -489,7 +465,7 @@ class Leases:
             if trouble:
                 return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
         shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
-        looks = stale and not in_use
+        looks = stale and not in_use and not want.raw
         denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None
         for resource in () if denied else stale:
             self._held.happened(resource, lifecycle.Freshened())
@@ -499,11 +475,6 @@ class Leases:
         if denied.standing is Standing.ELSEWHERE:
             self._others.learn(denied.blocking)
             self._ledger.publish()
-
-
-def _is_disk(resource: ResourceId) -> bool:
-    """Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``."""
-    return not is_name(resource.lun) and resource.lun != WISHES
 
 
 def _tokens(held: OnLun) -> set[int]:

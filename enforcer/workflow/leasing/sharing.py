@@ -38,6 +38,7 @@ class Want:
     handover: Handover | None = None  # under which the asker may write
     check: Callable[[], Awaitable[Denied | None]] | None = None  # is made after the grant, before anybody can write
     read_under: int = 0  # a reader is to become a writer: the token of the lease under which it has read
+    raw: bool = False  # a block volume that pods share: the marks on it are theirs, and no objection
 
 
 EXCLUSIVE = Want()

@@ -34,6 +34,14 @@ class VolumeStages:
     use: Stage = _go_on
 
 
+@dataclass(frozen=True, slots=True)
+class PodStages:
+    """The stages for Kubernetes. Without them, no request has a pod."""
+
+    recognise: Stage = _go_on
+    share: Stage = _go_on
+
+
 class Judge:
     """Takes requests through the stages, many at a time."""
 
@@ -49,7 +57,9 @@ class Judge:
         *,
         paths: Stage = _go_on,
         cut_maps: Stage = _go_on,
+        pods: PodStages | None = None,
     ) -> None:
+        pods = pods or PodStages()
         # The first column is the name under which the audit record tells how long these stages took.
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
@@ -61,12 +71,14 @@ class Judge:
             ("classify", paths),  # does it bring an unregistered path into the map of a reserved LUN?
             ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
             ("classify", volumes.recognise),  # is it the table of a logical volume?
+            ("classify", pods.recognise),  # is it for a pod?
             ("policy", policy.decide),  # what does the policy say?
             ("policy", partitions.judge),  # does it put a partition elsewhere than the table on the disk has it?
             ("store", volumes.load),  # is that table what the group says, and is the volume in use?
             ("store", volumes.change),  # is it LVM that changes a group?
             ("store", agreement.possible),  # does the store have a name for it, and is it in use on one node at most?
             ("store", lease_mode.choose),  # alone, or shared by a cluster filesystem?
+            ("store", pods.share),  # does the pod's claim let nodes share it?
             ("store", readers.judge if readers else _go_on),  # is it a reader? Then it goes through the last two there
             ("store", volumes.use),  # is it the use of a volume, or a guest that moves here?
             ("store", agreement.reach),  # does the cluster manager object, and does the store grant the lease?

@@ -103,6 +103,7 @@ class LeaseStage:
             "uid": str(intent.caller.uid),
             "read_only": "yes" if intent.read_only else "",
             "volume": volume_name(device),
+            **(intent.workload.facts() if intent.workload else {}),
         }
         try:
             return await self._leases.acquire(

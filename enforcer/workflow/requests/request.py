@@ -18,6 +18,7 @@ from enforcer.kernel import abi
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.dmtable import DmTable
@@ -131,6 +132,7 @@ class Request:
     found: Found = field(init=False)
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
+    workload: Workload | None = field(default=None, init=False)  # its pods and their claim
     volume: Load | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
@@ -163,7 +165,7 @@ class Request:
     def forget_found(self) -> None:
         """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""
         self.found, self.because, self.holder_fenced = self._told(), "", False
-        self.judged, self.volume, self.for_process = None, None, False
+        self.judged, self.volume, self.for_process, self.workload = None, None, False, None
 
     @property
     def permit_number(self) -> int:
@@ -202,6 +204,7 @@ class Request:
             device=found.device,
             asked_ns=self.asked_ns,
             source_cut=abi.AskFlag.SOURCE_CUT in entry.flags,
+            workload=self.workload,
         )
 
     def permit(self, source: Source, reason: str) -> Verdict:

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the pods and the claim behind the kubelet's paths, with the permissions that every kubelet has."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from urllib.parse import quote
+
+from enforcer.cluster.kubernetes.api import Api, Json
+from enforcer.cluster.kubernetes.objects import reading, text, texts
+from enforcer.cluster.kubernetes.volume_paths import Named, keys_of, named_by
+from enforcer.model.clock import boot_ns
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.workload import Pod, Workload
+
+log = logging.getLogger(__name__)
+FIND_S = 4.0  # the lease store needs the rest of a caller's time
+_INLINE = {"csi", "iscsi", "fc"}
+
+
+@dataclass(frozen=True, slots=True)
+class _Volume:
+    """One volume of one pod."""
+
+    keys: frozenset[str]
+    workload: Workload
+
+
+class Pods:
+    """Remembers the volumes of this node's pods. A bound claim never changes its volume or its modes."""
+
+    def __init__(self, api: Api, node: str) -> None:
+        self._api, self._node = api, node
+        self._volumes: dict[tuple[str, str], _Volume] = {}  # by the pod's uid and its name for the volume
+        self._turn, self._listed_ns, self._trouble = asyncio.Lock(), 0, ""
+
+    async def find(self, paths: Iterable[str]) -> Workload | None:
+        """Find the workload; None if the paths name none, or the API server does not tell. Raises nothing."""
+        named, asked_ns = named_by(paths), boot_ns()
+        if not named.keys:
+            return None
+        found = self._known(named)
+        if found is not None and named.pods and named.pods == {pod.uid for pod in found.pods}:
+            return found
+        try:
+            async with asyncio.timeout(FIND_S), self._turn:
+                if self._listed_ns < asked_ns:
+                    await self._list()
+        except (StoreUnavailable, TimeoutError) as error:
+            self._complain(str(error) or f"no answer within {FIND_S:g} s")
+        return self._known(named)
+
+    def _known(self, named: Named) -> Workload | None:
+        found = [each.workload for each in self._volumes.values() if each.keys & named.keys]
+        found = [each for each in found if not named.pods or each.pods[0].uid in named.pods]
+        if not found:
+            return None
+        pods = tuple(sorted({each.pods[0] for each in found}))
+        # Two claims can lead to one disk. It is shared only if both allow that.
+        modes = frozenset.intersection(*(each.modes for each in found))
+        return Workload(pods, min(each.claim for each in found), modes, all(each.block for each in found))
+
+    async def _list(self) -> None:
+        began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
+        for item in await self._api.items(
+            "/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, cached=True
+        ):
+            with reading("Pod", "on this node"):
+                pod = Pod(*(text(item["metadata"][key]) for key in ("namespace", "name", "uid")))
+                if item.get("status", {}).get("phase") not in ("Succeeded", "Failed"):
+                    wanted |= {(pod.uid, text(each["name"])): (pod, each) for each in item["spec"].get("volumes", ())}
+        self._volumes = {key: volume for key, volume in self._volumes.items() if key in wanted}
+        for key in wanted.keys() - self._volumes.keys():
+            try:
+                if volume := await self._volume(*wanted[key]):
+                    self._volumes[key] = volume
+            except StoreUnavailable as error:  # one claim must not hide the others
+                self._complain(str(error))
+        self._listed_ns = began_ns
+
+    async def _volume(self, pod: Pod, volume: Json) -> _Volume | None:
+        with reading("Pod", str(pod)):
+            if not _INLINE.isdisjoint(volume):
+                return _Volume(keys_of(volume["name"], volume), Workload((pod,)))
+            name = f"{pod.name}-{volume['name']}" if "ephemeral" in volume else ""
+            if not (name := volume.get("persistentVolumeClaim", {}).get("claimName", name)):
+                return None
+            claim = await self._api.get(f"/api/v1/namespaces/{pod.namespace}/persistentvolumeclaims/{quote(name, '')}")
+            if claim is None or not (bound := claim["spec"].get("volumeName")):
+                return None
+            if (found := await self._api.get(f"/api/v1/persistentvolumes/{quote(bound, '')}")) is None:
+                return None
+            modes = frozenset(texts(claim["spec"]["accessModes"])) & frozenset(texts(found["spec"]["accessModes"]))
+            workload = Workload((pod,), f"{pod.namespace}/{name}", modes)
+            return _Volume(
+                keys_of(bound, found["spec"]), replace(workload, block=found["spec"].get("volumeMode") == "Block")
+            )
+
+    def _complain(self, why: str) -> None:
+        if why != self._trouble:
+            log.warning("the claim of a volume cannot be found, so its lease is exclusive: %s", why)
+        self._trouble = why

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Notes in each lease which pods use it. A pod that was deleted by force is gone from the API, and its note stays.
+
+The grant cannot do that alone: fsck takes a lease before any path names the pod, and later pods only bind the mount.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Mapping
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.resource import ResourceId
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.kubelet_mounts import kubelet_mounts
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests.pod_stage import Find
+
+AGAIN_S = 300.0  # until it looks again for the pod of a mount that has none
+
+Note = Callable[[Collection[ResourceId], Mapping[str, str]], Awaitable[None]]
+
+
+class PodNotes:
+    """It asks the API server only when the kubelet's mounts of a leased device, or its lease, have changed."""
+
+    def __init__(self, find: Find, note: Note, devices: KnownDevices, leases: Leases, disks: DiskAccess) -> None:
+        self._find, self._note, self._devices, self._leases, self._disks = find, note, devices, leases, disks
+        self._done: dict[ResourceId, tuple[object, float]] = {}  # what was looked at, and until when that holds (ns)
+
+    async def once(self) -> None:
+        """Look at the mounts once. Raises nothing."""
+        paths: dict[ResourceId, set[str]] = {}
+        with contextlib.suppress(OSError, StoreUnavailable):
+            for mount in await asyncio.to_thread(kubelet_mounts, self._disks.root) if self._leases.held() else ():
+                for resource in known.device.resources if (known := self._devices.known.get(mount.dev)) else ():
+                    paths.setdefault(resource, set()).add(mount.path)
+            self._done = {resource: done for resource, done in self._done.items() if resource in paths}
+            for resource, there in paths.items():
+                if (held := self._leases.of(resource)) is not None:
+                    await self._look(resource, there, held.lease.token)
+
+    async def _look(self, resource: ResourceId, paths: set[str], token: int) -> None:
+        before, until_ns = self._done.get(resource, (None, 0.0))
+        if before == (paths, token) and boot_ns() < until_ns:
+            return
+        if workload := await self._find(paths):
+            await self._note([resource], workload.facts())
+        self._done[resource] = (paths, token), float("inf") if workload else boot_ns() + AGAIN_S * 1e9

@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the stages, the notes and the Events for pods."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from enforcer.daemon.core import Base, Core
+from enforcer.daemon.feature import Feature
+from enforcer.model.deadlines import ROUND_S
+from enforcer.settings import StoreKind
+from enforcer.workflow.requests.judge import PodStages
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kubernetes(Feature):
+    stages: PodStages = field(default_factory=PodStages)
+
+
+def wire(base: Base, core: Core) -> Kubernetes:
+    """With another store, nothing is wired or loaded."""
+    if base.settings.store.kind is not StoreKind.KUBERNETES:
+        return Kubernetes()
+    from enforcer.cluster.kubernetes.events import Events
+    from enforcer.cluster.kubernetes.pods import Pods
+    from enforcer.cluster.kubernetes.store import KubernetesStore
+    from enforcer.daemon.kubernetes.pod_notes import PodNotes
+    from enforcer.workflow.disks.lent_flags import LentFlags
+    from enforcer.workflow.requests.pod_stage import PodStage
+
+    store, devices, leases = base.store, core.devices, core.leases
+    assert isinstance(store, KubernetesStore), "backends.py makes it for this kind"
+    pods, events = Pods(store.api, base.me.node), Events(store.api, base.me.node)
+    flags = LentFlags(devices, leases.uses, leases.readers, base.disks, base.run_dir)
+    stage = PodStage(pods.find, devices, flags, base.disks)
+    notes = PodNotes(pods.find, store.note, devices, leases, base.disks)
+    leases.want_in_use = stage.want_in_use
+
+    async def keep_up() -> None:
+        while True:
+            await asyncio.sleep(ROUND_S)
+            await flags.take_back_unused()
+            await notes.once()
+
+    return Kubernetes(
+        stages=PodStages(stage.recognise, stage.share), on_verdict=(events.hear,), loops=(events.run, keep_up)
+    )

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The pods and the claim for which a disk is used in Kubernetes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from enforcer.model.lease import CLAIM, POD
+
+READ_ONLY_MANY, READ_WRITE_MANY = "ReadOnlyMany", "ReadWriteMany"
+MOST_NAMED = 3
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Pod:
+    """One pod on this node."""
+
+    namespace: str
+    name: str
+    uid: str
+
+    def __str__(self) -> str:
+        return f"{self.namespace}/{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """Several pods on one node may share a claim. A volume that stands in a pod's spec has none."""
+
+    pods: tuple[Pod, ...]
+    claim: str = ""  # NAMESPACE/NAME
+    modes: frozenset[str] = frozenset()  # the claim's access modes
+    block: bool = False  # its volumeMode is Block
+
+    def facts(self) -> dict[str, str]:
+        """The words for leases and audit records."""
+        pods = ",".join(map(str, self.pods[:MOST_NAMED]))
+        return {name: fact for name, fact in ((POD, pods), (CLAIM, self.claim)) if fact}

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Takes up, at the daemon's start, the leases that this node held before."""
+
+from __future__ import annotations
+
+from enforcer.model import lifecycle
+from enforcer.model.lease import Lease
+from enforcer.model.lease_names import is_name
+from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import WISHES
+from enforcer.workflow.disks.path_checks import PathChecks
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing.ledger import Ledger
+from enforcer.workflow.portions import in_portions
+
+
+async def adopt(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[str]:
+    """See Leases.adopt."""
+    old = await ledger.store.forget_old_boots()
+    ours = [lease for lease in await ledger.store.adopt() if is_disk(lease.resource)]
+    told = [f"{lease.resource} was held by an earlier boot of this node and is released" for lease in old]
+    on_luns: dict[str, list[Lease]] = {}
+    for lease in ours:
+        on_luns.setdefault(lease.resource.lun, []).append(lease)
+    async for leases in in_portions(on_luns.values()):
+        told += _take_up(ledger, uses, leases)
+    paths.ask_again(dev for lease in ours for dev in ledger.devices.counted_for(lease.resource))
+    return told
+
+
+def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[str]:
+    """All leases of one LUN, at once: a use counts for the narrowest of them. One that was given back since the
+    store told of it may be another node's."""
+    holdings = ledger.held
+    leases = [lease for lease in told if not holdings.outdated(lease)]
+    new = [lease for lease in leases if lease.resource not in holdings]  # somebody may have asked meanwhile
+    for lease in leases:
+        holdings.happened(lease.resource, lifecycle.Adopted(lease.token, idle=True), lease)
+    ledger.publish()
+    for held in (holdings[lease.resource] for lease in leases):
+        held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
+    for resource in (lease.resource for lease in new):
+        if any(uses.seems_used(dev) for dev in ledger.devices.counted_for(resource)):
+            holdings.happened(resource, lifecycle.Freshened())  # it never was out of our hands
+    ledger.publish()
+    return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
+
+
+def is_disk(resource: ResourceId) -> bool:
+    """Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``."""
+    return not is_name(resource.lun) and resource.lun != WISHES

@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stages for Kubernetes: which pod a request is for, and whether its claim lets nodes share the disk.
+
+A read-only mount of a ReadOnlyMany claim becomes a reader. An open of a block volume that is ReadWriteMany or
+ReadOnlyMany takes the shared lease. All else is exclusive, also if the claim cannot be found.
+
+A caller chooses its own arguments. So they only name the pod, or make a mount a reader, which cannot write. Only the
+kubelet's own bind of the device node leads to the shared lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+
+from enforcer.model.intent import Verdict
+from enforcer.model.resource import Device, Mode, UseKind
+from enforcer.model.workload import READ_ONLY_MANY, READ_WRITE_MANY, Workload
+from enforcer.policy.rules import RuleMode
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.kubelet_mounts import arguments, kubelet_mounts
+from enforcer.storage.read_only import OBEYING, is_read_only
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.disks.lent_flags import LentFlags
+from enforcer.workflow.leasing.leases import PERMIT_NS
+from enforcer.workflow.leasing.sharing import Want, want_in_use
+from enforcer.workflow.requests.request import GO_ON, Request
+
+Find = Callable[[Iterable[str]], Awaitable[Workload | None]]
+RAW = Want(Mode.CW, raw=True)
+
+
+class PodStage:
+    """``find(paths)``: the workload behind paths of the kubelet."""
+
+    def __init__(self, find: Find, devices: KnownDevices, flags: LentFlags, disks: DiskAccess) -> None:
+        self._find, self._devices, self._flags, self._disks = find, devices, flags, disks
+
+    async def recognise(self, request: Request) -> Verdict | None:
+        """Write down the workload of a request for a guarded device."""
+        device = request.found.device
+        known = self._devices.known.get(device.dev) if device else None
+        if known is None or not known.guarding.guarded:
+            return GO_ON
+        if request.kind is not UseKind.MOUNT:
+            request.workload = await self._bound(known.device)
+        if request.workload is None:
+            # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
+            paths = [request.intent.target, *await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)]
+            found = await self._find(paths)
+            request.workload = found and replace(found, block=False)
+        return GO_ON
+
+    async def share(self, request: Request) -> Verdict | None:
+        """Let the request share its disk, if the claim allows that."""
+        workload, device = request.workload, request.found.device
+        if device is None or request.found.others:
+            return GO_ON
+        modes = workload.modes if workload else frozenset()
+        raw = workload is not None and workload.block and request.kind is UseKind.WRITE_OPEN
+        reads = request.kind is UseKind.MOUNT and request.intent.read_only and request.found.fstype in OBEYING
+        if raw and READ_WRITE_MANY in modes:
+            request.want = replace(RAW, counted=request.want.counted)
+        elif (raw or reads) and READ_ONLY_MANY in modes:
+            watches = request.decision.mode is RuleMode.AUDIT  # such a rule changes nothing
+            if (watches or await self._flags.lend(device, request.deadline_ns + PERMIT_NS)) and raw:
+                request.want = replace(RAW, counted=request.want.counted)
+        else:
+            await self._flags.take_back(device.dev)
+        return GO_ON
+
+    async def want_in_use(self, device: Device) -> Want:
+        """Choose the mode for a use that began without a lease."""
+        workload = await self._bound(device)
+        if workload is not None and workload.block:
+            reads = READ_ONLY_MANY in workload.modes and is_read_only(self._disks.root, device.dev)
+            if reads or READ_WRITE_MANY in workload.modes:
+                return RAW
+        return await want_in_use(device)
+
+    async def _bound(self, device: Device) -> Workload | None:
+        """The workload for which the kubelet has bound this device, or another one on the same storage."""
+        known = self._devices.known
+        try:
+            mounts = await asyncio.to_thread(kubelet_mounts, self._disks.root)
+        except OSError:
+            return None
+        raw = (each for each in mounts if each.raw and each.dev in known)
+        return await self._find([each.path for each in raw if known[each.dev].device.resources == device.resources])
