@@ -21,10 +21,12 @@ NOT_EARLY = "/etc/systemd/system/enforcerd.service.d/10-early.conf"  # the admin
 GENERATOR = "/usr/lib/systemd/system-generators/enforcer-fstab-generator"
 SETTINGS, POLICY = "/etc/enforcer/enforcer.toml", "/etc/enforcer/policy.d"
 LOGROTATE = "/etc/logrotate.d/mount-enforcer"
+MANIFEST = "/usr/lib/enforcer/kubernetes.yaml"
 _PACKAGE = Path(__file__).resolve().parents[1]
 _IN_WHEEL = _PACKAGE / "install/data"
 _SOURCES = _IN_WHEEL if _IN_WHEEL.is_dir() else _PACKAGE.parent
 _POLICY = _PACKAGE / "policy/shipped" if _IN_WHEEL.is_dir() else _SOURCES / "policy"
+KUBERNETES_POLICY = _POLICY / "70-kubernetes.toml.example"  # only "setup --kubernetes" installs it
 _BESIDE_UNITS = {
     "upcall-mount.conf": f"{UNITS}/run-enforcer-upcall-served.mount.d/10-enforcer.conf",
     "sysusers.conf": "/usr/lib/sysusers.d/mount-enforcer.conf",
@@ -56,6 +58,7 @@ def shipped(prefix: Path) -> dict[str, File]:
         "/usr/lib/enforcer/start": filled(_SOURCES / "tools/shipped/systemd/start", 0o755),
         GENERATOR: filled(_SOURCES / "tools/shipped/systemd/fstab-generator", 0o755),
         "/usr/lib/enforcer/generator.py": filled(_PACKAGE / "install/generator.py"),
+        MANIFEST: filled(_SOURCES / "tools/shipped/kubernetes/mount-enforcer.yaml"),
         "/usr/lib/ocf/resource.d/enforcer/lease": filled(_SOURCES / "tools/shipped/ocf/lease", 0o755),
         **{f"/usr/share/man/man{page.suffix[1:]}/{page.name}": filled(page) for page in pages},
     }

@@ -91,10 +91,11 @@ def test_the_programs_run_with_the_carried_libraries(root: Path) -> None:
     assert (root / "usr/sbin/enforcer").read_text().startswith(f"#!/{HOME}/bin/python3 -I\n")
     assert f"=/{HOME}/bin/python3\n" in (root / "usr/lib/enforcer/start").read_text()
     assert run(python, "-I", root / "usr/sbin/enforcer", "policy", "check", root / "usr/lib/enforcer/policy.d")
-    modules = "enforcer.daemon.main, rich.markdown, elftools.elf.elffile, markdown_it, mdurl, pygments"
+    modules = "enforcer.daemon.main, rich.markdown, elftools.elf.elffile, markdown_it, mdurl, pygments, yaml"
     for file in run(python, "-I", "-c", f"import {modules}\nfor m in {modules}: print(m.__file__)").split():
         assert Path(file).resolve().is_relative_to(root / MODULES)
     assert (root / MODULES / "enforcer/kernel/enforcer.bpf.o").exists()
+    assert (root / "usr/lib/enforcer/kubernetes.yaml").exists()
 
 
 def test_each_carried_library_is_declared_and_has_its_licence(package: str, root: Path) -> None:

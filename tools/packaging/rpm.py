@@ -41,11 +41,14 @@ def _fetch_libraries(scratch: Path, modules: Path) -> None:
     """Install the carried libraries, each with its licence. The system's Python may have no pip of its own."""
     subprocess.run([sys.executable, "-m", "venv", scratch], check=True)
     pip = [str(scratch / "bin/python"), "-m", "pip", "-q", "--disable-pip-version-check", "install"]
-    pure = ["--only-binary=:all:", "--platform=any", f"--python-version={_VERSIONS[0]}", "--no-deps", "--no-compile"]
+    platform = "--platform=manylinux2014_x86_64"  # PyYAML has no pure wheel; any of its wheels will do
+    pure = ["--only-binary=:all:", platform, f"--python-version={_VERSIONS[0]}", "--no-deps", "--no-compile"]
     done = subprocess.run([*pip, *pure, "--target", modules, "-r", _CARRIED], capture_output=True, text=True)
     if done.returncode:
         raise OSError(f"pip could not fetch the libraries in {_CARRIED}:\n{done.stderr.strip()}")
     shutil.rmtree(modules / "bin")  # their commands name the builder's Python
+    for extension in list(modules.glob("yaml/*.so")):  # it fits one Python only, and PyYAML works without it
+        extension.unlink()
 
 
 def _make_environment(home: Path) -> None:
