@@ -70,6 +70,12 @@ def _outcome(lease: Told, status: Told, fencing: Fencing) -> tuple[str, str, str
         )
     if text(mapping(status, "cluster"), "view") == "pacemaker":
         return "fenced", "It is free when Pacemaker has switched the node off. Else, once it is certainly off:", confirm
+    if store == "kubernetes" and node not in fencing.nodes:
+        return (
+            "stranded",
+            "It is stranded until the node boots again, or you have seen that it is off and type:",
+            f"kubectl taint node {quote(node)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+        )
     if node in fencing.nodes:
         return (
             "stranded",

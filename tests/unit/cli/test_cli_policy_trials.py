@@ -163,3 +163,9 @@ def test_simulate_goes_by_the_guarantee_and_the_fence_agents(guarantee, on_deman
     who = {**REPLIES["who"], "leases": [{**each, "guarantee": guarantee} for each in REPLIES["who"]["leases"]]}
     (fate,) = fates(["node-1"], who, REPLIES["status"], Fencing(on_demand, {"node-1": FenceAgent("/sbin/fence_x")}))
     assert (fate.outcome, fate.takers) == (outcome, [])
+
+
+def test_simulate_offers_the_taint_with_kubernetes():
+    (fate,) = fates(["node-1"], REPLIES["who"], {"store": {"kind": "kubernetes"}}, Fencing())
+    assert fate.outcome == "stranded" and "seen that it is off" in fate.how
+    assert fate.command.startswith("kubectl taint node node-1 node.kubernetes.io/out-of-service=")
