@@ -306,6 +306,8 @@ def _setup(parser: Parser) -> None:
     parser.add_argument(
         "--reserve", action="append", metavar="MASK", help="with --pair: LUNs with data; may be repeated"
     )
+    parser.add_argument("--kubernetes", action="store_true", help="only keep this node's leases in its cluster's API")
+    parser.add_argument("--kubeconfig", type=path, metavar="FILE", help="with --kubernetes: the kubelet's kubeconfig")
     parser.add_argument("--yes", action="store_true", help="with --boot-option or --pair: do not ask")
     parser.add_argument("--json", action="store_true", help="one object")
 
@@ -399,7 +401,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "report": ("write one file for a bug report, without passwords or keys", "enforcer report", _report),
     "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
     "setup": (
-        "after pip install: put units, policy and manual pages in place; or set up a pair",
+        "after pip install: put units, policy and manual pages in place; or set up a pair, or a node of Kubernetes",
         "enforcer setup",
         _setup,
     ),

@@ -53,6 +53,8 @@ def check(config: Path | None, client: Client) -> list[Check]:
     found.append(_tried("lease store", lambda: _store(chosen, client), "see [store] in enforcer.toml(5)"))
     if chosen.store.kind is not StoreKind.SQLITE:
         found.append(machine_identity())
+    if chosen.store.kind is StoreKind.KUBERNETES:
+        found += kubelet_checks(chosen)
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
     return [*found, *_start_order(chosen), *fstab()]
@@ -102,6 +104,29 @@ def machine_identity(root: Path = Path("/")) -> Check:
     )
 
 
+def kubelet_checks(chosen: Settings, root: Path = Path("/")) -> list[Check]:
+    """Check that this node has its certificate's name, and that the kubelet's unit waits for the gate."""
+    from enforcer.install.kubernetes import certificate, files, kubelet
+
+    def name() -> str:
+        try:
+            user = certificate.identity(Path(chosen.store.cert).read_bytes())[0]
+        except ValueError:
+            raise EnforcerError(f"{chosen.store.cert} holds no certificate") from None
+        if user != f"system:node:{chosen.node.name}":
+            raise EnforcerError(f"this node is called {chosen.node.name}, but its certificate is that of {user}")
+        return f"{chosen.node.name}, as in its certificate"
+
+    found = [_tried("node name", name, "remove name from [node], and run enforcer setup --kubernetes")]
+    if unit := kubelet.running(root).unit:
+        order = root / files.ORDER
+        ordered = order.exists() and f"{unit}.service" in re.split(r"[=\s]", order.read_text(errors="replace"))
+        sentence = f"{unit}.service {'starts after' if ordered else 'may mount before'} the gate"
+        remedy = "" if ordered else f"write [Unit] and Before={unit}.service into /{files.ORDER}"
+        found.append(Check("kubelet", True, sentence, remedy))
+    return found
+
+
 def _start_order(chosen: Settings) -> list[Check]:
     """The installation has chosen it by the mounts of its day, and without the settings."""
     if not Path(layout.EARLY).exists() or os.path.lexists(layout.NOT_EARLY):
@@ -147,6 +172,10 @@ def _store(chosen: Settings, client: Client) -> str:
     store = chosen.store
     if store.kind is StoreKind.ETCD:
         return asyncio.run(_etcd(store))
+    if store.kind is StoreKind.KUBERNETES:
+        from enforcer.cluster.kubernetes import api
+
+        return asyncio.run(api.check(store, chosen.node.name))
     try:
         said = mapping(client.ask("status"), "store")
     except NotRunning:

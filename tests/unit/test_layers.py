@@ -95,8 +95,9 @@ LAZY = {
     ("cli", "umount"),
     ("audit", "elftools"),
     ("audit", "msgspec"),
+    ("install", "yaml"),
 }  # where it is needed: a broken part must not break the rest
-THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}}
+THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"yaml"}}
 KEEPER_MIB, REVOKER_MIB = 30, 22
 KEEPER = "enforcer.keeper.main, enforcer.keeper.duties"
 REVOKER = "enforcer.revoker.main"

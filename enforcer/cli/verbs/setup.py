@@ -29,12 +29,15 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    if getattr(options, "pair", None) is not None:  # a caller of 0.2.0 passes none of these options
+    if getattr(options, "kubernetes", False):  # a caller of 0.2.0 passes none of these options
+        from enforcer.cli import kubernetes
+
+        return kubernetes.run(options, output)
+    if getattr(options, "pair", None) is not None:
         from enforcer.cli import pair
 
         return pair.run(options, output)
-    if getattr(options, "host_id", None) is not None or getattr(options, "reserve", None):
-        raise UsageError("--host-id and --reserve need --pair", hint="add --pair with the small shared disk")
+    _refuse_stray_options(options)
     if getattr(options, "boot_option", False):
         return boot_option.run(options, output)
     if getattr(options, "yes", False):
@@ -72,6 +75,13 @@ def run(options: Namespace, output: Output) -> int:
         for name in units.requiring("enforcerd") if units.has_systemd() else ():
             output.line(f"But that would restart {for_terminal(name)} too. First {units.NOT_REQUIRES}.")
     return Exit.OK
+
+
+def _refuse_stray_options(options: Namespace) -> None:
+    if getattr(options, "host_id", None) is not None or getattr(options, "reserve", None):
+        raise UsageError("--host-id and --reserve need --pair", hint="add --pair with the small shared disk")
+    if getattr(options, "kubeconfig", None):
+        raise UsageError("--kubeconfig needs --kubernetes", hint="add --kubernetes")
 
 
 def _check_node(prefix: Path) -> None:

@@ -55,16 +55,20 @@ def edit(file: Path, now: Settings, wanted: Values) -> Edit:
             if key == "kind":
                 hint = "nodes with different stores do not see each other's leases; drain all, then remove [store]"
             raise BadConfiguration(f"{file} already has [{section}] {_line(key, found)}", hint=hint)
-    text = file.read_text() if os.path.lexists(file) else settings.listing()
-    for (section, key), value in reversed(new.items()):
-        text = _with(text, section, key, value)
-    lines = tuple(f"[{section}] {_line(key, value)}" for (section, key), value in new.items())
+    made = with_values(file, file.read_text() if os.path.lexists(file) else settings.listing(), new)
     try:
-        settings.parse(text, str(file), private=True)
+        settings.parse(made.text, str(file), private=True)
     except SettingsErrors as error:
         what = f"{file} would not be in order with the settings of a pair: {error.problems[0].message}"
-        raise BadConfiguration(what, hint=f"mend that, or write them yourself: {'; '.join(lines)}") from None
-    return Edit(file, text, lines)
+        raise BadConfiguration(what, hint=f"mend that, or write them yourself: {'; '.join(made.lines)}") from None
+    return made
+
+
+def with_values(file: Path, text: str, new: Values) -> Edit:
+    """Put the values into ``text``, whatever it says of them."""
+    for (section, key), value in reversed([*new.items()]):
+        text = _with(text, section, key, value)
+    return Edit(file, text, tuple(f"[{section}] {_line(key, value)}" for (section, key), value in new.items()))
 
 
 def _with(text: str, section: str, key: str, value: object) -> str:

@@ -7,6 +7,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from enforcer.install.kubernetes import files
+
 ROOT = Path(__file__).resolve().parents[3]
 
 
@@ -14,6 +16,13 @@ UNITS = (
     *("enforcerd.service", "enforcer-keeper.service", "enforcer-revoker.service", "enforcer-drain.service"),
     "enforcer-prepare@.service",
 )
+# The order of kubeadm's unit. Starting it starts all of ours, so a cycle would show.
+KUBELET = f"""[Unit]
+Wants=network-online.target {" ".join(UNITS[:4])}
+After=network-online.target
+[Service]
+ExecStart=/bin/true
+"""
 
 
 def test_units(tmp_path: Path) -> None:
@@ -24,7 +33,9 @@ def test_units(tmp_path: Path) -> None:
         (tmp_path / unit).write_text(text)
     (tmp_path / "enforcerd.service.d").mkdir()
     shutil.copy(ROOT / "tools/shipped/systemd/enforcerd-early.conf", tmp_path / "enforcerd.service.d/10-early.conf")
-    units = [str(tmp_path / unit).replace("@.", "@srv-db.") for unit in UNITS]
+    (tmp_path / "enforcerd.service.d/20-kubelet.conf").write_text(files.order_text())
+    (tmp_path / "kubelet.service").write_text(KUBELET)
+    units = [str(tmp_path / unit).replace("@.", "@srv-db.") for unit in (*UNITS, "kubelet.service")]
     done = subprocess.run(["systemd-analyze", "verify", "--man=no", *units], capture_output=True, text=True)
     said = [line for line in done.stderr.splitlines() if "enforcer" in line]
     assert done.returncode == 0 and said == []

@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup --kubernetes``: makes this node keep its leases in its cluster's API, as its kubelet."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shlex
+import time
+from argparse import Namespace
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.audit.loose import mapping, text
+from enforcer.cli import this_node
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.install import units
+from enforcer.install.kubernetes import files, kubeconfig, kubelet
+from enforcer.install.pair.services import OURS, START_OURS, Command, Runner, Services, run_command
+from enforcer.linux import mountinfo
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, PrerequisiteMissing, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.policy.engine import guards
+from enforcer.policy.rules import Policy
+from enforcer.settings import Settings, Store, StoreKind
+
+JOIN_S = 180.0
+RULE = "kubernetes"  # the id in the shipped policy file
+_OF_A_POD = re.compile(rb"/plugins/kubernetes\.io/|/pods/[^/]+/volumes/")
+_NO_ROTATION = (
+    "the client certificate is embedded in {file}, so its copy does not rotate; run this again after each renewal"
+)
+_NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
+
+
+def _ask_server(store: Store, node: str) -> str:
+    from enforcer.cluster.kubernetes import api
+
+    return asyncio.run(api.check(store, node))
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """The files below ``root``, and the ways to systemctl and the API server. Without systemd, ``runner`` is None."""
+
+    root: Path
+    runner: Runner | None
+    ask_server: Callable[[Store, str], str] = _ask_server
+
+
+def run(options: Namespace, output: Output, node: Node | None = None) -> int:
+    """Returns the exit code. Raises EnforcerError, OSError."""
+    _check_options(options)
+    node = node or _this_node()
+    process = kubelet.running(node.root)
+    file = options.kubeconfig or process.kubeconfig or kubelet.usual_kubeconfig(node.root)
+    access = kubeconfig.read(file)
+    chosen, policy, planned = files.plan(node.root, access, process.unit)
+    if not planned[-1].path.exists():  # the policy file
+        _check_own_mounts(node.root, chosen, policy)
+    with files.on_trial(chosen.store, access) as store:
+        node.ask_server(store, access.node)
+    new = [each for each in planned if not each.is_there()]
+    client = Client(options.socket)
+    commands = _commands(node.runner, changed=bool(new), client=client) if node.runner else ()
+    mask = os.umask(0o022)
+    try:
+        files.write(new)
+    finally:
+        os.umask(mask)
+
+    done: list[dict[str, str]] = []
+
+    def tell(did: str, what: str, lines: tuple[str, ...] = ()) -> None:
+        done.append({"did": did, "what": what})
+        for line in () if options.json else (f"{did:<7}{what}", *(f"{'':<9}{each}" for each in lines)):
+            output.line(for_terminal(line, 4096), at_once=True)
+
+    tell("read", str(file))
+    for each in planned:
+        tell("wrote" if each in new else "kept", str(each.path), each.lines)
+    if isinstance(access.cert, bytes):
+        tell("note", _NO_ROTATION.format(file=file))
+    if node.runner:
+        for command in commands:
+            Services(node.runner).run(command)
+            tell("ran", shlex.join(command))
+        _wait_until_joined(client)
+    else:
+        tell("note", _NO_SYSTEMD)
+    if options.json:
+        output.json({"schema": 1, "done": done})
+    elif node.runner:
+        output.line(f"{access.node} has joined. Its leases show in: kubectl get diskleases")
+    return Exit.OK
+
+
+def _check_options(options: Namespace) -> None:
+    for name in ("root", "prefix", "boot_option", "pair", "host_id", "reserve"):
+        if getattr(options, name):
+            raise UsageError(f"--kubernetes does not go with --{name.replace('_', '-')}", hint="leave one out")
+
+
+def _this_node() -> Node:
+    if os.geteuid():
+        raise PermissionRefused("only root may read the kubelet's key and write settings", hint="run it with sudo")
+    if not units.has_systemd():
+        return Node(Path("/"), None)
+    if bound := units.requiring("enforcerd"):
+        raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
+    return Node(Path("/"), run_command)
+
+
+def _check_own_mounts(root: Path, chosen: Settings, policy: Policy) -> None:
+    """At the next boot, the new rule would refuse a filesystem of the node itself until the API server answers."""
+    mounts = [(mount, _source(mount)) for mount in mountinfo.read(root / "proc/self/mountinfo")]
+    for device in this_node.devices(root, chosen):
+        if device.system or guards(policy, device).rule != RULE:
+            continue
+        targets = [mount.target for mount, source in mounts if mount.dev == str(device.dev) or source == device.name]
+        if targets and not any(map(_OF_A_POD.search, targets)):
+            what = f"{device.name} holds {os.fsdecode(targets[0])}, which the new rule would refuse at the next boot"
+            hint = (
+                "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
+                "otherwise with x-enforcer in fstab"
+            )
+            raise EnforcerError(what, hint=hint)
+
+
+def _source(mount: mountinfo.Entry) -> str:
+    """The name of its disk. A mount of btrfs has a device number of its own."""
+    return Path(os.fsdecode(mount.source)).resolve().name if mount.source.startswith(b"/dev/") else ""
+
+
+def _commands(runner: Runner, *, changed: bool, client: Client) -> tuple[Command, ...]:
+    """The commands after which the daemons run with these files. An earlier run may have stopped half way."""
+    for name in OURS:
+        state = runner(("systemctl", "show", "--value", "-p", "LoadState", name))[1]
+        if state != "loaded":
+            hint = f"systemctl unmask {name}" if state == "masked" else "run enforcer setup without options first"
+            raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
+    if changed or text(mapping(_status(client), "store"), "kind") != StoreKind.KUBERNETES:
+        return ("systemctl", "daemon-reload"), *START_OURS
+    idle = any(runner(("systemctl", "-q", verb, name))[0] for name in OURS for verb in ("is-enabled", "is-active"))
+    return START_OURS[-1:] if idle else ()
+
+
+def _status(client: Client) -> dict[str, object]:
+    try:
+        return dict(client.ask("status"))
+    except EnforcerError:
+        return {}
+
+
+def _wait_until_joined(client: Client) -> None:
+    end = time.monotonic() + JOIN_S
+    while True:
+        status = _status(client)
+        store = mapping(status, "store")
+        grants = text(store, "kind") == StoreKind.KUBERNETES and store.get("reachable") and not store.get("joining")
+        if grants and mapping(status, "keeper").get("alive"):
+            return
+        if time.monotonic() > end:
+            what = f"all files are written, but this node has not joined after {JOIN_S:.0f} s"
+            raise EnforcerError(what, hint="enforcer status")
+        time.sleep(0.5)

@@ -1,0 +1,300 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup --kubernetes`` on a node below a directory. tests/stores/kubernetes has the real API server."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import ssl
+import sys
+from pathlib import Path
+
+import pytest
+import trustme
+import yaml
+from hypothesis import given
+from hypothesis import strategies as st
+from lab_day import enforcer, fits
+from lab_kubelet import JoinedNode, encoded
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
+from lab_machine import C, Machine, three_luns
+
+from enforcer import settings
+from enforcer.cli import kubernetes, node_checks
+from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
+from enforcer.linux import atomic_file
+from enforcer.model.errors import EnforcerError, Exit
+from enforcer.policy import parse
+
+AUTHORITY = trustme.CA()
+SERVER = "https://api.invalid:6443"
+
+
+def identity(user: str = "system:node:node-1", group: str = "system:nodes") -> bytes:
+    leaf = AUTHORITY.issue_cert("client.invalid", common_name=user, organization_name=group)
+    return leaf.cert_chain_pems[0].bytes() + leaf.private_key_pem.bytes()
+
+
+NODE_1 = identity()
+
+
+def joined(root: Path) -> JoinedNode:
+    return JoinedNode(root, SERVER, AUTHORITY.cert_pem.bytes(), NODE_1, ask_server=lambda store, name: "it answers")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> JoinedNode:
+    return joined(tmp_path)
+
+
+def refusal(node: JoinedNode, *words: object) -> str:
+    """The error and its hint. No file has changed."""
+    before = node.files()
+    with pytest.raises(EnforcerError) as caught:
+        node.set_up(*words)
+    assert caught.value.hint and node.files() == before
+    return f"{caught.value} / {caught.value.hint}"
+
+
+def start_kubelet(node: JoinedNode, *words: str, uid: int = 0, root: str = "", unit: str = "kubelet") -> None:
+    node.put("proc/7/status", f"Name:\tkubelet\nUmask:\t0022\nUid:\t{uid}\t{uid}\t{uid}\t{uid}\n")
+    node.put("proc/7/cmdline", "\0".join(("/usr/bin/kubelet", *words, "")))
+    node.put("proc/7/cgroup", f"0::/system.slice/{unit}.service\n")
+    (node.root / "proc/7/root").symlink_to(node.root / root)
+    (node.root / "proc/7/cwd").symlink_to(node.root)
+
+
+def test_it_writes_the_kubelets_access_a_rule_and_the_order(node: JoinedNode) -> None:
+    fits(json.loads(node.set_up("--json")), "setup")
+    chosen = node.chosen()
+    store = chosen.store
+    assert (chosen.node.name, store.kind, store.endpoints) == ("node-1", "kubernetes", (SERVER,))
+    assert (store.cert, store.key, store.ttl_s, store.renew_s) == (str(node.pem), str(node.pem), 40, 10)
+    assert Path(store.ca).read_bytes() == AUTHORITY.cert_pem.bytes()
+    assert not chosen.warnings and node.settings.read_text().startswith("# mine\n")
+    assert "iscsi" in parse.load(chosen.paths.policy_dirs).rule(kubernetes.RULE).match.transport
+    assert "\nBefore=kubelet.service k3s.service " in (node.root / files.ORDER).read_text()
+
+
+def test_it_edits_the_file_that_the_package_installs(node: JoinedNode) -> None:
+    paths = node.settings.read_text().removeprefix("# mine\n")
+    node.settings.write_text(settings.listing().replace("[paths]\n", paths))
+    node.set_up()
+    assert node.chosen().store.ttl_s == 40
+
+
+def test_a_second_run_changes_nothing_and_keeps_all_edits(node: JoinedNode) -> None:
+    node.set_up()
+    text = node.settings.read_text().replace('"40s"', '"60s"').replace(f'"{SERVER}"', f'"https://b:1", "{SERVER}"')
+    node.settings.write_text(text)
+    for file in (node.rules / "70-kubernetes.toml", node.root / files.ORDER):
+        file.write_text("# mine\n")
+    before = node.files()
+    assert "wrote" not in node.set_up() and node.files() == before
+
+
+def test_an_embedded_certificate_is_copied_with_a_warning_and_renewed_by_the_next_run(node: JoinedNode) -> None:
+    node.embed_identity()
+    assert "does not rotate" in node.set_up()
+    node.change(encoded(NODE_1), encoded(renewed := identity()))
+    node.set_up()
+    store = node.chosen().store
+    assert Path(store.key).read_bytes() == Path(store.cert).read_bytes() == renewed
+    assert [Path(path).stat().st_mode & 0o777 for path in (store.ca, store.cert, store.key)] == [0o644, 0o600, 0o600]
+
+
+@pytest.mark.parametrize(
+    ("server", "endpoint"),
+    [("https://api.invalid/", "https://api.invalid:443"), ("'https://[::1]:7443'", "https://[::1]:7443")],
+)
+def test_json_is_read_without_pyyaml_and_paths_are_relative_to_the_kubeconfig(
+    node: JoinedNode, server: str, endpoint: str, monkeypatch
+) -> None:
+    node.change(f"server: {SERVER}", f"server: {server}\n    tls-server-name: kubernetes.default")
+    node.change(str(node.root), "../..")
+    as_json = node.put("etc/kubernetes/other", json.dumps(yaml.safe_load(node.kubeconfig.read_text()), indent="\t"))
+    monkeypatch.setitem(sys.modules, "yaml", None)
+    assert "install python3-yaml" in refusal(node)
+    node.set_up("--kubeconfig", as_json)
+    store = node.chosen().store
+    assert (store.endpoints, store.server_name, store.cert) == ((endpoint,), "kubernetes.default", str(node.pem))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        ("client-certificate:", "exec: {command: aws}\n    x:", "has an exec plug-in, but no client certificate"),
+        ("client-certificate:", "token: SECRET\n    x:", "has a token, but no client certificate"),
+        ("client-certificate:", "token: abcdef.0123456789abcdef\n    x:", "serves only for joining"),
+        ("client-key:", "x:", "no client certificate with its key"),
+        ("client-key:", "client-key-data: SECRET!\n    x:", "client-key-data in"),
+        ("client-key:", "client-key: [a]\n    x:", "is no path"),
+        ("client-current", "client-later", "is not there / if this node is still joining"),
+        ("    server:", "    insecure-skip-tls-verify: true\n    server:", "has insecure-skip-tls-verify"),
+        ("    server:", "    proxy-url: http://proxy.invalid\n    server:", "uses no proxy"),
+        ("certificate-authority-data", "x", "names no authority"),
+        ("https://", "http://", "https://HOST:PORT"),
+        ("https://", "https://me:SECRET@", "https://HOST:PORT"),
+        (":6443", ":6443/k8s/clusters/c-1", "https://HOST:PORT"),
+        ("current-context: default-context", "current-context: ''", "which context is the current one"),
+        ("    user: default-auth", "    user: other", "has no user 'other'"),
+        ("kind: Config", "kind: SECRET: Config", "kubelet.conf:14 is neither YAML nor JSON"),
+        ("clusters:", "x:", "is no kubeconfig"),
+    ],
+)
+def test_a_kubeconfig_that_will_not_do_is_refused_without_its_secrets(
+    node: JoinedNode, old: str, new: str, said: str
+) -> None:
+    node.change(old, new)
+    assert said in (error := refusal(node)) and "SECRET" not in error
+
+
+@pytest.mark.parametrize(
+    ("user", "group", "said"),
+    [("kubernetes-admin", "system:masters", "that of 'kubernetes-admin'"), ("system:node:a", "x", "not in the group")],
+)
+def test_only_a_nodes_identity_will_do(node: JoinedNode, user: str, group: str, said: str) -> None:
+    node.pem.write_bytes(identity(user, group))
+    assert said in refusal(node)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('[store]\nkind = "etcd"\nendpoints = ["http://a:1"]', "enforcer.toml:5 has chosen the store 'etcd'"),
+        ('[store]\nendpoints = ["https://a:1"]', "enforcer.toml:5 has [store] endpoints"),
+        ('[node]\nname = "other"', "but the kubelet has 'node-1'"),
+        ('[lost]\ncut = "5s"', '"cut" has no effect with the kubernetes store, only with etcd / Remove it'),
+        ('[lost]\nreservation = ["wwn-*"]', '"reservation" has no effect'),
+        ("[store", "enforcer.toml:4"),
+    ],
+)
+def test_settings_that_are_in_the_way_are_named(node: JoinedNode, text: str, said: str) -> None:
+    node.settings.write_text(f"{node.settings.read_text()}{text}\n")
+    assert said in refusal(node)
+
+
+def test_it_completes_a_file_that_only_names_the_store(node: JoinedNode) -> None:
+    node.settings.write_text(node.settings.read_text() + '[store]\nkind = "kubernetes"\n')
+    node.set_up()
+    assert (node.chosen().store.endpoints, node.chosen().store.ttl_s) == ((SERVER,), 40)
+
+
+def test_a_mistake_in_the_policy_stops_it(node: JoinedNode) -> None:
+    node.put("etc/enforcer/policy.d/10-site.toml", "[[rule]]\n")
+    assert "10-site.toml:1" in refusal(node)
+
+
+def test_a_network_disk_of_the_node_itself_needs_a_rule_first_and_a_pods_volume_does_not(tmp_path: Path) -> None:
+    machine, node = three_luns(Machine(tmp_path)), joined(tmp_path)
+    machine.mountinfo(
+        "30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n"
+        "31 1 8:49 / /var/lib/kubelet/plugins/kubernetes.io/csi/a/b/globalmount rw - ext4 /dev/sdd1 rw\n"
+    )
+    assert "sdc1 holds /var/lib/etcd" in refusal(node)
+    on = '["mount", "swap", "write-open", "dm-load", "loop"]'
+    rule = f'[[rule]]\nid = "own"\nmode = "off"\non = {on}\nmatch = {{ device = ["{C}"] }}\n'
+    node.put("etc/enforcer/policy.d/05-own.toml", rule)
+    node.set_up()
+
+
+def test_a_write_that_fails_takes_the_others_back(node: JoinedNode, monkeypatch) -> None:
+    def write(path: Path, *rest, real=atomic_file.write, **more) -> None:
+        if path.parent == node.rules:
+            raise OSError(28, "full")
+        real(path, *rest, **more)
+
+    before = node.files()
+    monkeypatch.setattr(atomic_file, "write", write)
+    with pytest.raises(OSError, match="full"):
+        node.set_up()
+    assert node.files() == before
+
+
+@pytest.mark.parametrize("place", kubelet.PLACES)
+def test_the_kubeconfig_is_found_in_each_usual_place(node: JoinedNode, place: str) -> None:
+    text = node.kubeconfig.read_text()
+    node.kubeconfig.unlink()
+    assert "join this node to its cluster first" in refusal(node)
+    assert f"read   {node.put(place, text)}\n" in node.set_up()
+
+
+@pytest.mark.parametrize("words", [("--kubeconfig=own",), ("--kubeconfig", "own", "--bootstrap-kubeconfig=b")])
+def test_the_running_kubelet_tells_its_kubeconfig_and_its_unit(node: JoinedNode, words: tuple[str, ...]) -> None:
+    own = node.put("own", node.kubeconfig.read_text())
+    node.put(kubelet.PLACES[1], "")
+    assert "choose one with --kubeconfig" in refusal(node)
+    start_kubelet(node, *words, unit="site-kubelet")
+    assert f"read   {own}\n" in node.set_up()
+    assert (node.root / files.ORDER).read_text().endswith(" site-kubelet.service\n")
+
+
+@pytest.mark.parametrize("how", [{"uid": 1000}, {"root": "var"}], ids=["a user's", "a container's"])
+def test_a_strangers_kubelet_is_ignored(node: JoinedNode, how: dict) -> None:
+    start_kubelet(node, "--kubeconfig=/elsewhere", **how)
+    assert f"read   {node.kubeconfig}\n" in node.set_up()
+
+
+def test_the_daemons_are_restarted_only_while_they_do_not_run_with_these_files(node: JoinedNode, monkeypatch) -> None:
+    ran, state = [], ["not-found"]
+    running = {"store": {"kind": "kubernetes", "reachable": True}, "keeper": {"alive": True}}
+    monkeypatch.setattr(kubernetes, "_status", lambda client: running)
+    node.more["runner"] = lambda command: ran.append(command[1]) or (0, state[0])
+    assert "run enforcer setup without options" in refusal(node)
+    state[0] = "loaded"
+    assert "node-1 has joined" in node.set_up() and ran[-3:] == ["daemon-reload", "restart", "enable"]
+    assert "\nran " not in node.set_up()
+    running["store"]["joining"] = "it waits"
+    monkeypatch.setattr(kubernetes, "JOIN_S", 0)
+    assert "has not joined" in refusal(node)
+
+
+def test_doctor_notices_another_name_and_a_kubelet_that_does_not_wait(node: JoinedNode) -> None:
+    start_kubelet(node)
+    node.set_up()
+    assert [(each.ok, each.remedy) for each in node_checks.kubelet_checks(node.chosen(), node.root)] == [(True, "")] * 2
+    node.pem.write_bytes(identity("system:node:node-2"))
+    (node.root / files.ORDER).unlink()
+    name, order = node_checks.kubelet_checks(node.chosen(), node.root)
+    assert not name.ok and "system:node:node-2" in name.sentence and "Before=kubelet.service" in order.remedy
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [("--kubernetes --pair x", Exit.USAGE), ("--kubeconfig x", Exit.USAGE), ("--kubernetes", Exit.NO_PERMISSION)],
+)
+def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, monkeypatch) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    answer = enforcer("setup", *words.split())
+    assert answer.code == code and "hint: " in answer.err
+
+
+@given(st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=16))
+def test_the_name_in_a_certificate_is_read_as_it_was_written(user: str) -> None:
+    assert certificate.identity(identity(user, "g")) == (user, ["g"])
+
+
+@given(st.integers(0, 400), st.binary(max_size=3), st.integers(0, 3))
+def test_a_damaged_certificate_gives_a_name_or_a_value_error(at: int, new: bytes, gone: int) -> None:
+    der = ssl.PEM_cert_to_DER_cert(NODE_1[: NODE_1.index(b"-----END CERTIFICATE-----") + 25].decode())
+    with contextlib.suppress(ValueError):
+        certificate.identity(ssl.DER_cert_to_PEM_cert(der[:at] + new + der[at + gone :]).encode())
+
+
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.text(max_size=8),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from(["name", "user", "x"]), inner),
+    max_leaves=4,
+)
+
+
+@given(st.integers(0, 19), VALUES)
+def test_any_value_in_a_kubeconfig_is_read_or_explained(tmp_path_factory, line: int, value: object) -> None:
+    node = joined(tmp_path_factory.mktemp("node"))
+    lines = node.kubeconfig.read_text().splitlines()
+    lines[line] = f"{lines[line].partition(':')[0]}: {json.dumps(value)}"
+    node.kubeconfig.write_text("\n".join(lines))
+    with contextlib.suppress(EnforcerError):
+        kubeconfig.read(node.kubeconfig)
