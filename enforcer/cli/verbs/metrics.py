@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer metrics``: the daemon's state in the text format 0.0.4 of Prometheus (docs/monitoring.md).
+"""``enforcer metrics``: the daemon's state in the text format 0.0.4 of Prometheus (docs/events.md).
 
 A daemon that does not answer is a figure, too, and no failure of this command.
 """
