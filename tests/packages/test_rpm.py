@@ -95,7 +95,7 @@ def test_the_programs_run_with_the_carried_libraries(root: Path) -> None:
     for file in run(python, "-I", "-c", f"import {modules}\nfor m in {modules}: print(m.__file__)").split():
         assert Path(file).resolve().is_relative_to(root / MODULES)
     assert (root / MODULES / "enforcer/kernel/enforcer.bpf.o").exists()
-    assert (root / "usr/lib/enforcer/kubernetes.yaml").exists()
+    assert (root / "usr/lib/enforcer/mount-enforcer.yaml").exists()
 
 
 def test_each_carried_library_is_declared_and_has_its_licence(package: str, root: Path) -> None:
