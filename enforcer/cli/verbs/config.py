@@ -37,7 +37,8 @@ def run(options: Namespace, output: Output) -> int:
         output.line(for_terminal(line, 2048))
     if found is not None:
         where = found.file or f"{settings.DEFAULT_PATH} is not there: the defaults"
-        store = f"store {found.store.kind}, cluster {found.store.cluster}"
+        named_cluster = found.store.kind is not settings.StoreKind.KUBERNETES  # that store ignores the name
+        store = f"store {found.store.kind}" + (f", cluster {found.store.cluster}" if named_cluster else "")
         output.line(for_terminal(f"{where}: in order; node {found.node.name}, {store}", 1024))
         for key in ("ca", "cert", "key", "password_file"):
             named = getattr(found.store, key)

@@ -74,6 +74,7 @@ def test_it_writes_the_kubelets_access_a_rule_and_the_order(node: JoinedNode) ->
     assert (store.cert, store.key, store.ttl_s, store.renew_s) == (str(node.pem), str(node.pem), 40, 10)
     assert Path(store.ca).read_bytes() == AUTHORITY.cert_pem.bytes()
     assert not chosen.warnings and node.settings.read_text().startswith("# mine\n")
+    assert enforcer("config", "check", node.settings).out.endswith("node node-1, store kubernetes\n")
     assert "iscsi" in parse.load(chosen.paths.policy_dirs).rule(kubernetes.RULE).match.transport
     assert "\nBefore=kubelet.service k3s.service " in (node.root / files.ORDER).read_text()
 
