@@ -7,14 +7,16 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 
-from lab_cluster import Cluster, Node
+from lab_cluster import Cluster, Node, until
 
 from enforcer.cluster.kubernetes.api import ROOT
 from enforcer.cluster.kubernetes.objects import name_of
 from enforcer.cluster.kubernetes.sessions import TAINT
-from enforcer.model.lease import Holder
+from enforcer.model.lease import Denied, Holder, Liveness, Standing
 from enforcer.settings import Store, StoreKind
 from tools.lab.kubernetes.control_plane import ControlPlane
+
+DEFAULT = "/api/v1/namespaces/default"
 
 
 class Wire:
@@ -85,3 +87,38 @@ class KubernetesCluster(Cluster):
         self.admin("PATCH", f"diskleases/{lun}", {"metadata": {"finalizers": None}})
         self.plane.call("DELETE", f"{ROOT}/diskleases/{lun}")
         assert lun not in self.names("diskleases")
+
+    def pod(self, name, node, *claims):
+        """Create a pod that uses these claims, and return its uid."""
+        volumes = [{"name": f"v{n}", "persistentVolumeClaim": {"claimName": claim}} for n, claim in enumerate(claims)]
+        spec = {"nodeName": node, "containers": [{"name": "c", "image": "none"}], "volumes": volumes}
+        return self.admin("POST", f"{DEFAULT}/pods", {"metadata": {"name": name}, "spec": spec})["metadata"]["uid"]
+
+    def claim(self, name, source, mode="ReadWriteOnce", volume_mode="Filesystem"):
+        """Create a claim, bound to the volume pv-NAME."""
+        both, size = {"accessModes": [mode], "volumeMode": volume_mode}, {"storage": "1Gi"}
+        volume = {**both, **source, "capacity": size, "claimRef": {"namespace": "default", "name": name}}
+        self.admin("POST", "/api/v1/persistentvolumes", {"metadata": {"name": f"pv-{name}"}, "spec": volume})
+        claim = {**both, "resources": {"requests": size}, "volumeName": f"pv-{name}"}
+        self.admin("POST", f"{DEFAULT}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": claim})
+
+
+def refused(answer, standing=Standing.ELSEWHERE):
+    """The reason of a refusal."""
+    assert isinstance(answer, Denied) and answer.standing is standing, answer
+    return answer.reason
+
+
+async def sweep(node):
+    """The look of a round in which a sweep is due."""
+    node.store._looks.sweep_soon()
+    return await node.store.nearby()
+
+
+async def until_gone(observer, lun):
+    """Watch the holder of a LUN until it does not count as live."""
+
+    async def gone():
+        return all(held.liveness is not Liveness.LIVE for held in await observer.store.leases(lun))
+
+    await until(gone)

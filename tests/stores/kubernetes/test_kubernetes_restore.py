@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""After a restore of the cluster's etcd, the nodes stop all grants, and a rebuild gives each its leases again."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import pytest
+from lab_asking import play
+from lab_kubernetes import KubernetesCluster, refused, sweep
+
+from enforcer.cluster.kubernetes import rebuild
+from enforcer.cluster.kubernetes import session as kubernetes_session
+from enforcer.cluster.rebuilding import Report
+from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped
+from enforcer.model.lease import Standing
+from tools.lab.backups import Backup
+from tools.lab.kubernetes.control_plane import ControlPlane
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(rebuild, "SLACK_S", -1000)
+    monkeypatch.setattr(kubernetes_session, "POLL_S", 0.1)
+
+
+@pytest.fixture
+def own_cluster(control_plane, tmp_path):
+    """A cluster whose etcd may be replaced."""
+    plane = ControlPlane(tmp_path / "plane")
+    try:
+        plane.start()
+        plane.apply_manifest()
+        yield KubernetesCluster("kubernetes", tmp_path, plane=plane)
+    finally:
+        plane.stop()
+
+
+async def renew(node):
+    """As the keeper does."""
+    with contextlib.suppress(LeaseLost):
+        return await node.session.renew(budget_s=30)
+    return await node.session.open()
+
+
+async def report(node, *granted, sees=None):
+    async def gather():
+        return Report(tuple(lease for each in granted for lease in each.leases), sees or {})
+
+    return await node.store.rebuilder().report(gather)
+
+
+def put_back(c, records):
+    """Replace the store's records, as a tool for backups of objects does."""
+    c.plane.wipe()
+    for record in records:
+        metadata = {key: value for key, value in record["metadata"].items() if key in ("name", "labels", "finalizers")}
+        c.admin("POST", f"{record['kind'].lower()}s", record | {"metadata": metadata})
+
+
+def records_of(c):
+    return [
+        x for kind in ("diskleases", "nodesessions", "nodedisks", "storestates") for x in c.admin("GET", kind)["items"]
+    ]
+
+
+@pytest.mark.parametrize("way", ["snapshot", "snapshot with bumped revision"])
+def test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_new_node(own_cluster, way):
+    async def scenario(c):
+        one, c.ttl_s = await c.boot("node-1"), 1
+        two, c.ttl_s = await c.boot("node-2"), 30
+        backup = Backup(c.plane.etcd, way)
+        held = await one.must_take("a")
+        for node in (one, two):
+            await renew(node)
+            await node.session._saving
+        c.plane.kill()
+        backup.restore()
+        c.plane.start()
+        c.plane.wait_for_manifest()
+        assert c.names("diskleases") == []
+        for node in (one, two):  # before any keeper has noticed
+            assert "went back in time" in refused(await node.take("a"), Standing.UNKNOWN)
+        c.ttl_s, new = 30, await c.boot("node-3")
+        new.store.standing.join_s = 600
+        assert "no restored copy" in refused(await new.take("a", budget_s=2), Standing.UNKNOWN)
+        rebooted = await c.boot("node-2", boot="boot-2")
+        new.store.standing.join_s = 0
+        for node in (rebooted, new):
+            assert "is stopped: the lease store went back" in refused(await node.take("a"), Standing.UNKNOWN)
+        await renew(one)
+        assert [await report(one, held), await report(rebooted), await report(new)] == [False] * 3
+        done = await new.store.rebuilder().rebuild(force=False)
+        assert (done.reported, done.stranded) == ({"node-1": 1, "node-2": 0, "node-3": 0}, ())
+        assert refused(await new.take("a")).startswith("in use on node-1")
+        await one.give(held.token, "a")
+        assert (await new.must_take("a")).token > held.token + rebuild.GAP
+
+    play(own_cluster, scenario)
+
+
+def test_a_holder_that_has_not_renewed_since_stops_the_store_for_its_missing_lease(kubernetes):
+    async def scenario(c):
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        before = records_of(c)
+        await one.must_take("a")
+        put_back(c, before)
+        with pytest.raises(StoreStopped):
+            await sweep(one)
+        assert "is stopped" in refused(await two.take("a"), Standing.UNKNOWN)
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("end", ["it reports", "it is fenced"])
+def test_all_that_an_unheard_node_could_see_is_stranded(kubernetes, end):
+    async def scenario(c):
+        one, away = await c.boot("node-1"), await c.boot("node-2")
+        await away.store.publish(frozenset({"a", "b", "c"}), "p")
+        old = await away.must_take("c")
+        before = records_of(c)
+        await away.give(old.token, "c")
+        held = await away.must_take("a")
+        for node in (one, away):
+            await renew(node)
+        put_back(c, before)
+        await renew(one)
+        await report(one, sees={"node-2": frozenset({"d"})})
+        done = await one.store.rebuilder().rebuild(force=False)
+        assert sorted(str(lease.resource) for lease in done.stranded) == ["a", "b", "c", "d"]
+        assert "has not reported since" in refused(await one.take("b"))
+        if end == "it is fenced":
+            await one.store.fence_confirm("node-2", done.stranded[0].holder.boot_id, "root", force=True)
+            await one.must_take("a", "c")
+        await renew(away)  # and does not stop the store again
+        assert "has not reported yet" in refused(await away.take("b"), Standing.UNKNOWN)
+        assert await report(away, held)
+        if end == "it is fenced":
+            assert "confirmed fenced" in refused(await away.take("b"), Standing.UNKNOWN)
+        else:
+            assert refused(await one.take("a")).startswith("in use on node-2")
+            await one.must_take("b", "c", "d")
+
+    play(kubernetes, scenario)
+
+
+def test_of_two_reported_leases_on_one_disk_the_older_is_lost_for_good(kubernetes):
+    async def scenario(c):
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        first = await one.must_take("a")
+        await one.give(first.token, "a")
+        second = await two.must_take("a")
+        with pytest.raises(EnforcerError, match="not stopped"):
+            await one.store.rebuilder().rebuild(force=False)
+        await one.store._parts.stops.stop("a test")
+        await asyncio.gather(report(one, first), report(two, second))
+        await one.store.rebuilder().rebuild(force=False)
+        await sweep(one)
+        assert [each.lease for each in await one.store.leases()] == list(second.leases)
+        await two.must_take("b")
+
+    play(kubernetes, scenario)
+
+
+def test_a_node_that_joins_another_cluster_does_not_stop_that(kubernetes, own_cluster):
+    async def scenario(c):
+        one = await kubernetes.boot("node-1")
+        await renew(one)
+        await one.session._saving
+        await one.store.close()
+        await (await c.boot("node-1", boot="boot-2")).must_take("a")
+
+    play(own_cluster, scenario)
