@@ -61,7 +61,7 @@ KEYS: dict[str, tuple[str, ...]] = {
         *("prepare", "undo_after_use", "on_mounted", "on_gone", "on_umount"),
     ),
     "rule.prepare": steps.KEYS,
-    "rule.match": ("device", "fstype", "target", "source", "subject", "transport"),
+    "rule.match": ("device", "transport", "fstype", "target", "source", "subject"),
     "rule.match.subject": ("unit", "uid", "exe", "comm"),
 }
 
