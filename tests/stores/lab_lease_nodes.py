@@ -64,6 +64,7 @@ class Node:
     cluster: str
     etcd: str
     cut: str = "1s"
+    settings: str = SETTINGS
     running: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -73,7 +74,7 @@ class Node:
         (self._port,) = free_ports(1)
         self.file = self.where / "enforcer.toml"
         told = {"name": self.name, "cluster": self.cluster, "where": self.where, "port": self._port, "cut": self.cut}
-        self.file.write_text(SETTINGS.format(ttl=TTL_S, **told))
+        self.file.write_text(self.settings.format(ttl=TTL_S, **told))
         try:
             for program in ("link", "revoker", "keeper", "daemon"):
                 self.start(program)

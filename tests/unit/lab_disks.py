@@ -40,6 +40,7 @@ class Does(Enum):
     REREAD = auto()  # has the kernel read the partition table
     MARKS = auto()  # reads what stands at its beginning
     SETRO = auto()  # sets its own read-only flag
+    SETRW = auto()  # clears it
     READ = auto()  # reads anything else
 
 
@@ -164,7 +165,7 @@ class _LabDisk(OpenDisk):
         if request == caches.BLKFLSBUF:
             return self.disks.does(Does.DROP, self.dev)
         if request == read_only.BLKROSET:
-            return self.disks.does(Does.SETRO, self.dev)
+            return self.disks.does(Does.SETRO if any(argument) else Does.SETRW, self.dev)
         if request == caches.BLKRRPART:
             return self.disks.does(Does.REREAD, self.dev)
         if (target := self.disks.targets.get(self.dev)) is not None:

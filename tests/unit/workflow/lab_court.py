@@ -25,7 +25,7 @@ from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.requests.judge import Judge, VolumeStages
+from enforcer.workflow.requests.judge import Judge, PodStages, VolumeStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.partition_stage import PartitionStage
@@ -52,6 +52,7 @@ class Court:
     runs: Any = None
     clearing: Any = None
     volumes: Callable[[Agreement], VolumeStages] = lambda _: VolumeStages()
+    pods: PodStages | None = None
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
@@ -93,6 +94,7 @@ class Court:
             agreement,
             volumes,
             ReaderStage(node.leases, node.devices, node.disks, (volumes.use, agreement.reach)),
+            pods=self.pods,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeper, daemon and command line on the Kubernetes store, as processes without a kernel. They lease names."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+
+import pytest
+from lab_groups import make_group
+from lab_lease_nodes import SETTINGS, Node, until
+
+
+@pytest.fixture
+def boot(kubernetes, tmp_path):
+    make_group().rmdir()
+    nodes = []
+
+    def booted(name):
+        pem = kubernetes.plane.kubelet_identity(name)
+        store = (
+            f'kind = "kubernetes"\nca = "{kubernetes.plane.ca}"\ncert = "{pem}"\nkey = "{pem}"\nendpoints = ["https:'
+        )
+        settings = re.sub(r'(?s)kind = "etcd".*?"http:', store, SETTINGS)
+        nodes.append(Node(name, tmp_path / name, "", kubernetes.plane.url, "0s", settings))
+        return nodes[-1]
+
+    yield booted
+    for node in nodes:
+        node.end()
+
+
+def enforcer(node, *arguments):
+    command = [sys.executable, "-m", "enforcer.cli.main", "--socket", str(node.socket), *arguments]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def store_of(node):
+    return json.loads(enforcer(node, "status", "--json").stdout)["store"]
+
+
+def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot):
+    one, two = boot("node-1"), boot("node-2")
+    until(lambda: not store_of(one).get("joining") and not store_of(two).get("joining"), "the nodes do not join")
+    one.run("job")
+    until(one.writes, "the command does not start")
+    assert "node-1" in enforcer(two, "lease", "run", "job", "--", "true").stderr
+    kubernetes.plane.wipe()
+    until(lambda: store_of(one).get("stopped") and store_of(two).get("stopped"), "the store is not stopped")
+    assert "is stopped" in enforcer(two, "lease", "run", "job", "--", "true").stderr
+    done = enforcer(two, "store", "rebuild")
+    assert "node-1 has reported 1 lease\n" in done.stdout, done
+    until(lambda: store_of(one)["reachable"] and store_of(two)["reachable"], "the store does not grant again")
+    assert "node-1" in enforcer(two, "lease", "run", "job", "--", "true").stderr
+    assert enforcer(two, "lease", "run", "another", "--", "true").returncode == 0
+    assert one.writes()
