@@ -35,6 +35,7 @@ from tools.mutants import (
     cluster,
     cut,
     guests,
+    kubernetes,
     lint,
     model,
     modes,
@@ -50,7 +51,10 @@ from tools.mutants.fit import MutantError, broken, check, misfits
 from tools.mutants.row import Mutant, Suite
 from tools.packaging import bpf
 
-TABLES = (story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, model, cluster, chaos, lint)
+TABLES = (
+    *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes),
+    *(model, cluster, chaos, lint),
+)
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = Path("/var/tmp")  # the guests have a /tmp of their own
@@ -59,6 +63,7 @@ LIMIT_S = {
     Suite.UNIT: 300.0,
     Suite.MODEL: 300.0,
     Suite.CLUSTER: 600.0,
+    Suite.STORES: 600.0,
     Suite.VM: 1200.0,
     Suite.CHAOS: 1200.0,
 }

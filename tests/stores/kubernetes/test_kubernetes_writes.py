@@ -80,6 +80,29 @@ def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes
     play(kubernetes, scenario)
 
 
+def test_a_release_that_is_carried_out_late_does_not_take_the_next_grant(kubernetes):
+    late = []
+
+    async def hold_back(method, path, _payload, send):
+        if method == "PUT" and "/diskleases/" in path:
+            late.append(send)
+            raise StoreUnavailable("no answer")
+        return await send()
+
+    async def scenario(c):
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        first, wire = await one.must_take("a"), c.wire(one)
+        wire.fate = hold_back
+        with pytest.raises(StoreUnavailable):
+            await one.give(first.token, "a")
+        wire.fate = None
+        await one.must_take("a")
+        await late[0]()
+        refused(await two.take("a"))
+
+    play(kubernetes, scenario)
+
+
 def test_half_a_set_keeps_the_lease_that_was_in_use_and_is_found_by_the_next_daemon(kubernetes):
     async def crash_at_b(method, path, _payload, send):
         if method == "PUT" and path.endswith("/b"):

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The Kubernetes store: deletions, taints, restores and late writes."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+CODE, TESTS = "enforcer/cluster/kubernetes", "tests/stores/kubernetes/test_kubernetes"
+
+MUTANTS = (
+    Mutant(
+        "copies-unread",
+        "A lease that is removed by hand keeps others out at once.",
+        f"{CODE}/grants.py",
+        "*await parts.only_copied(lun, disk.leases, state)",
+        "*()",
+        f"{TESTS}_deletions.py::test_a_lease_that_is_removed_by_hand_keeps_others_out_and_its_holder_writes_it_again",
+    ),
+    Mutant(
+        "grant-unchecked",
+        "A grant whose lease is removed before its copy is written is none.",
+        f"{CODE}/grants.py",
+        "all(lease in found for lease in new) and ",
+        "",
+        f"{TESTS}_deletions.py::test_a_grant_whose_lease_is_removed_before_its_copy_is_written_is_none",
+    ),
+    Mutant(
+        "no-finalizer",
+        "A deletion waits for the release.",
+        f"{CODE}/objects.py",
+        "[FINALIZER] * held",
+        "[]",
+        f"{TESTS}_deletions.py::test_a_deleted_lease_stays_until_it_is_given_back",
+    ),
+    Mutant(
+        "seen-taint-fences",
+        "A taint that a node has outlived frees nothing.",
+        f"{CODE}/sessions.py",
+        "settled or session.saw_taint or",
+        "settled or",
+        f"{TESTS}_taint.py::test_a_renewing_node_that_is_tainted_and_then_partitioned_is_not_taken_over",
+    ),
+    Mutant(
+        "taint-fences-at-once",
+        "A taint frees nothing while the node may still renew.",
+        f"{CODE}/sessions.py",
+        " or self.left_s(session) or not",
+        " or not",
+        f"{TESTS}_taint.py::test_a_taint_frees_nothing_before_the_session_has_stood_still_for_its_ttl",
+    ),
+    Mutant(
+        "reboot-forgets-the-mark",
+        "A node notices a restore after its reboot too.",
+        f"{CODE}/session.py",
+        "mark = read_mark(self._state_dir)._replace(since_ns=0, reached_ns=0)",
+        "mark = Mark()",
+        f"{TESTS}_restore.py::test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_new_node",
+    ),
+    Mutant(
+        "new-node-grants-at-once",
+        "A new node waits until the others could stop a restored store.",
+        f"{CODE}/grants.py",
+        "if standing.joining and not",
+        "if False and not",
+        f"{TESTS}_restore.py::test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_new_node",
+    ),
+    Mutant(
+        "old-certificate-kept",
+        "No connection outlasts its certificate.",
+        f"{CODE}/api.py",
+        "line.epoch == epoch and ",
+        "",
+        f"{TESTS}_outage.py::test_the_session_goes_on_when_the_kubelet_rotates_its_certificate",
+    ),
+    Mutant(
+        "late-write-kept",
+        "A lease that a late release may still remove is written anew.",
+        f"{CODE}/grants.py",
+        "                self._parts.sure.pop(resource, None)\n",
+        "",
+        f"{TESTS}_writes.py::test_a_release_that_is_carried_out_late_does_not_take_the_next_grant",
+    ),
+)
