@@ -65,6 +65,14 @@ MUTANTS = (
         f"{TESTS}_restore.py::test_nodes_that_have_renewed_since_refuse_also_after_a_reboot_and_so_does_a_new_node",
     ),
     Mutant(
+        "rebuilt-without-a-node",
+        "No rebuild ends while an unheard node may run.",
+        f"{CODE}/rebuild.py",
+        "return UNHEARD + state.stop in session.fenced",
+        "return True",
+        f"{TESTS}_restore.py::test_no_rebuild_ends_while_a_node_may_use_a_volume_that_was_attached_since",
+    ),
+    Mutant(
         "old-certificate-kept",
         "No connection outlasts its certificate.",
         f"{CODE}/api.py",

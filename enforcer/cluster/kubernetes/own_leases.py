@@ -13,7 +13,6 @@ from dataclasses import replace
 
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import NodeDisk, StoreState, oldest
-from enforcer.cluster.rebuilding import is_unheard, speaks_for
 from enforcer.model.lease import Claim, Lease
 from enforcer.model.resource import Mode
 
@@ -49,9 +48,6 @@ class OwnLeases:
         while True:
             disk, record = await self._disks.get(lun), await self._own.read()
             leases = disk.leases if disk else ()
-            if any(is_unheard(lease) and speaks_for(parts.me, lease) for lease in leases):
-                await self._own.change(lambda _: {"report": None})  # a rebuild has overtaken its report
-                await parts.standing.state()
             there = {lease.resource for lease in leases if self._own.is_mine(lease)}
             missing = [x for x in record.copies.get(lun, ()) if self._own.is_mine(x) and x.resource not in there]
             for resource in {r for r in parts.sure if r.lun == lun} - there - {x.resource for x in missing}:

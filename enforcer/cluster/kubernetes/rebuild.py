@@ -2,17 +2,22 @@
 """Reports and the rebuild in Kubernetes: the rules of ``cluster/rebuilding.py``, one DiskLease after the other.
 
 Each write judges its DiskLease as it was just read. So both may be cut short and begun again, and need no session.
+
+Volumes are attached on demand, so a node that has not reported may use any LUN, not only those that it had published.
+Therefore no rebuild ends before each such node is confirmed to be off. That fact names the boot id ``unheard-STOP``,
+because nobody knows in which boot the node is.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
 
 from enforcer.cluster import rebuilding
+from enforcer.cluster.claims import fence_command
 from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import StoreState, oldest
@@ -22,6 +27,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import UNHEARD, Holder, Lease
 
+MOST_NAMED = 5
 GAP = 10**9  # tokens between two rebuilds, for grants that no reporter has seen
 
 
@@ -50,7 +56,7 @@ class KubernetesRebuild:
             report = await gather()
         highest = max([1, *(lease.token for lease in (*report.uses, *parts.sure.values()))])
         uses = [replace(use, token=use.token or highest, since=use.since or utc_now()) for use in report.uses]
-        if uses and await self._was_fenced(state):
+        if await self._is_fenced(in_use=bool(uses)):
             uses = []
         luns |= {use.resource.lun for use in uses}
         async with parts.disk_leases.turn(luns):
@@ -62,20 +68,19 @@ class KubernetesRebuild:
             await parts.own.copy({lun: known[lun].leases for lun in luns if lun in known})
             ours = (x for lun in luns if lun in known for x in known[lun].leases if parts.own.is_mine(x))
             parts.sure.update((lease.resource, lease) for lease in ours)
-        sees = {node: sorted(seen) for node, seen in report.sees.items()}
-        said = {"stop": state.stop, "boot": me.boot_id, "highest": highest, "sees": sees}
+        said = {"stop": state.stop, "boot": me.boot_id, "highest": highest, "knows": sorted(report.sees)}
         await parts.own.change(lambda _: {"report": said})
         self._reported()
         return not state.stopped
 
-    async def _was_fenced(self, state: StoreState) -> bool:
+    async def _is_fenced(self, *, in_use: bool) -> bool:
         """A fencing of the unheard node was one of this boot, if that still uses anything. Others may have written."""
         sessions, me = self._parts.sessions, self._parts.me
-        while (session := await sessions.get(me.node)) and me.boot_id not in session.fenced:
-            if UNHEARD + state.stop not in session.fenced:
-                return False
-            await sessions.fence(session, me.boot_id, "as an unheard node")
-        return session is not None
+        while (session := await sessions.get(me.node)) and any(boot.startswith(UNHEARD) for boot in session.fenced):
+            facts = session.stored.spec["fenced"].items()
+            ours = {me.boot_id: fact for boot, fact in facts if boot.startswith(UNHEARD) and in_use}
+            await sessions.change(session, fenced=ours | {b: fact for b, fact in facts if not b.startswith(UNHEARD)})
+        return session is not None and me.boot_id in session.fenced
 
     def _as_reported(self, lun: str, uses: Collection[Lease], state: StoreState, now: Sequence[Lease]) -> list[Lease]:
         here = [use for use in uses if use.resource.lun == lun]
@@ -92,48 +97,56 @@ class KubernetesRebuild:
             await parts.stops.stop("an administrator wants it rebuilt")
             await self._state()
         stop, since_ns = self._stop_seen
+        await parts.sessions.all()  # so that those who are off count as gone after the wait
         await asyncio.sleep(self._ttl_s + SLACK_S - (boot_ns() - since_ns) / 1e9)
         while (state := await self._state()).stop == stop and state.stopped:
-            await self._strand_unheard(state)
+            await self._finish(state)
         if state.stop != stop:
             raise EnforcerError("the lease store was restored or stopped again meanwhile", hint="try again")
-        leases = [lease for disk in await parts.disk_leases.all() for lease in disk.leases]
-        nodes = [lease.holder.node for lease in leases]
+        nodes = [lease.holder.node for disk in await parts.disk_leases.all() for lease in disk.leases]
         counts = {node: nodes.count(node) for node in sorted(await self._heard(stop))}
-        return Rebuilt(state.base, counts, tuple(filter(rebuilding.is_unheard, leases)))
+        return Rebuilt(state.base, counts, ())
 
     async def _heard(self, stop: str) -> set[str]:
         return {record.holder.node for record in await self._parts.own.others() if record.report.stop == stop}
 
-    async def _strand_unheard(self, state: StoreState) -> None:
-        """End the stop, unless a node has reported meanwhile."""
+    async def _finish(self, state: StoreState) -> None:
+        """End the stop, unless a node has reported meanwhile. Raises EnforcerError if one is unheard and may run."""
         parts, records = self._parts, await self._parts.own.others()
         reports = {record.holder.node: record.report for record in records if record.report.stop == state.stop}
-        boots = {session.holder.node: session.holder.boot_id for session in await parts.sessions.all()}
-        sees = {record.holder.node: {*record.sees, *record.copies} for record in records}
-        for node, luns in (pair for report in reports.values() for pair in report.sees.items()):
-            sees.setdefault(node, set()).update(luns)
         stored = [lease for disk in await parts.disk_leases.all() for lease in disk.leases]
-        unheard = {*sees, *boots, *(lease.holder.node for lease in stored)} - reports.keys()
-        by_holder = {Holder(node, boots.get(node, ""), ""): frozenset(sees.get(node, ())) for node in unheard}
-        changes = rebuilding.rebuilt(stored, reports, by_holder, state.stop)
-        for lun in {lease.resource.lun for lease in (*changes.put, *changes.drop)}:
+        nodes = {session.holder.node for session in await parts.sessions.all() if not session.retired}
+        nodes |= {*(x.holder.node for x in (*records, *stored)), *(n for each in reports.values() for n in each.knows)}
+        if running := [node for node in sorted(nodes - reports.keys()) if not await self._is_off(node, state)]:
+            more = f" and {len(running) - MOST_NAMED} more" if running[MOST_NAMED:] else ""
+            confirm = "; ".join(fence_command(Holder(node, UNHEARD + state.stop, "")) for node in running[:MOST_NAMED])
+            raise EnforcerError(
+                f"the lease store stays stopped: no report from {', '.join(running[:MOST_NAMED])}{more}, "
+                "and a node without a report may use any volume",
+                hint=f"bring each back, or switch it off and type: {confirm}; then repeat this",
+            )
+        on_luns: dict[str, list[Lease]] = {}
+        for lease in stored:
+            on_luns.setdefault(lease.resource.lun, []).append(lease)
+        for lun in (lun for lun, leases in on_luns.items() if _as_rebuilt(reports, leases) != leases):
             async with parts.disk_leases.turn([lun]):
-                await parts.disk_leases.change(lun, partial(_as_rebuilt, lun, reports.keys(), by_holder, state))
-        for node in unheard:  # so that its keeper does not stop the store again
-            while (session := await parts.sessions.ensure(node)).unheard != state.stop:
-                if await parts.sessions.change(session, unheard=state.stop):
-                    break
+                await parts.disk_leases.change(lun, partial(_as_rebuilt, reports))
         if await self._heard(state.stop) == reports.keys():
             highest = max([state.base, *(x.highest for x in reports.values()), *(lease.token for lease in stored)])
             await parts.stops.resume(state.stop, max(highest + GAP, time.time_ns() // 10**6))
 
+    async def _is_off(self, node: str, state: StoreState) -> bool:
+        """Note in the session of an unheard node that its keeper need not stop the store again."""
+        while (session := await self._parts.sessions.ensure(node)).unheard != state.stop:
+            if await self._parts.sessions.change(session, unheard=state.stop):
+                break
+        return UNHEARD + state.stop in session.fenced
 
-def _as_rebuilt(
-    lun: str, heard: Collection[str], sees: Mapping[Holder, frozenset[str]], state: StoreState, now: Sequence[Lease]
-) -> list[Lease]:
-    changes = rebuilding.rebuilt(now, heard, {holder: luns & {lun} for holder, luns in sees.items()}, state.stop)
-    return _changed(now, Changes([replace(lease, since=utc_now()) for lease in changes.put], changes.drop))
+
+def _as_rebuilt(heard: Collection[str], now: Sequence[Lease]) -> list[Lease]:
+    """The nodes that have not reported are off, so their leases go."""
+    reported = [lease for lease in now if lease.holder.node in heard]
+    return _changed(reported, rebuilding.rebuilt(reported, heard, {}, ""))
 
 
 def _changed(leases: Sequence[Lease], changes: Changes) -> list[Lease]:

@@ -9,7 +9,7 @@ DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, 
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, ended;
                other nodes write fenced (boot -> by, at), unheard, retired
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
-               uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, sees
+               uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows
 StoreState     name; stop: the id of the last stop; stopped: its reason, until the rebuild; base: of tokens
 =============  ========================================================================================================
 
@@ -146,7 +146,7 @@ class NodeReport:
     stop: str
     boot_id: str
     highest: int  # token
-    sees: Mapping[str, tuple[str, ...]]  # node -> LUNs, as far as the reporter remembers
+    knows: tuple[str, ...]  # the nodes that the reporter remembers
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +169,7 @@ class NodeDisk:
         get, node = stored.spec.get, stored.of
         with reading(stored.kind, stored.metadata["name"]):
             entries, said = texts(get("luns", [])), get("report", {})
-            sees = {name: texts(luns) for name, luns in said.get("sees", {}).items()}
+            knows = texts(said.get("knows", []))
             return cls(
                 stored,
                 Holder(node, text(get("boot", "")), text(get("session", ""))),
@@ -184,12 +184,12 @@ class NodeDisk:
                     for lun, records in get("copies", {}).items()
                 },
                 NodeReport(
-                    text(said.get("stop", "")), text(said.get("boot", "")), number(said.get("highest", 0)), sees
+                    text(said.get("stop", "")), text(said.get("boot", "")), number(said.get("highest", 0)), knows
                 ),
             )
 
     def copies_on(self, lun: str, state: StoreState) -> tuple[Lease, ...]:
-        """Its copies for one LUN. A rebuild has replaced those of a node that has not reported."""
+        """Its copies for one LUN. Those of a node that has not reported to a rebuild are void."""
         return self.copies.get(lun, ()) if state.stop in ("", self.report.stop) else ()
 
 

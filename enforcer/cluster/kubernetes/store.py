@@ -28,7 +28,7 @@ from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
+from enforcer.model.lease import UNHEARD, Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.resource import ResourceId
 
 
@@ -134,10 +134,12 @@ class KubernetesStore:
         sessions, seen = self._parts.sessions, await self.look()
         known = [*(held.lease.holder for held in seen.held), *(record.holder for record in seen.records)]
         known += [Holder(use.node, use.boot_id, "") for use in seen.posted]
+        state = await self._parts.stops.read()
         while True:
             session = await sessions.get(node)
+            unheard = [Holder(node, UNHEARD + state.stop, "")] if session is not None and state.stopped else []
             try:
-                check_fence(sessions.known([node]), known, self.holder, node, boot_id, force=force)
+                check_fence(sessions.known([node]), [*known, *unheard], self.holder, node, boot_id, force=force)
             except EnforcerError as error:
                 raise self._with_wait(error, session) from None
             if session is None:
@@ -149,6 +151,7 @@ class KubernetesStore:
         """See Retires. Its session stays, because that bars a fenced boot that comes back."""
         parts = self._parts
         while True:
+            await self.standing.state()  # a stopped store may lack its leases
             session, record = await parts.sessions.get(node), await parts.own.objects.get(node)
             seen = await self.look()
             try:

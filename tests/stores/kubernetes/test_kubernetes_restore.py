@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 
 import pytest
 from lab_asking import play
-from lab_kubernetes import KubernetesCluster, refused, sweep
+from lab_kubernetes import KubernetesCluster, refused, sweep, until_gone
 
 from enforcer.cluster.kubernetes import rebuild
 from enforcer.cluster.kubernetes import session as kubernetes_session
@@ -113,34 +114,46 @@ def test_a_holder_that_has_not_renewed_since_stops_the_store_for_its_missing_lea
     play(kubernetes, scenario)
 
 
-@pytest.mark.parametrize("end", ["it reports", "it is fenced"])
-def test_all_that_an_unheard_node_could_see_is_stranded(kubernetes, end):
+@pytest.mark.parametrize("end", ["it reports", "it is confirmed off, but runs", "it is off, and boots"])
+def test_no_rebuild_ends_while_a_node_may_use_a_volume_that_was_attached_since(kubernetes, end):
     async def scenario(c):
-        one, away = await c.boot("node-1"), await c.boot("node-2")
-        await away.store.publish(frozenset({"a", "b", "c"}), "p")
-        old = await away.must_take("c")
+        one, c.ttl_s = await c.boot("node-1"), 1
+        away = await c.boot("node-2")
+        old = await away.must_take("old")
         before = records_of(c)
-        await away.give(old.token, "c")
-        held = await away.must_take("a")
+        await away.give(old.token, "old")
+        held = await away.must_take("new")
         for node in (one, away):
             await renew(node)
+            await node.session._saving
         put_back(c, before)
         await renew(one)
-        await report(one, sees={"node-2": frozenset({"d"})})
-        done = await one.store.rebuilder().rebuild(force=False)
-        assert sorted(str(lease.resource) for lease in done.stranded) == ["a", "b", "c", "d"]
-        assert "has not reported since" in refused(await one.take("b"))
-        if end == "it is fenced":
-            await one.store.fence_confirm("node-2", done.stranded[0].holder.boot_id, "root", force=True)
-            await one.must_take("a", "c")
-        await renew(away)  # and does not stop the store again
-        assert "has not reported yet" in refused(await away.take("b"), Standing.UNKNOWN)
-        assert await report(away, held)
-        if end == "it is fenced":
-            assert "confirmed fenced" in refused(await away.take("b"), Standing.UNKNOWN)
-        else:
-            assert refused(await one.take("a")).startswith("in use on node-2")
-            await one.must_take("b", "c", "d")
+        await report(one, sees={"node-3": frozenset({"its own"})})
+        with pytest.raises(EnforcerError, match="stays stopped: no report from node-2, node-3,") as stays:
+            await one.store.rebuilder().rebuild(force=True)
+        assert "is stopped" in refused(await one.take("new"), Standing.UNKNOWN)
+        with pytest.raises(StoreStopped):
+            await one.store.retire("node-2")
+        confirms = dict(re.findall(r"enforcer fence confirm (\S+) --boot-id ([^;]+)", stays.value.hint))
+        if end == "it reports":
+            del confirms["node-2"]
+            await report(away, held)
+        await until_gone(one, "old")
+        for name, boot_id in confirms.items():
+            await one.store.fence_confirm(name, boot_id, "root")
+        await one.store.rebuilder().rebuild(force=False)
+        await one.must_take("old")
+        if end == "it reports":
+            await renew(away)
+            assert "node-2" in refused(await one.take("new"))
+            return
+        await one.must_take("new")
+        back = await c.boot("node-2", boot="boot-2") if end.endswith("boots") else away
+        await renew(back)  # and does not stop the store again
+        assert "has not reported yet" in refused(await back.take("b"), Standing.UNKNOWN)
+        assert await report(back, *[held] * (back is away))
+        assert await back.store.adopt() == () if back is not away else "fenced" in (await away.take("b")).reason
+        assert [x.lease.holder.node for x in await one.store.leases("new")] == ["node-1"]
 
     play(kubernetes, scenario)
 

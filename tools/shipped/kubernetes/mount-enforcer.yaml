@@ -138,12 +138,11 @@ spec:
     - name: old
       expression: "oldObject == null ? dyn({}) : oldObject.spec"
   validations:
-    # A rebuild gives a stranded lease to each node that has not reported.
     - message: a node writes only leases in its own name; [node] name in enforcer.toml must be that of its kubelet
       expression: >-
         request.kind.kind != 'DiskLease' || !has(object.spec.holders) || object.spec.holders.all(node,
-          node == variables.me || object.spec.holders[node].all(lease, lease.boot.startsWith('unheard-') ||
-            (has(variables.old.holders) && node in variables.old.holders && lease in variables.old.holders[node])))
+          node == variables.me || object.spec.holders[node].all(lease,
+            has(variables.old.holders) && node in variables.old.holders && lease in variables.old.holders[node]))
     - message: a node renews only its own session; [node] name in enforcer.toml must be that of its kubelet
       expression: >-
         request.kind.kind != 'NodeSession' || object.metadata.name == variables.me ||
