@@ -61,14 +61,14 @@ def test_a_deleted_node_frees_nothing_and_its_session_cannot_be_deleted(kubernet
         c.taint("node-1", tainted=False)
         await one.crash()
         c.admin("DELETE", "/api/v1/nodes/node-1")
-        status, answer = c.plane.call("DELETE", f"{ROOT}/nodesessions/node-1")
-        assert status == 422 and "enforcer node retire" in answer["message"]
         await until_gone(two, "a")
         assert refused(await two.take("a")).startswith("stranded")
         await two.store.fence_confirm("node-1", "boot-of-node-1", "root")
         await two.store.retire("node-1")
-        c.admin("DELETE", "nodesessions/node-1")
+        status, answer = c.plane.call("DELETE", f"{ROOT}/nodesessions/node-1")
+        assert status == 422 and "enforcer node retire" in answer["message"]
         assert c.names("diskleases") == []
+        await c.boot("node-1", boot="repaired")
         await two.must_take("a")
 
     play(kubernetes, scenario)

@@ -176,7 +176,7 @@ spec:
         resources: [nodesessions, storestates]
   validations:
     - message: the lease store needs this record; a node is removed with "enforcer node retire NAME"
-      expression: has(oldObject.spec.retired)
+      expression: "false"
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
