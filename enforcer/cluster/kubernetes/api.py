@@ -178,5 +178,8 @@ def _refusal(status: int, answer: Json) -> StoreUnavailable:
     said = for_terminal(str(answer.get("message", "")), 400)
     if status == 404:
         return StoreUnavailable("the API server does not know the kinds of the lease store", hint=APPLY)
+    if "custom resource definition is terminating" in said:
+        hint = f"remove the finalizers of all DiskLeases, whose holders keep copies; then {APPLY}"
+        return StoreUnavailable("somebody has deleted the kind DiskLease, and held leases delay that", hint=hint)
     hints = {401: "see whether the kubelet's certificate has expired", 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
     return StoreUnavailable(f"the API server says {status}: {said}", hint=hints.get(status, LOOK))

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 
 import pytest
 from lab_asking import play
@@ -12,7 +13,7 @@ from lab_kubernetes import refused, sweep, until_gone
 
 from enforcer.cluster.kubernetes.api import GROUP, ROOT
 from enforcer.model.errors import StoreStopped
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.lease import Denied, Granted, Standing
 
 CRD = f"/apis/apiextensions.k8s.io/v1/customresourcedefinitions/diskleases.{GROUP}"
 
@@ -40,6 +41,7 @@ def test_a_deleted_kind_keeps_held_leases_and_grants_nothing_until_it_is_back(ku
         c.admin("DELETE", CRD)
         await until(lambda: asyncio.sleep(0, "deletionTimestamp" in c.admin("GET", "diskleases/a")["metadata"]))
         refused(await two.take("a"))
+        await until(lambda: names_the_way(two))
         c.admin("PATCH", "diskleases/a", {"metadata": {"finalizers": None}})
         await until(lambda: asyncio.sleep(0, c.plane.call("GET", CRD)[0] == 404))
         answer = await two.take("a")
@@ -48,6 +50,13 @@ def test_a_deleted_kind_keeps_held_leases_and_grants_nothing_until_it_is_back(ku
         refused(await two.take("a"))
         assert [each.lease for each in await (await sweep(one)).leases()] == list(held.leases)
 
+    async def names_the_way(node):
+        answer = await node.take(f"new-{next(numbers)}")
+        if isinstance(answer, Granted):  # the server has not heard of the deletion yet
+            await node.give(answer.token, answer.leases[0].resource.lun)
+        return isinstance(answer, Denied) and answer.remedy.startswith("remove the finalizers")
+
+    numbers = itertools.count()
     try:
         play(kubernetes, scenario)
     finally:
