@@ -28,6 +28,8 @@ dropping of its caches, and nobody can tell. The same holds for a grant whose an
   of its own that nothing uses. Until then it may refuse another node.
 - ``last_grants`` tells only of LUNs that are held. A fresh grant drops the caches in any case.
 - A node counts as live until this process has watched it for a whole ttl. That only delays a takeover.
+- A reader that was gone can lose its lease just after it has renewed again, and learns that at its next sweep. It
+  writes nothing, and it cannot become a writer without asking the store.
 """
 
 from __future__ import annotations

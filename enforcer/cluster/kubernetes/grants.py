@@ -61,11 +61,13 @@ class Grants:
     async def _try(
         self, claims: frozenset[Claim], facts: Mapping[str, str], luns: Sequence[str], state: StoreState
     ) -> Granted | Denied | None:
-        parts, disks, leases = self._parts, list[DiskLease](), list[Lease]()
-        for lun in luns:
-            disks.append(disk := await self._disks.ensure(lun))
-            leases += [*disk.leases, *await parts.only_copied(lun, disk.leases, state)]
+        parts, disks = self._parts, [await self._disks.ensure(lun) for lun in luns]
+        leases = [lease for disk in disks for lease in disk.leases]
         ruling = await parts.rule(claims, leases)
+        if not ruling.blocking:  # only then, because the server scans the records of all nodes for this
+            for disk in disks:
+                leases += await parts.only_copied(disk.stored.of, disk.leases, state)
+            ruling = await parts.rule(claims, leases)
         if ruling.blocking:
             await self._refused(disks)
             return refusal(ruling.blocking)
