@@ -115,6 +115,7 @@ class Node(lab_asking.Node):
     client: EtcdCaller | None = None
     session: EtcdSession | KubernetesSession | None = None
     disk: Disk | None = None
+    silence: Callable[[Node], Awaitable[None]] | None = None  # for a session that nobody can end
 
     async def take(self, *names: str, mode: Mode = Mode.EX, budget_s: float = 30.0) -> Granted | Denied:
         budget_s *= 3 if self.disk is not None else 1  # sanlock makes those who collide wait up to 1 s
@@ -137,7 +138,7 @@ class Node(lab_asking.Node):
             await self.disk.leave(self.disk.numbers[self.holder.node])
             return
         assert self.session is not None
-        await self.session.end()
+        await (self.silence(self) if self.silence else self.session.end())
 
 
 def external(holder: Holder, shared: Path, schema: int = 1, **peer: Any) -> ExternalStore:

@@ -12,6 +12,7 @@ from lab_cluster import Cluster, Node, until
 from enforcer.cluster.kubernetes.api import ROOT
 from enforcer.cluster.kubernetes.objects import name_of
 from enforcer.cluster.kubernetes.sessions import TAINT
+from enforcer.model.deadlines import margin_s
 from enforcer.model.lease import Denied, Holder, Liveness, Standing
 from enforcer.settings import Store, StoreKind
 from tools.lab.kubernetes.control_plane import ControlPlane
@@ -53,6 +54,7 @@ class KubernetesCluster(Cluster):
 
     plane: ControlPlane | None = None
     wires: dict = field(default_factory=dict)
+    crashed: set = field(default_factory=set)
 
     def access_of(self, name):
         """A name that no kubelet can have gets the administrator's identity."""
@@ -62,7 +64,23 @@ class KubernetesCluster(Cluster):
     async def boot(self, name, *, boot="", session="s1", after=None, opens=True) -> Node:
         holder = Holder(name, boot or f"boot-of-{name}", session, after)
         self.nodes.append(node := await self.on_kubernetes(holder, self.access_of(name), opens=opens))
+        node.silence = self._silence
+        self.crashed.discard(name)
+        await self._watch_crashed([node])
         return node
+
+    async def _silence(self, node):
+        """Shorten the ttl of its last renewal, and let all nodes watch that run out."""
+        node.session.facts = None
+        self.admin("PATCH", f"nodesessions/{name_of(node.holder.node)}", {"spec": {"ttl": 0}})
+        self.crashed.add(node.holder.node)
+        await self._watch_crashed(self.nodes)
+
+    async def _watch_crashed(self, observers):
+        for pause_s in (0, margin_s(0)) if self.crashed else ():
+            await asyncio.sleep(pause_s)
+            for observer in observers:
+                await observer.store._parts.sessions.all()
 
     def wire(self, node) -> Wire:
         if id(node) not in self.wires:

@@ -6,7 +6,7 @@ kind           spec; each also has ``v`` and ``nonce``, and an empty field is le
 =============  ========================================================================================================
 DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
                shown: the columns of kubectl
-NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint, ended;
+NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint;
                other nodes write fenced (boot -> by, at), unheard, retired
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
                uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows
@@ -116,7 +116,6 @@ class NodeSession:
     renewed: str
     ttl_s: int
     saw_taint: bool
-    ended: bool
     fenced: Mapping[str, str]  # boot id -> when it was recorded
     unheard: str  # the id of the stop after which it has not reported
     retired: bool
@@ -132,7 +131,6 @@ class NodeSession:
                 text(get("renewed", "")),
                 number(get("ttl", 0)),
                 bool(get("sawTaint")),
-                bool(get("ended")),
                 {boot: text(fact["at"]) for boot, fact in get("fenced", {}).items()},
                 text(get("unheard", "")),
                 bool(get("retired")),

@@ -29,6 +29,7 @@ from enforcer.model.lease import Holder
 from enforcer.settings import Store
 
 log = logging.getLogger(__name__)
+REBOOT_RENEWALS = 1.5  # in this time, a twin with the same hardware identity would have renewed
 POLL_S = 1.0  # while the session of another boot runs out
 
 
@@ -52,7 +53,7 @@ class KubernetesSession:
         return self._deadlines.stop_ns(self._renewed_ns) if self.facts is not None else 0
 
     async def open(self) -> SessionFacts:
-        """Begin to renew. The session of another boot must stand still for its ttl first.
+        """Begin to renew. The session of another boot must stand still first.
 
         Raises BadConfiguration if somebody renews that, LeaseLost if this boot is fenced, and StoreUnavailable.
         """
@@ -60,7 +61,7 @@ class KubernetesSession:
         first = 0
         while True:
             found = await self._read()
-            if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found):
+            if found.holder.boot_id != self.holder.boot_id and self._sessions.left_s(found) > self._spared_s(found):
                 first = first or found.beat
                 if found.beat > first + 1:  # one renewal may have been on its way
                     raise BadConfiguration(
@@ -88,12 +89,10 @@ class KubernetesSession:
             self.facts = None
             raise
 
-    async def end(self) -> None:
-        """End the session at once. What the node still holds is stranded. Raises StoreUnavailable, LeaseLost."""
-        self.facts = None
-        while (found := await self._read()).holder == self.holder:
-            if await self._sessions.change(found, ended=True):
-                return
+    def _spared_s(self, found: NodeSession) -> float:
+        """After a reboot, pods need not wait for a whole ttl, if the last renewal is proven to be this machine's."""
+        ours = self.holder.follows(found.holder.boot_id) and found.beat == self._mark.beat
+        return max(0.0, found.ttl_s - REBOOT_RENEWALS * self._deadlines.renew_s) if ours else 0.0
 
     async def _read(self) -> NodeSession:
         found, mark = await self._sessions.ensure(self.holder.node), self._mark
@@ -126,7 +125,7 @@ class KubernetesSession:
             beat=found.beat + 1,
             renewed=utc_now(),
             sawTaint=saw_taint,
-            **dict.fromkeys(("ended", "unheard", "retired")),
+            **dict.fromkeys(("unheard", "retired")),
         )
         if done is not None:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())

@@ -98,7 +98,7 @@ class Sessions:
 
     def left_s(self, session: NodeSession) -> float:
         """Seconds for which a session that was just read must still stand still to be gone; 0 if it is gone."""
-        if session.ended or not session.holder.boot_id or session.holder.boot_id in session.fenced:
+        if not session.holder.boot_id or session.holder.boot_id in session.fenced:
             return 0.0
         last, since_ns, asked_ns = self._last.get(session.holder.node, (session, 0, 0))
         still_s = (asked_ns - since_ns) / 1e9 if _renewal(last) == _renewal(session) else 0.0

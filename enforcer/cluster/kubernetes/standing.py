@@ -86,6 +86,6 @@ class Standing:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if self._facts() is None:
             raise StoreUnavailable(NO_SESSION, hint=KEEPER)
-        if found is None or found.holder != self._me or found.ended:
+        if found is None or found.holder != self._me:
             raise LeaseLost(NO_SESSION, hint=KEEPER)
         return state

@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from lab_asking import play
+from lab_cluster import until
 from lab_kubernetes import refused, until_gone
 
 from enforcer.cluster.kubernetes import session as kubernetes_session
@@ -95,6 +98,26 @@ def test_a_forgotten_taint_does_not_fence_the_next_boot(kubernetes, monkeypatch)
         await until_gone(two, "b")
         assert refused(await two.take("b")).startswith("stranded")
         await two.must_take("a")  # the proof of the reboot outlasts the boot that gave it
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("machine", ["the same", "another", "a twin that has renewed since"])
+def test_only_a_proven_reboot_spares_the_wait_for_a_whole_ttl(kubernetes, monkeypatch, machine):
+    monkeypatch.setattr(kubernetes_session, "POLL_S", 0.1)
+    monkeypatch.setattr(kubernetes_session, "REBOOT_RENEWALS", 0)
+
+    async def scenario(c):
+        one, _ = await pair(c, ttl_s=600)
+        await one.session._saving
+        if machine.startswith("a twin"):
+            c.admin("PATCH", "nodesessions/node-1", {"spec": {"beat": 2}})
+        after = () if machine == "another" else ("boot-of-node-1",)
+        again = await c.boot("node-1", boot="boot-2", after=after, opens=False)
+        opening, wire = asyncio.create_task(again.session.open()), c.wire(again)
+        await until(lambda: asyncio.sleep(0, opening.done() or len(wire.requests) > 15))
+        assert opening.done() == (machine == "the same")
+        opening.cancel()
 
     play(kubernetes, scenario)
 
