@@ -147,6 +147,11 @@ class TellsNearby(Protocol):
         """
 
 
+async def look_nearby(store: LeaseStore) -> Telling:
+    """For a caller that asks again and again on every node. Raises StoreUnavailable."""
+    return await (store.nearby() if isinstance(store, TellsNearby) else look(store))
+
+
 @runtime_checkable
 class KeepsCleanReleases(Protocol):
     """A store that hands the record of a clean release to the next holder (``Granted.clean_before``)."""

@@ -69,7 +69,7 @@ def _samples(client: Client) -> Iterator[Sample]:
         return
     yield from _of_status(status)
     try:
-        who = client.ask("who")
+        who = client.ask("who", {"nearby": True})
     except NotRunning:  # it waits for its store, as store_reachable tells
         return
     if not text(who, "trouble"):

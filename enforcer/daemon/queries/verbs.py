@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.control import Answer
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs as FenceVerbs  # its place in 0.2.0
@@ -40,11 +40,12 @@ class Who:
     def __init__(self, me: Holder, own: OwnDevices, store: LeaseStore, view: ClusterView, conflicts: Conflicts) -> None:
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 
-    async def answer(self, _request: Mapping[str, object]) -> Answer:
-        """A silent store hides no device."""
+    async def answer(self, request: Mapping[str, object]) -> Answer:
+        """A silent store hides no device. With ``nearby``, the store may leave out what does not concern this node."""
         own, trouble = self._own, ""
         try:
-            stored, nodes = await self._store.leases(), await self._store.nodes()
+            now = await (look_nearby if request.get("nearby") is True else look)(self._store)
+            stored, nodes = await now.leases(), await now.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)
             said += report.conflicts(self._conflicts.known)

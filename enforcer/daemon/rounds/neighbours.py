@@ -14,7 +14,7 @@ from pathlib import Path
 
 from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
-from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, TellsNearby, look
+from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look_nearby
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import Published, read
@@ -63,7 +63,7 @@ class Neighbours:
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
-        return await (self._store.nearby() if isinstance(self._store, TellsNearby) else look(self._store))
+        return await look_nearby(self._store)
 
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""

@@ -46,7 +46,9 @@ def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(
     until(lambda: not store_of(one).get("joining") and not store_of(two).get("joining"), "the nodes do not join")
     one.run("job")
     until(one.writes, "the command does not start")
-    assert "node-1" in enforcer(two, "lease", "run", "job", "--", "true").stderr
+    for node, leases in ((one, 1), (two, 0)):  # no node lists the leases of the whole cluster for its metrics
+        wanted = f'enforcer_cluster_leases{{liveness="live"}} {leases}\n'
+        until(lambda node=node, wanted=wanted: wanted in enforcer(node, "metrics").stdout, wanted)
     kubernetes.plane.wipe()
     until(lambda: store_of(one).get("stopped") and store_of(two).get("stopped"), "the store is not stopped")
     assert "is stopped" in enforcer(two, "lease", "run", "job", "--", "true").stderr
