@@ -34,13 +34,16 @@ class LentFlags:
         with suppress(OSError, ValueError):
             self._until_ns = {DevNum.parse(path.name): 0 for path in self._place.glob("[0-9]*")}
 
-    async def lend(self, device: Device, until_ns: int) -> bool:
-        """Make the device read-only. False if something uses it for writing, or the flag cannot be set."""
+    def __contains__(self, dev: DevNum) -> bool:
+        return dev in self._until_ns
+
+    async def lend(self, device: Device, until_ns: int, *, in_use: bool = False) -> bool:
+        """Make the device read-only. False if that fails, or if something uses the device, unless ``in_use``."""
         dev = device.dev
         if read_only.is_read_only(self._disks.root, dev):
-            self._until_ns.update({dev: until_ns} if dev in self._until_ns else {})
+            self._until_ns.update({dev: max(until_ns, self._until_ns[dev])} if dev in self._until_ns else {})
             return True
-        if self._is_used(dev):
+        if self._is_used(dev) and not in_use:
             return False
         try:
             self._place.mkdir(exist_ok=True)

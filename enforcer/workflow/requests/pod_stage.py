@@ -17,10 +17,9 @@ from dataclasses import replace
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import Device, Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY, READ_WRITE_MANY, Workload
-from enforcer.policy.rules import RuleMode
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.kubelet_mounts import arguments, kubelet_mounts
-from enforcer.storage.read_only import OBEYING, is_read_only
+from enforcer.storage.read_only import OBEYING
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.lent_flags import LentFlags
 from enforcer.workflow.leasing.leases import PERMIT_NS
@@ -44,7 +43,7 @@ class PodStage:
         if known is None or not known.guarding.guarded:
             return GO_ON
         if request.kind is not UseKind.MOUNT:
-            request.workload = await self._bound(known.device)
+            request.workload = await self._find(await self._binds(known.device))
         if request.workload is None:
             # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
             paths = [request.intent.target, *await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)]
@@ -63,28 +62,34 @@ class PodStage:
         if raw and READ_WRITE_MANY in modes:
             request.want = replace(RAW, counted=request.want.counted)
         elif (raw or reads) and READ_ONLY_MANY in modes:
-            watches = request.decision.mode is RuleMode.AUDIT  # such a rule changes nothing
-            if (watches or await self._flags.lend(device, request.deadline_ns + PERMIT_NS)) and raw:
+            watches = self._watches(device)
+            if (watches or await self._flags.lend(device, request.deadline_ns + PERMIT_NS, in_use=raw)) and raw:
                 request.want = replace(RAW, counted=request.want.counted)
-        else:
+        elif device.dev in self._flags and not await self._binds(device):  # the open of a bound one may be on its way
             await self._flags.take_back(device.dev)
         return GO_ON
 
     async def want_in_use(self, device: Device) -> Want:
         """Choose the mode for a use that began without a lease."""
-        workload = await self._bound(device)
-        if workload is not None and workload.block:
-            reads = READ_ONLY_MANY in workload.modes and is_read_only(self._disks.root, device.dev)
-            if reads or READ_WRITE_MANY in workload.modes:
-                return RAW
+        workload = await self._find(await self._binds(device))
+        modes = workload.modes if workload is not None and workload.block else frozenset()
+        if READ_WRITE_MANY in modes:
+            return RAW
+        if READ_ONLY_MANY in modes and (self._watches(device) or await self._flags.lend(device, 0, in_use=True)):
+            return RAW
         return await want_in_use(device)
 
-    async def _bound(self, device: Device) -> Workload | None:
-        """The workload for which the kubelet has bound this device, or another one on the same storage."""
+    def _watches(self, device: Device) -> bool:
+        """A rule in the mode audit changes nothing."""
+        known = self._devices.known.get(device.dev)
+        return known is not None and known.guarding.audit
+
+    async def _binds(self, device: Device) -> list[str]:
+        """The paths at which the kubelet has bound this device, or another one on the same storage."""
         known = self._devices.known
         try:
             mounts = await asyncio.to_thread(kubelet_mounts, self._disks.root)
         except OSError:
-            return None
+            return []
         raw = (each for each in mounts if each.raw and each.dev in known)
-        return await self._find([each.path for each in raw if known[each.dev].device.resources == device.resources])
+        return [each.path for each in raw if known[each.dev].device.resources == device.resources]

@@ -157,6 +157,16 @@ def test_nodes_open_a_block_volume_together_if_its_claim_says_so(court, node, ku
     assert run(kubelet.stage.want_in_use(node.there[SECOND])).mode is Mode.CW
 
 
+def test_a_read_only_block_volume_that_was_open_before_the_gate_is_shared_and_stays_read_only(court, node, kubelet):
+    kubelet.claim("ReadOnlyMany", block=True)
+    kubelet.bind()
+    node.count(SECOND, uses=1)
+    assert run(kubelet.stage.want_in_use(node.there[SECOND])).mode is Mode.CW
+    node.count(SECOND, uses=0)
+    court.judge(mount())
+    assert kubelet.read_only
+
+
 @pytest.mark.parametrize("case", ["ReadWriteOnce", "only the caller says so", "a mount"])
 def test_every_other_use_of_a_block_volume_is_exclusive(court, node, kubelet, case):
     kubelet.claim(case if case == "ReadWriteOnce" else "ReadWriteMany", block=True)
