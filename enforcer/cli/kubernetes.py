@@ -29,7 +29,7 @@ from enforcer.settings import Settings, Store, StoreKind
 
 JOIN_S = 180.0
 RULE = "kubernetes"  # the id in the shipped policy file
-_OF_A_POD = re.compile(rb"/plugins/kubernetes\.io/|/pods/[^/]+/volumes/")
+_OF_A_POD = re.compile(rb"/plugins/[^/]+[.][^/]+/|/pods/[^/]+/volume")
 _NO_ROTATION = (
     "the client certificate is embedded in {file}, so its copy does not rotate; run this again after each renewal"
 )
@@ -120,14 +120,17 @@ def _check_own_mounts(root: Path, chosen: Settings, policy: Policy) -> None:
     for device in this_node.devices(root, chosen):
         if device.system or guards(policy, device).rule != RULE:
             continue
-        targets = [mount.target for mount, source in mounts if mount.dev == str(device.dev) or source == device.name]
-        if targets and not any(map(_OF_A_POD.search, targets)):
+        there = [mount for mount, source in mounts if mount.dev == str(device.dev) or source == device.name]
+        if targets := [mount.target for mount in there if not _OF_A_POD.search(mount.target)]:
             what = f"{device.name} holds {os.fsdecode(targets[0])}, which the new rule would refuse at the next boot"
             hint = (
                 "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
                 "otherwise with x-enforcer in fstab"
             )
             raise EnforcerError(what, hint=hint)
+        if any(b"ro" in mount.options.split(b",") for mount in there):  # only a new mount can become a reader
+            what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
+            raise EnforcerError(what, hint="run kubectl drain for this node first")
 
 
 def _source(mount: mountinfo.Entry) -> str:

@@ -299,3 +299,18 @@ def test_any_value_in_a_kubeconfig_is_read_or_explained(tmp_path_factory, line: 
     node.kubeconfig.write_text("\n".join(lines))
     with contextlib.suppress(EnforcerError):
         kubeconfig.read(node.kubeconfig)
+
+
+@pytest.mark.parametrize(
+    ("other", "why"),
+    [
+        ("/mnt/disks/a rw - ext4 /dev/sdc1 rw", "holds /mnt/disks/a"),
+        ("/k/plugins/a.b/c ro - ext4 /dev/sdc1 ro", "read-only"),
+    ],
+)
+def test_a_volume_of_a_pod_stops_the_setup_if_the_node_mounts_it_too_or_nodes_may_share_it(tmp_path, other, why):
+    machine, node = three_luns(Machine(tmp_path)), joined(tmp_path)
+    of_pod = "/k/pods/0a/volumes/kubernetes.io~local-volume/pv rw - ext4 /dev/sdc1 rw"
+    machine.mountinfo(f"30 1 8:33 / {of_pod}\n31 1 8:33 / {other}\n")
+    with pytest.raises(EnforcerError, match=why):
+        node.set_up()
