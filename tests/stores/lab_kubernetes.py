@@ -72,7 +72,7 @@ class KubernetesCluster(Cluster):
     async def _silence(self, node):
         """Shorten the ttl of its last renewal, and let all nodes watch that run out."""
         node.session.facts = None
-        self.admin("PATCH", f"nodesessions/{name_of(node.holder.node)}", {"spec": {"ttl": 0}})
+        self.admin("PATCH", f"nodesessions/{name_of(node.holder.node)}", {"spec": {"ttl": None}})
         self.crashed.add(node.holder.node)
         await self._watch_crashed(self.nodes)
 

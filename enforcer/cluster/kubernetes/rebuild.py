@@ -78,7 +78,7 @@ class KubernetesRebuild:
         sessions, me = self._parts.sessions, self._parts.me
         while (session := await sessions.get(me.node)) and any(boot.startswith(UNHEARD) for boot in session.fenced):
             facts = session.stored.spec["fenced"].items()
-            ours = {me.boot_id: fact for boot, fact in facts if boot.startswith(UNHEARD) and in_use}
+            ours = {me.boot_id: next(fact for boot, fact in facts if boot.startswith(UNHEARD))} if in_use else {}
             await sessions.change(session, fenced=ours | {b: fact for b, fact in facts if not b.startswith(UNHEARD)})
         return session is not None and me.boot_id in session.fenced
 
@@ -116,7 +116,8 @@ class KubernetesRebuild:
         reports = {record.holder.node: record.report for record in records if record.report.stop == state.stop}
         stored = [lease for disk in await parts.disk_leases.all() for lease in disk.leases]
         nodes = {session.holder.node for session in await parts.sessions.all() if not session.retired}
-        nodes |= {*(x.holder.node for x in (*records, *stored)), *(n for each in reports.values() for n in each.knows)}
+        nodes.update((record.holder.node for record in records), (lease.holder.node for lease in stored))
+        nodes.update(*(report.knows for report in reports.values()))
         if running := [node for node in sorted(nodes - reports.keys()) if not await self._is_off(node, state)]:
             more = f" and {len(running) - MOST_NAMED} more" if running[MOST_NAMED:] else ""
             confirm = "; ".join(fence_command(Holder(node, UNHEARD + state.stop, "")) for node in running[:MOST_NAMED])

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
 import pytest
 from lab_asking import play
@@ -115,7 +116,8 @@ def test_only_a_proven_reboot_spares_the_wait_for_a_whole_ttl(kubernetes, monkey
         after = () if machine == "another" else ("boot-of-node-1",)
         again = await c.boot("node-1", boot="boot-2", after=after, opens=False)
         opening, wire = asyncio.create_task(again.session.open()), c.wire(again)
-        await until(lambda: asyncio.sleep(0, opening.done() or len(wire.requests) > 15))
+        looks = math.inf if machine == "the same" else 30  # more than fit into the margin of that ttl
+        await until(lambda: asyncio.sleep(0, opening.done() or len(wire.requests) > looks))
         assert opening.done() == (machine == "the same")
         opening.cancel()
 

@@ -26,8 +26,8 @@ async def give_back_all(node):
             await node.store.release(frozenset({held.lease.resource}), held.lease.token)
 
 
-def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes):
-    chance, late, using, tokens, faults = random.Random(36), [], {}, {}, []
+def at_random(chance, faults, late):
+    """Note each fault in ``faults``, and each write that is held back in ``late``."""
 
     async def fate(method, _path, _payload, send):
         fault = chance.choice(["lost", "late", "unanswered", "twice"]) if chance.random() < 0.15 else ""
@@ -41,6 +41,12 @@ def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes
         if fault == "twice":
             return await send()
         raise StoreUnavailable("no answer")
+
+    return fate
+
+
+def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes):
+    chance, late, using, tokens, faults = random.Random(36), [], {}, {}, []
 
     async def use(node):
         luns = chance.sample(LUNS, chance.randint(1, 2))
@@ -66,7 +72,7 @@ def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes
     async def scenario(c):
         nodes = [await c.boot(f"node-{n}") for n in range(3)]
         for node in nodes:
-            c.wire(node).fate = fate
+            c.wire(node).fate = at_random(chance, faults, late)
         await asyncio.gather(*map(go_on, nodes))
         assert set(faults) == {"lost", "late", "unanswered", "twice", "granted"}
         for node in nodes:
