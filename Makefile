@@ -54,9 +54,10 @@ mutants: root packages-all tested ## Break one thing after the other and watch i
 chaos: root packages-all tested ## Faults at random in virtual machines, and who wrote when; SEED=N STEPS=N; SAN=1 for faults of paths, with RESERVE=1 for takeovers
 	@exec $(VENV)/bin/python -m tools.chaos $(if $(filter-out 0 no,$(SAN)),--san) $(if $(filter-out 0 no,$(RESERVE)),--reserve) $(if $(SEED),--seed $(SEED)) $(if $(STEPS),--steps $(STEPS))
 
-bench: root tested ## What a verdict costs, beside its counterpart of the same run; FLEET=1 for a thousand nodes on one etcd
+bench: root tested ## What a verdict costs, beside its counterpart of the same run; FLEET=1 for a thousand nodes on etcd and on Kubernetes
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(FLEETS),build stores)
 	@exec $(VENV)/bin/python -m tools.$(if $(FLEETS),scaling.fleet,bench)
+	$(if $(FLEETS),@exec $(VENV)/bin/python -m tools.scaling.kubernetes_fleet)
 
 build: packages-build $(VENV)/bin/python ## The compiled kernel programs, and the wheel in dist/
 	@echo "build: the wheel in dist/"

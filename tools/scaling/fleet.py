@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
@@ -32,7 +32,8 @@ from tools.lab.etcd import EtcdError, EtcdServer
 from tools.scaling import machine
 from tools.scaling.curve import Curve
 from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of
-from tools.scaling.traffic import CountingClient, Traffic
+from tools.scaling.meter import Cost, Meter, a_second
+from tools.scaling.traffic import CountingClient
 
 SIZES = (10, 100, 1000)
 QUICK = (30, 300)  # sizes for a curve
@@ -43,17 +44,6 @@ READS = 300  # bare ones
 LEASES = 100
 RENEW_S = 5.0
 AT_ONCE = 16  # nodes that join at a time
-
-
-@dataclass(frozen=True, slots=True)
-class Cost:
-    """Of one piece of work on one node."""
-
-    what: str
-    requests: float
-    bytes: float
-    node_s: float  # CPU time
-    etcd_s: float  # CPU time of all members together
 
 
 @dataclass
@@ -70,14 +60,7 @@ class Fleet:
 
     def a_second(self) -> Cost:
         """What each node costs on average, while nothing changes."""
-        shares = [(self.of(QUIET), 1 / EVERY_S), (self.of(RENEWAL), 1 / RENEW_S)]
-        return Cost(
-            "each node and second, while nothing changes",
-            sum(cost.requests * share for cost, share in shares),
-            sum(cost.bytes * share for cost, share in shares),
-            sum(cost.node_s * share for cost, share in shares),
-            sum(cost.etcd_s * share for cost, share in shares),
-        )
+        return a_second([(self.of(QUIET), 1 / EVERY_S), (self.of(RENEWAL), 1 / RENEW_S)])
 
 
 BARE = "one linearizable read, bare"
@@ -87,49 +70,10 @@ QUIET = "a round in which nothing has changed"
 BUSY = "a round after a mount and an umount elsewhere"
 
 
-class Meter:
-    """Measures what this process and etcd do meanwhile. What etcd does by itself is taken off."""
-
-    def __init__(self, server: EtcdServer) -> None:
-        self._pids = [member.process.pid for member in server.members if member.process is not None]
-        self._idle = 0.0  # share of a CPU
-
-    async def learn_idle(self) -> None:
-        before, began = self._etcd_s(), time.monotonic()
-        await asyncio.sleep(1.0)
-        self._idle = (self._etcd_s() - before) / (time.monotonic() - began)
-
-    async def cost(
-        self, what: str, times: int, clients: Sequence[CountingClient], work: Callable[[], Awaitable[object]]
-    ) -> Cost:
-        """``work`` does it so many ``times``, through these clients."""
-        said, began = _said(clients), time.monotonic()
-        node_s, etcd_s = time.process_time(), self._etcd_s()
-        await work()
-        node_s, passed_s = time.process_time() - node_s, time.monotonic() - began
-        etcd_s = max(0.0, self._etcd_s() - etcd_s - self._idle * passed_s)
-        more = _said(clients) - said
-        return Cost(what, more.requests / times, more.bytes / times, node_s / times, etcd_s / times)
-
-    def _etcd_s(self) -> float:
-        """CPU time so far, by the first field of each thread's schedstat (Documentation/scheduler/sched-stats.rst)."""
-        spent = 0
-        for pid in self._pids:
-            for task in Path(f"/proc/{pid}/task").iterdir():
-                with contextlib.suppress(OSError):  # a thread that has just ended
-                    spent += int((task / "schedstat").read_text().split()[0])
-        return spent / 1e9
-
-
-def _said(clients: Sequence[CountingClient]) -> Traffic:
-    traffic = [client.traffic for client in clients]
-    return Traffic(sum(each.requests for each in traffic), sum(each.bytes for each in traffic))
-
-
 async def measured(nodes: int, server: EtcdServer, place: Path, say: Callable[[str], None]) -> Fleet:
     """A fleet of so many nodes, from its beginning to its end."""
     site = Site(tuple(member.url for member in server.members), f"fleet-{nodes}", place)
-    meter, fleet = Meter(server), Fleet(nodes)
+    meter, fleet = Meter(member.process for member in server.members), Fleet(nodes)
     async with _joined(nodes, site, say) as members:
         await meter.learn_idle()
         clients = [member.client for member in members]
@@ -173,7 +117,7 @@ def _mean(costs: Sequence[Cost]) -> Cost:
         return sum(map(each, costs)) / len(costs)
 
     return Cost(
-        costs[0].what, of(lambda c: c.requests), of(lambda c: c.bytes), of(lambda c: c.node_s), of(lambda c: c.etcd_s)
+        costs[0].what, of(lambda c: c.requests), of(lambda c: c.bytes), of(lambda c: c.node_s), of(lambda c: c.server_s)
     )
 
 
@@ -260,12 +204,9 @@ def table(fleet: Fleet) -> str:
     return "\n".join(
         [
             f"{head:<50}{'requests':>9}{'KiB':>10}{'CPU ms':>9}{'etcd ms':>9}",
-            *(
-                f"  {c.what:<48}{c.requests:>9.1f}{c.bytes / 1024:>10.1f}{c.node_s * 1e3:>9.2f}{c.etcd_s * 1e3:>9.2f}"
-                for c in (*fleet.costs, each)
-            ),
+            *(cost.row() for cost in (*fleet.costs, each)),
             f"  {fleet.nodes:,} times that: {each.requests * fleet.nodes:,.0f} requests and "
-            f"{each.bytes * fleet.nodes / 1024:,.0f} KiB a second, {each.etcd_s * fleet.nodes:.2f} CPUs of etcd",
+            f"{each.bytes * fleet.nodes / 1024:,.0f} KiB a second, {each.server_s * fleet.nodes:.2f} CPUs of etcd",
             f"  nodes on each member of etcd: {', '.join(map(str, fleet.by_member))}",
             f"  a lease takes {fleet.lease:.2f} times as long as two bare calls",
         ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A node of a made-up fleet: the daemon's own rounds, and the keeper's session, against a real etcd.
+"""A node of a made-up fleet: the daemon's own rounds, and the keeper's session, against a real store.
 
 It has no kernel and no disks, and no processes of its own, so a thousand of them fit into one.
 """
@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.cluster.etcd.store import EtcdStore
+from enforcer.cluster.kubernetes.session import KubernetesSession
+from enforcer.cluster.kubernetes.store import KubernetesStore
 from enforcer.cluster.view import NoCluster
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.neighbours import Neighbours
@@ -50,20 +52,12 @@ class Site:
     root: Path  # what every node sees of its disks (tools/scaling/machine.py)
 
 
-class Member:
-    """A node that lives, and has told which LUNs it sees."""
+class Node:
+    """A node on any store that has sessions."""
 
-    def __init__(self, site: Site, name: str) -> None:
-        self.holder = Holder(name, name.rjust(36, "0"), name.rjust(32, "0"))
-        self.client = CountingClient(site.endpoints, node=name, per_try_s=WITHIN_S)
-        self.session = EtcdSession(self.client, site.cluster, self.holder, ttl_s=TTL_S)
-        self.store = EtcdStore(
-            self.client, site.cluster, self.holder, session=lambda: self.session.facts, ttl_s=float(TTL_S)
-        )
-
-    async def join(self, luns: frozenset[str]) -> None:
-        await self.session.open()
-        await self.store.publish(luns, "d" * 64)
+    holder: Holder
+    session: EtcdSession | KubernetesSession
+    store: EtcdStore | KubernetesStore
 
     async def take(self, lun: str) -> int:
         """Lease it; the token."""
@@ -80,6 +74,22 @@ class Member:
         await self.give(lun, await self.take(lun))
 
 
+class Member(Node):
+    """A node on etcd that lives, and has told which LUNs it sees."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.holder = Holder(name, name.rjust(36, "0"), name.rjust(32, "0"))
+        self.client = CountingClient(site.endpoints, node=name, per_try_s=WITHIN_S)
+        self.session = EtcdSession(self.client, site.cluster, self.holder, ttl_s=TTL_S)
+        self.store = EtcdStore(
+            self.client, site.cluster, self.holder, session=lambda: self.session.facts, ttl_s=float(TTL_S)
+        )
+
+    async def join(self, luns: frozenset[str]) -> None:
+        await self.session.open()
+        await self.store.publish(luns, "d" * 64)
+
+
 class Daemon(NamedTuple):
     """The parts of a node's daemon that are measured."""
 
@@ -89,7 +99,7 @@ class Daemon(NamedTuple):
     leases: Leases
 
 
-def daemon_of(member: Member, site: Site) -> Daemon:
+def daemon_of(member: Node, site: Site) -> Daemon:
     """With all that these parts need."""
     tables, disks = DictTables(), BlankDisks(root=site.root)
     policy = CurrentPolicy(Policy(rules=(ALL,), defaults=Defaults(), generation=1))

@@ -7,7 +7,7 @@ import contextlib
 import errno
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -48,14 +48,14 @@ def name(number: int) -> str:
     return f"wwn-0x6{number:031x}"
 
 
-def make(root: Path, luns: int, mounted: int) -> None:
-    """``luns`` SCSI disks; the first ``mounted`` of them are in use."""
+def make(root: Path, luns: int, mounted: int, named: Sequence[int] = ()) -> None:
+    """``luns`` SCSI disks; the first ``mounted`` of them are in use. ``named``: other numbers for :func:`name`."""
     for each in ("sys/dev/block", "sys/block", "sys/fs/btrfs", "proc/1/fd", "proc/sys/kernel", "dev"):
         (root / each).mkdir(parents=True)
     (root / "proc/sys/kernel/hostname").write_text("node-1\n")
     (root / "proc/swaps").write_text("Filename Type Size Used Priority\n")
     for dev in numbers(luns):
-        _disk(root, dev)
+        _disk(root, dev, name(named[dev.minor] if named else dev.minor))
     lines = "".join(
         f"{100 + dev.minor} 1 {dev} / /srv/{dev.minor} rw - ext4 /dev/sd{dev.minor} rw\n" for dev in numbers(mounted)
     )
@@ -63,7 +63,7 @@ def make(root: Path, luns: int, mounted: int) -> None:
     (root / "proc/self").symlink_to("1")
 
 
-def _disk(root: Path, dev: DevNum) -> None:
+def _disk(root: Path, dev: DevNum, lun: str) -> None:
     device = root / f"sys/devices/pci0/host0/target0:0:0/0:0:0:{dev.minor}"
     directory = device / f"block/sd{dev.minor}"
     (directory / "slaves").mkdir(parents=True)
@@ -77,7 +77,7 @@ def _disk(root: Path, dev: DevNum) -> None:
     for file, text in files.items():
         (directory / file).write_text(text)
     (directory / "device").symlink_to(f"../../../{device.name}")
-    designator = bytes([1, _NAA, 0, 16]) + bytes.fromhex(name(dev.minor).removeprefix("wwn-0x"))
+    designator = bytes([1, _NAA, 0, 16]) + bytes.fromhex(lun.removeprefix("wwn-0x"))
     (device / "vpd_pg83").write_bytes(bytes([0, 0x83]) + len(designator).to_bytes(2, "big") + designator)
     (device / "vendor").write_text("ACME\n")
     (device / "model").write_text("ARRAY\n")

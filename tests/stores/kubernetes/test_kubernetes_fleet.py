@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The fleet on Kubernetes that ``make bench FLEET=1`` measures. Here requests and bytes are counted."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from lab_kubernetes import KubernetesCluster
+
+from tools.scaling import kubernetes_fleet
+from tools.scaling.kubernetes_node import KubernetesNode
+from tools.scaling.traffic import Traffic
+
+
+async def asked(node: KubernetesNode, *, sweeps: bool) -> Traffic:
+    before = node.client.traffic
+    await node.round(sweeps=sweeps)
+    return node.client.traffic - before
+
+
+def test_no_quiet_node_asks_more_among_24_than_among_4(kubernetes: KubernetesCluster, tmp_path: Path) -> None:
+    """All nodes see one LUN, so each of them could take all others for its neighbours."""
+
+    async def dearest_sweeps() -> list[Traffic]:
+        found = []
+        async for nodes in kubernetes_fleet.grown(kubernetes.plane, (4, 24), tmp_path):
+            sweeps = [await asked(node, sweeps=True) for node in nodes]
+            found.append(Traffic(max(each.requests for each in sweeps), max(each.bytes for each in sweeps)))
+            assert {await asked(node, sweeps=False) for node in nodes} == {Traffic(0, 0)}
+        return found
+
+    few, many = asyncio.run(dearest_sweeps())
+    assert 0 < many.requests <= few.requests
+    assert many.bytes < 1.02 * few.bytes  # versions and tokens get more digits
