@@ -11,6 +11,7 @@ from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
 from tools.lab.kernels import newest
+from tools.lab.lab import Lab
 from tools.lab.network import Network
 from tools.lab.san import array, fabric
 from tools.lab.san.array import Array, Volume
@@ -29,6 +30,22 @@ match = { device = ["wwn-0x6001405*", "nvme-uuid.5a4d45c1*"] }
 """
 
 
+def add_array(lab: Lab, nodes: Sequence[Node]) -> Array:
+    """Add the array to a lab that has not started, and cable two nodes to it."""
+    workdir, cards = lab.workdir, []
+    for number, node in zip(fabric.NODES, nodes, strict=True):  # a cable each: no node is the other's hub
+        ours, theirs = workdir / f"san{number}", workdir / f"array{number}"
+        address, mac = f"{fabric.node_address(number)}/24", f"52:54:00:5a:00:{number:02x}"
+        node.networks += (Network("san", address, mac, cables=((ours, theirs),)),)
+        address, mac = f"{fabric.node_address(100 + number)}/32", f"52:54:00:5a:01:{number:02x}"
+        cards.append(Network(f"san{number}", address, mac, cables=((theirs, ours),)))
+    disks = (array.pool(),)
+    machine = Node("array", newest(array.KERNEL), workdir / "array.initramfs", workdir, disks, tuple(cards), 512)
+    lab.disks += disks
+    lab.nodes.insert(0, machine)
+    return Array(machine)
+
+
 class San(Cluster):
     """Both nodes are logged in to all portals, and see two empty volumes: ``lun`` on iSCSI, ``namespace`` on NVMe."""
 
@@ -45,18 +62,7 @@ class San(Cluster):
         save: bool = True,
     ) -> None:
         super().__init__(kernel, store=store, policy=policy, ttl_s=ttl_s, say=say, save=save)
-        workdir, cards = self.lab.workdir, []
-        for number, node in zip(fabric.NODES, self.nodes, strict=True):  # a cable each: no node is the other's hub
-            ours, theirs = workdir / f"san{number}", workdir / f"array{number}"
-            address, mac = f"{fabric.node_address(number)}/24", f"52:54:00:5a:00:{number:02x}"
-            node.networks += (Network("san", address, mac, cables=((ours, theirs),)),)
-            address, mac = f"{fabric.node_address(100 + number)}/32", f"52:54:00:5a:01:{number:02x}"
-            cards.append(Network(f"san{number}", address, mac, cables=((theirs, ours),)))
-        disks = (array.pool(),)
-        machine = Node("array", newest(array.KERNEL), workdir / "array.initramfs", workdir, disks, tuple(cards), 512)
-        self.lab.disks += disks
-        self.lab.nodes.insert(0, machine)
-        self.array = Array(machine)
+        self.array = add_array(self.lab, self.nodes)
         self.initiators = {node: Initiator(node) for node in self.nodes}
         self._first_volumes()
 
