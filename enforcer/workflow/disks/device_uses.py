@@ -37,6 +37,10 @@ class DeviceUses:
         """The sentence that was noted for a device, or ""."""
         return self._adopted.get(dev, "")
 
+    def all_noted(self) -> set[DevNum]:
+        """The devices that have a note, also those that are not known."""
+        return set(self._adopted)
+
     def in_use(self, dev: DevNum) -> bool:
         """True if a use of the device was noted, or the kernel counts one."""
         counts = self._tables.ledger.get(dev.to_kernel())

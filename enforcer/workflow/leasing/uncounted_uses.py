@@ -63,7 +63,8 @@ class UncountedUses:
     async def _note(self, found: Mapping[DevNum, Usage]) -> set[DevNum]:
         """Note the uses with their devices. Returns the devices of those that were not known before."""
         before = {known.device.dev for known in self._devices.known.values() if known.device.in_use}
-        async for dev in in_portions(before - found.keys()):
+        # A disk may have gone during the last look. Its note must not wait for the next disk with that number.
+        async for dev in in_portions((before | self._devices.uses.all_noted()) - found.keys()):
             self._devices.note_use(dev, "")
         sentences = {dev: await asyncio.to_thread(self._devices.use_of, dev, used) for dev, used in found.items()}
         uncounted = {dev: sentence for dev, sentence in sentences.items() if not self._counts.permitted(dev)}

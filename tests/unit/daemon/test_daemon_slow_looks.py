@@ -80,3 +80,22 @@ def test_they_come_to_an_end(turn: Round, looks: SlowLooks) -> None:
         assert set(turn.node.store.ours()) == {B}
 
     run(scenario())
+
+
+def test_a_mount_of_a_disk_that_went_during_a_look_is_no_use_of_the_next_disk_with_its_number(
+    turn: Round, looks: SlowLooks
+) -> None:
+    async def scenario() -> None:
+        node, device = turn.node, turn.node.devices.known[SECOND].device
+        node.used[SECOND] = MOUNTED
+        await slow_look(turn, looks)
+        del node.used[SECOND]
+        node.devices.forget(SECOND)
+        while turn.uncounted.wanted:
+            await turn.uncounted.find()
+
+        node.add(device)
+
+        assert not node.devices.used_uncounted([SECOND])
+
+    run(scenario())
