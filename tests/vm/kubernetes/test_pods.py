@@ -32,12 +32,19 @@ def enforcing(new_site: Site) -> Site:
 
 @pytest.fixture
 def site(enforcing: Site) -> Iterator[Site]:
-    """Afterwards both nodes are back, and their pods and leases are gone. No daemon may have raised an alarm."""
+    """Fails a case in which a daemon has told of a conflict."""
+    before = conflicts(enforcing)
     yield enforcing
     tidy(enforcing)
+    assert conflicts(enforcing) == before
+
+
+def conflicts(site: Site) -> list[str]:
+    return [each["reason"] for node in site.nodes for each in site.records(node) if each["kind"] == "conflict"]
 
 
 def tidy(site: Site) -> None:
+    """Bring both nodes back, and end their pods and leases. No daemon may have raised an alarm."""
     site.plane.call("PATCH", f"/api/v1/nodes/{ONE}", {"spec": {"taints": None}})
     for name, node in site.nodes.items():
         if not node.alive:
@@ -81,6 +88,15 @@ def wait_refused(site: Site, node: str, claim: Claim, kind: str = "mount", holde
         return f"{node} refuses no {kind} for a {holder} holder, but {refused}; writers: {site.writers(claim)}"
 
     return pace.until(240, found, instead, every_s=2)[0]
+
+
+def wait_detached(site: Site, node: str, claim: Claim) -> None:
+    """Wait until a kubelet is done with a volume. Its last step is an exclusive open, if the device is still there."""
+
+    def told() -> str:
+        return site.sh(node, f"journalctl -b -u kubelet -o cat | grep -E 'Un(map|mount)Device .*pv-{claim.name}'; true")
+
+    pace.until(60, lambda: "succeeded" in told(), lambda: f"{node} does not detach {claim.name}: {told()}", every_s=5)
 
 
 def start_writer(site: Site, pod: str, node: str, claim: Claim) -> None:
@@ -137,15 +153,15 @@ def test_a_force_deleted_pod_keeps_its_volume_and_its_successor_is_told_who_has_
     check_moved(site, claim, "new")
 
 
-def test_with_the_rule_in_mode_audit_the_same_steps_give_two_writers(site: Site) -> None:
-    claim = site.claim("unguarded")
+def test_with_the_rule_in_mode_audit_the_same_steps_give_two_writers(enforcing: Site) -> None:
+    site, claim = enforcing, enforcing.claim("unguarded")
     site.sh(TWO, f"""sed -i.kept 's/"enforce"/"audit"/' {RULE} && enforcer policy reload""")
     try:
         force_delete_behind_the_kubelet(site, claim)
         pace.until(180, lambda: site.writers(claim)[:3] == [ONE, TWO, ONE], "they do not write in turns", every_s=2)
         assert verdicts(site, TWO, claim, "would-refuse")
-        site.pods.delete("new")
     finally:
+        tidy(site)
         site.sh(TWO, f"mv {RULE}.kept {RULE} && enforcer policy reload")
 
 
@@ -185,7 +201,10 @@ def test_both_nodes_write_to_a_block_volume_that_is_read_write_many(site: Site, 
         site.wait_writing(node, claim)
     assert [site.array.read(claim.volume, 4096 * number, 6).decode() for number in (1, 2)] == [ONE, TWO]
     wait_shown(site, claim, ONE, TWO)
-    assert [verdicts(site, node, claim, "refuse") for node in site.nodes] == [[], []]
+
+    site.pods.delete(f"on-{ONE}")
+    wait_detached(site, ONE, claim)
+    site.wait_writing(TWO, claim)
 
 
 def test_a_block_volume_that_is_read_write_once_has_one_writer(site: Site) -> None:
@@ -220,6 +239,9 @@ def test_both_nodes_mount_a_volume_that_is_read_only_many_once_its_writer_has_en
         site.sh(node, f"until {log}; do sleep 1; done")
     wait_shown(site, claim, ONE, TWO)
     assert site.writers(claim) == [ONE] and site.writers(claim, mark) == []
+
+    site.pods.delete(f"on-{TWO}")
+    wait_detached(site, TWO, claim)
 
 
 def test_after_a_reboot_no_mount_of_the_kubelet_passes_unasked(site: Site) -> None:
