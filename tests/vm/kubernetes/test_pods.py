@@ -72,7 +72,7 @@ def wait_shown(site: Site, claim: Claim, *words: str) -> None:
 
 def verdicts(site: Site, node: str, claim: Claim, effect: str) -> list[dict[str, Any]]:
     """List a node's audit records of one effect on a claim's disk."""
-    found = [record for record in site.records(node) if record.get("effect") == effect]
+    found = [record for record in site.records(node) if record.get("effect") == effect and record["device"]]
     return [record for record in found if claim.volume.lun in record["device"]["resources"]]
 
 
@@ -218,6 +218,11 @@ def test_a_block_volume_that_is_read_write_once_has_one_writer(site: Site) -> No
     site.wait_writing(ONE, claim)
     assert site.writers(claim) == [ONE] and not site.pods.runs("second")
 
+    site.pods.delete("first")
+    site.pods.wait_running("second", 300)
+    site.wait_writing(TWO, claim)
+    assert site.writers(claim) == [ONE, TWO]
+
 
 @PATHS
 def test_both_nodes_mount_a_volume_that_is_read_only_many_once_its_writer_has_ended(site: Site, paths: int) -> None:
@@ -248,8 +253,8 @@ def test_after_a_reboot_no_mount_of_the_kubelet_passes_unasked(site: Site) -> No
     own, foreign = site.claim("own"), site.claim("foreign")
     start_writer(site, "stays", ONE, own)
     start_writer(site, "holder", TWO, foreign)
-    # The daemon is a minute late, and the rest of the boot does not wait for it: as if /var had its own disk.
-    site.nodes[ONE].put(f"{DROP_INS}/late.conf", "[Service]\nExecStartPre=sleep 60\n")
+    # The daemon is late, and the rest of the boot does not wait for it: as if /var had its own disk.
+    site.nodes[ONE].put(f"{DROP_INS}/late.conf", "[Service]\nExecStartPre=sleep 90\n")
     site.sh(ONE, f"touch {DROP_INS}/10-early.conf && sync")
     site.nodes[ONE].power_off()
     site.pods.create("intruder", ONE, foreign)

@@ -128,6 +128,7 @@ def files(plane: ControlPlane, number: int) -> dict[str, bytes]:
         "/etc/kubernetes/kubelet.conf": _KUBECONFIG.format(base64.b64encode(plane.ca.read_bytes()).decode()),
         "/etc/machine-id": f"{number:032x}\n",
         "/etc/multipath.conf": "defaults {\n find_multipaths yes\n}\n",  # a map for each LUN with several paths
+        "/etc/udev/rules.d/55-scsi-sg3_id.rules": "",  # these start nine programs for each event of a path
         "/usr/lib/systemd/system/kubelet.service": _UNIT.format(fabric.node_address(number)),
         "/var/lib/kubelet/config.yaml": _SETTINGS,
     }
