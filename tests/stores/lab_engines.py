@@ -27,7 +27,7 @@ from typing import Any, ClassVar
 import lab_external
 import pytest
 from lab_cluster import Cluster, EtcdServer, Node, external
-from lab_kubernetes import late_copy
+from lab_kubernetes import at_the_copy
 
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd.client import EtcdClient
@@ -330,6 +330,7 @@ class Kubernetes(Engine):
     """One API server."""
 
     module = kubernetes_api
+    budget_s = 1.5
     ttl_s = 1.0
 
     def __init__(self, cluster: Cluster) -> None:
@@ -348,8 +349,11 @@ class Kubernetes(Engine):
 
     async def slow(self, seconds: float) -> None:
         """A grant takes many requests. Only the last of its writes is answered late, or no grant would be made."""
-        for node in self.cluster.nodes[:1]:
-            self.cluster.wire(node).fate = late_copy(seconds) if seconds else None
+
+        async def late(send: Callable[[], Any]) -> Any:
+            return await asyncio.sleep(seconds, await send())
+
+        self.cluster.wire(self.cluster.nodes[0]).fate = at_the_copy(late) if seconds else None
 
     async def renew(self, node: Node) -> None:
         await node.session.renew(budget_s=30)

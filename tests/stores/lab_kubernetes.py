@@ -37,13 +37,14 @@ class Wire:
         return status, raw
 
 
-def late_copy(seconds):
-    """The answer to the write of a node's copies comes late."""
+def at_the_copy(instead):
+    """A fate: ``instead(send)`` stands in for the write of the copies that follows the write of a DiskLease."""
+    written = [""]
 
     async def fate(method, path, _payload, send):
-        answer = await send()
-        await asyncio.sleep(seconds if method == "PUT" and "/nodedisks/" in path else 0)
-        return answer
+        is_copy = method == "PUT" and "/nodedisks/" in path and "/diskleases/" in written[-1]
+        written.extend([path] * (method == "PUT"))
+        return await (instead(send) if is_copy else send())
 
     return fate
 

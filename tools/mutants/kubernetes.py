@@ -12,7 +12,7 @@ MUTANTS = (
         "copies-unread",
         "A lease that is removed by hand keeps others out at once.",
         f"{CODE}/grants.py",
-        "await parts.only_copied(disk.stored.of, disk.leases, state)",
+        "await parts.only_copied(disk.stored.of, disk.leases, state, since)",
         "[]",
         f"{TESTS}_deletions.py::test_a_lease_that_is_removed_by_hand_keeps_others_out_and_its_holder_writes_it_again",
     ),

@@ -42,9 +42,9 @@ class DiskLeases:
     async def ensure(self, lun: str) -> DiskLease:
         return self._note(DiskLease.read(await self._objects.ensure(lun)))
 
-    async def all(self, holder: str = "", *, cached: bool = False) -> list[DiskLease]:
+    async def all(self, holder: str = "", *, since: int | None = None) -> list[DiskLease]:
         """List all, or those in which a node has a lease."""
-        return [*map(DiskLease.read, await self._objects.all(holder and label(_HOLDER, holder), cached=cached))]
+        return [*map(DiskLease.read, await self._objects.all(holder and label(_HOLDER, holder), since=since))]
 
     async def write(self, old: DiskLease, leases: Collection[Lease]) -> DiskLease | None:
         """Replace the leases, and delete an object without any. None if it has changed, perhaps by this write."""

@@ -64,9 +64,10 @@ class Grants:
         parts, disks = self._parts, [await self._disks.ensure(lun) for lun in luns]
         leases = [lease for disk in disks for lease in disk.leases]
         ruling = await parts.rule(claims, leases)
-        if not ruling.blocking:  # only then, because the server scans the records of all nodes for this
+        if not ruling.blocking:
+            since = await self._own.touch()  # costs less than a linearizable list
             for disk in disks:
-                leases += await parts.only_copied(disk.stored.of, disk.leases, state)
+                leases += await parts.only_copied(disk.stored.of, disk.leases, state, since)
             ruling = await parts.rule(claims, leases)
         if ruling.blocking:
             await self._refused(disks)

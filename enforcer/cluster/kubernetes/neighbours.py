@@ -48,7 +48,7 @@ class Neighbours:
             return
         async with self._turn:
             mine = await self._own.change(lambda _: self._published)  # somebody may have deleted the record
-            found = {each.holder.node: each for each in await self._own.others(TELLS, self._me.node, cached=True)}
+            found = {each.holder.node: each for each in await self._own.others(TELLS, self._me.node, since=0)}
             for node in self.records:
                 found.pop(node, None)
                 if stored := await self._own.objects.get(node):
@@ -56,9 +56,10 @@ class Neighbours:
             shared = _shared(mine, found.values())
             self._met &= mine.sees - (mine.shared - shared)
             if unmet := mine.sees - self._met:
-                await self._own.change(lambda _: {"shared": sorted(shared)})
+                said = await self._own.change(lambda _: {"shared": sorted(shared)})
                 for relation, lun in [(SEES, lun) for lun in unmet] if len(unmet) <= FEW else [("", "")]:
-                    found |= {each.holder.node: each for each in await self._own.others(relation, lun)}
+                    listed = await self._own.others(relation, lun, since=said.stored.version if lun else None)
+                    found |= {each.holder.node: each for each in listed}
                 found.pop(self._me.node, None)
             unaware = {node for node, each in found.items() if each.sees & mine.sees - each.shared}
             tells = unaware | {node for use in mine.uses for node in use.holders} - {self._me.node}

@@ -95,10 +95,10 @@ class Objects:
         found = await self._api.get(f"{self._path}/{name_of(of)}")
         return None if found is None else self._read(found)
 
-    async def all(self, labelled: str = "", *, cached: bool = False) -> list[Stored]:
-        """List all, or those with a label."""
+    async def all(self, labelled: str = "", *, since: int | None = None) -> list[Stored]:
+        """List all, or those with a label. For ``since`` see Api.items."""
         query = {"labelSelector": labelled} if labelled else {}
-        return [*map(self._read, await self._api.items(self._path, query, cached=cached))]
+        return [*map(self._read, await self._api.items(self._path, query, since=since))]
 
     async def ensure(self, of: str) -> Stored:
         """Read one, and create it if there is none."""

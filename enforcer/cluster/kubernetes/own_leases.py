@@ -28,7 +28,7 @@ class OwnLeases:
     async def check(self, state: StoreState, *, fenced: bool) -> None:
         """Read again each DiskLease that concerns this node and may have changed. Raises StoreStopped."""
         disks, record = self._disks, await self._own.read()
-        listed = {disk.stored.of: disk.stored.version for disk in await disks.all(self._parts.me.node, cached=True)}
+        listed = {disk.stored.of: disk.stored.version for disk in await disks.all(self._parts.me.node, since=0)}
         for lun in {*listed, *disks.known, *record.copies, *(resource.lun for resource in self._parts.sure)}:
             known = disks.known.get(lun)
             if (

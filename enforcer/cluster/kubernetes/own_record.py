@@ -35,9 +35,9 @@ class OwnRecord:
                 self._now = NodeDisk.read(await self.objects.ensure(self._me.node))
         return self._now
 
-    async def others(self, relation: str = "", of: str = "", *, cached: bool = False) -> list[NodeDisk]:
+    async def others(self, relation: str = "", of: str = "", *, since: int | None = None) -> list[NodeDisk]:
         """List the records of all nodes, or of those with this relation to a LUN or a node."""
-        return [*map(NodeDisk.read, await self.objects.all(relation and label(relation, of), cached=cached))]
+        return [*map(NodeDisk.read, await self.objects.all(relation and label(relation, of), since=since))]
 
     async def change(self, fields: Callable[[NodeDisk], Json]) -> NodeDisk:
         """Write what ``fields`` makes of the record, unless that stands there for certain."""
@@ -53,6 +53,10 @@ class OwnRecord:
                 if done := await self.objects.swap(now.stored, spec, labels):
                     self._now, self._unanswered = NodeDisk.read(done), False
                     return self._now
+
+    async def touch(self) -> int:
+        """Write the record as it is. A list since the returned version shows all that any node had written before."""
+        return (await self.change(lambda _: {"nonce": None})).stored.version
 
     async def copy(self, leases: Mapping[str, Iterable[Lease]]) -> None:
         """Make this boot's copies on these LUNs say what its leases among ``leases`` say.

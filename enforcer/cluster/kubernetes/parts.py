@@ -29,10 +29,13 @@ class Parts:
     standing: Standing
     sure: dict[ResourceId, Lease] = field(default_factory=dict)
 
-    async def only_copied(self, lun: str, leases: Iterable[Lease], state: StoreState) -> list[Lease]:
-        """Find the leases on a LUN that its DiskLease lacks. That must have been read before this call."""
+    async def only_copied(
+        self, lun: str, leases: Iterable[Lease], state: StoreState, since: int | None = None
+    ) -> list[Lease]:
+        """Find the leases on a LUN that its DiskLease lacks. That must have been read before this, and ``since``."""
         there = {place(lease) for lease in leases}
-        copies = (lease for record in await self.own.others(HOLDS, lun) for lease in record.copies_on(lun, state))
+        records = await self.own.others(HOLDS, lun, since=since)
+        copies = (lease for record in records for lease in record.copies_on(lun, state))
         return [lease for lease in copies if place(lease) not in there]
 
     async def rule(self, claims: Collection[Claim], leases: Collection[Lease]) -> Ruling:

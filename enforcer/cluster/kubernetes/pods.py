@@ -65,9 +65,7 @@ class Pods:
 
     async def _list(self) -> None:
         began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
-        for item in await self._api.items(
-            "/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, cached=True
-        ):
+        for item in await self._api.items("/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, since=0):
             with reading("Pod", "on this node"):
                 pod = Pod(*(text(item["metadata"][key]) for key in ("namespace", "name", "uid")))
                 if item.get("status", {}).get("phase") not in ("Succeeded", "Failed"):

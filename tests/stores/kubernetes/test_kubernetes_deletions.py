@@ -9,7 +9,7 @@ import itertools
 import pytest
 from lab_asking import play
 from lab_cluster import until
-from lab_kubernetes import refused, sweep, until_gone
+from lab_kubernetes import at_the_copy, refused, sweep, until_gone
 
 from enforcer.cluster.kubernetes.api import GROUP, ROOT
 from enforcer.model.errors import StoreStopped
@@ -108,14 +108,12 @@ def test_a_grant_whose_lease_is_removed_before_its_copy_is_written_is_none(kuber
     async def scenario(c):
         one, two = await c.boot("node-1"), await c.boot("node-2")
 
-        async def overtaken(method, path, _payload, send):
-            if method == "PUT" and "/nodedisks/" in path:
-                c.wire(one).fate = None
-                c.delete_by_force("a")
-                taken.append(await two.must_take("a"))
+        async def overtaken(send):
+            c.delete_by_force("a")
+            taken.append(await two.must_take("a"))
             return await send()
 
-        c.wire(one).fate, taken = overtaken, []
+        c.wire(one).fate, taken = at_the_copy(overtaken), []
         assert refused(await one.take("a")).startswith("in use on node-2")
         await sweep(one)
         assert [each.lease for each in await one.store.leases()] == list(taken[0].leases)
