@@ -38,7 +38,10 @@ class Pods:
         self._turn, self._listed_ns, self._trouble = asyncio.Lock(), 0, ""
 
     async def find(self, paths: Iterable[str]) -> Workload | None:
-        """Find the workload; None if the paths name none, or the API server does not tell. Raises nothing."""
+        """Find the workload; None if the paths name none, or the API server cannot tell.
+
+        Raises TimeoutError if that is only slow. The next call goes on with the claims that are not known yet.
+        """
         named, asked_ns = named_by(paths), boot_ns()
         if not named.keys:
             return None
@@ -49,8 +52,11 @@ class Pods:
             async with asyncio.timeout(FIND_S), self._turn:
                 if self._listed_ns < asked_ns:
                     await self._list()
-        except (StoreUnavailable, TimeoutError) as error:
-            self._complain(str(error) or f"no answer within {FIND_S:g} s")
+        except StoreUnavailable as error:
+            self._complain(str(error))
+        except TimeoutError:
+            if self._known(named) is None:
+                raise
         return self._known(named)
 
     def _known(self, named: Named) -> Workload | None:

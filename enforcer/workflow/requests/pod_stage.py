@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 
-from enforcer.model.intent import Verdict
+from enforcer.model.intent import Source, Verdict
 from enforcer.model.resource import Device, Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY, READ_WRITE_MANY, Workload
 from enforcer.storage.disk_access import DiskAccess
@@ -31,7 +32,7 @@ RAW = Want(Mode.CW, raw=True)
 
 
 class PodStage:
-    """``find(paths)``: the workload behind paths of the kubelet."""
+    """``find(paths)``: the workload behind paths of the kubelet. It may raise TimeoutError."""
 
     def __init__(self, find: Find, devices: KnownDevices, flags: LentFlags, disks: DiskAccess) -> None:
         self._find, self._devices, self._flags, self._disks = find, devices, flags, disks
@@ -42,18 +43,26 @@ class PodStage:
         known = self._devices.known.get(device.dev) if device else None
         if known is None or not known.guarding.guarded:
             return GO_ON
-        if request.kind is not UseKind.MOUNT:
-            request.workload = await self._find(await self._binds(known.device))
-        if request.workload is None:
-            # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
-            paths = [request.intent.target, *await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)]
-            found = await self._find(paths)
-            request.workload = found and replace(found, block=False)
+        try:
+            request.workload = await self._workload(request, known.device)
+        except TimeoutError:
+            request.claim_late = True
         return GO_ON
+
+    async def _workload(self, request: Request, device: Device) -> Workload | None:
+        if request.kind is not UseKind.MOUNT and (bound := await self._find(await self._binds(device))):
+            return bound
+        # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
+        paths = [request.intent.target, *await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)]
+        found = await self._find(paths)
+        return found and replace(found, block=False)
 
     async def share(self, request: Request) -> Verdict | None:
         """Let the request share its disk, if the claim allows that."""
         workload, device = request.workload, request.found.device
+        if request.claim_late and device is not None and not self._watches(device):
+            # The kubelet tries again. An exclusive lease could keep other nodes out for as long as the pod lives.
+            return request.refuse(Source.STORE, "the API server has not told its claim in time", "try again")
         if device is None or request.found.others:
             return GO_ON
         modes = workload.modes if workload else frozenset()
@@ -71,7 +80,9 @@ class PodStage:
 
     async def want_in_use(self, device: Device) -> Want:
         """Choose the mode for a use that began without a lease."""
-        workload = await self._find(await self._binds(device))
+        workload = None
+        with suppress(TimeoutError):  # a use that has begun needs a lease in any case
+            workload = await self._find(await self._binds(device))
         modes = workload.modes if workload is not None and workload.block else frozenset()
         if READ_WRITE_MANY in modes:
             return RAW

@@ -133,6 +133,7 @@ class Request:
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
     workload: Workload | None = field(default=None, init=False)  # its pods and their claim
+    claim_late: bool = field(default=False, init=False)  # the API server has not told that in time
     volume: Load | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
@@ -165,7 +166,8 @@ class Request:
     def forget_found(self) -> None:
         """Back to what the kernel said. What the stages have found is not recorded unless they come to a verdict."""
         self.found, self.because, self.holder_fenced = self._told(), "", False
-        self.judged, self.volume, self.for_process, self.workload = None, None, False, None
+        self.judged, self.volume, self.for_process = None, None, False
+        self.workload, self.claim_late = None, False
 
     @property
     def permit_number(self) -> int:

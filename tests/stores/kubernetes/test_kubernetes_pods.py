@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 
+import pytest
 from lab_asking import play
 from lab_cluster import until
 from lab_kubernetes import DEFAULT
@@ -24,6 +25,11 @@ STAGED = f"{CSI}/san.example/{hashlib.sha256(b'handle-data').hexdigest()}/global
 
 def by_csi(name):
     return {"csi": {"driver": "san.example", "volumeHandle": f"handle-{name}"}}
+
+
+@pytest.fixture(autouse=True)
+def patient_search(monkeypatch):
+    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 30)
 
 
 async def found(pods, *paths):
@@ -55,6 +61,18 @@ def test_only_a_new_path_of_the_kubelet_costs_a_request(kubernetes):
         pods = Pods(node.store.api, "node-1")
         workload, wire = await found(pods, bound), c.wire(node)
         assert (await pods.find([bound]), await pods.find(["/srv/pv-vm"]), wire.requests) == (workload, None, [])
+
+    play(kubernetes, scenario)
+
+
+def test_a_slow_api_server_does_not_pass_for_a_missing_claim(kubernetes, monkeypatch):
+    monkeypatch.setattr("enforcer.cluster.kubernetes.pods.FIND_S", 0.1)
+
+    async def scenario(c):
+        node = await c.boot("node-1")
+        c.wire(node).fate = lambda *_: asyncio.Event().wait()
+        with pytest.raises(TimeoutError):
+            await Pods(node.store.api, "node-1").find([STAGED])
 
     play(kubernetes, scenario)
 

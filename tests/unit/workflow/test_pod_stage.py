@@ -30,6 +30,8 @@ DB = Workload((Pod("shop", "db", "1"),), "shop/data")
 
 
 class Kubelet:
+    slow = False
+
     def __init__(self, court, monkeypatch):
         self.node = node = court.node
         self.workloads, self.asked, self._ro = {}, [], node.sysfs / "sys/dev/block" / str(SECOND) / "ro"
@@ -49,6 +51,8 @@ class Kubelet:
 
     async def find(self, paths):
         self.asked.append(paths)
+        if self.slow and PATH in paths:
+            raise TimeoutError
         return next((self.workloads[path] for path in paths if path in self.workloads), None)
 
     def claim(self, mode, *, block=False):
@@ -175,6 +179,13 @@ def test_every_other_use_of_a_block_volume_is_exclusive(court, node, kubelet, ca
         kubelet.bind()
     node.store.hold(B, mode=Mode.CW)
     assert refuses(court.judge(staged() if case == "a mount" else entry())[1])
+
+
+def test_a_claim_that_is_told_too_late_gets_no_exclusive_lease_instead(court, kubelet):
+    kubelet.slow = True
+    assert refuses(court.judge(staged())[1])
+    assert kubelet.modes == []
+    assert court.judge(mount())[1].effect is Effect.PERMIT, "a mount of the node's own has no claim to wait for"
 
 
 def test_a_lease_follows_its_pods_and_keeps_the_name_of_one_that_is_gone(court, node, kubelet):
