@@ -346,6 +346,7 @@ class Kubernetes(Engine):
     async def back(self) -> None:
         self._plane.resume()
         await asyncio.to_thread(self._plane.start)
+        await asyncio.to_thread(self._plane.wait_for_manifest)
 
     async def slow(self, seconds: float) -> None:
         """A grant takes many requests. Only the last of its writes is answered late, or no grant would be made."""
