@@ -69,7 +69,8 @@ def _samples(client: Client) -> Iterator[Sample]:
         return
     yield from _of_status(status)
     try:
-        who = client.ask("who", {"nearby": True})
+        on_kubernetes = text(mapping(status, "store"), "kind") == "kubernetes"  # which cannot list all for each node
+        who = client.ask("who", {"nearby": True} if on_kubernetes else {})
     except NotRunning:  # it waits for its store, as store_reachable tells
         return
     if not text(who, "trouble"):

@@ -40,11 +40,11 @@ class Who:
     def __init__(self, me: Holder, own: OwnDevices, store: LeaseStore, view: ClusterView, conflicts: Conflicts) -> None:
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 
-    async def answer(self, request: Mapping[str, object]) -> Answer:
+    async def answer(self, _request: Mapping[str, object]) -> Answer:  # the argument's name is released
         """A silent store hides no device. With ``nearby``, the store may leave out what does not concern this node."""
         own, trouble = self._own, ""
         try:
-            now = await (look_nearby if request.get("nearby") is True else look)(self._store)
+            now = await (look_nearby if _request.get("nearby") is True else look)(self._store)
             stored, nodes = await now.leases(), await now.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)
