@@ -13,7 +13,7 @@ from enforcer.cluster.kubernetes.sessions import TAINT
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect, Intent, Verdict
-from enforcer.model.lease import POD, UNHEARD, Liveness
+from enforcer.model.lease import POD, Liveness
 from enforcer.model.workload import READ_ONLY_MANY, Pod
 
 log = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ def message(intent: Intent, verdict: Verdict) -> str:
         holder, pod = held.lease.holder, held.lease.facts.get(POD, "")
         if holder.node not in verdict.reason or pod not in verdict.reason:  # a rule has put it in its own words
             said += f" (node {holder.node}{f', pod {pod}' if pod else ''})"
-        if held.liveness is Liveness.STRANDED and not held.namesake and not holder.boot_id.startswith(UNHEARD):
+        if held.liveness is Liveness.STRANDED and not held.namesake:
             taint = f"kubectl taint node {holder.node} {TAINT}=nodeshutdown:NoExecute"
             remedies = [f"once {holder.node} is switched off: {taint}", f"or on a node: {verdict.remedy}"]
         elif workload and READ_ONLY_MANY in workload.modes and not workload.block and not intent.read_only:
