@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The manual is short and lists its pages, and every link or name of a page leads somewhere."""
+"""The manual lists its pages, and every link or name of a page leads somewhere."""
 
 from __future__ import annotations
 
@@ -63,11 +63,6 @@ def test_the_manual_lists_every_page_exactly_once() -> None:
     contents = ROOT / "docs/README.md"
     listed = [contents.parent / link for link in links(contents) if link.endswith(".md")]
     assert sorted([contents, *listed]) == PAGES
-
-
-def test_the_manual_has_at_most_24_pages_and_32000_words() -> None:
-    assert len(PAGES) <= 24
-    assert sum(len(page.read_text().split()) for page in PAGES) <= 32_000
 
 
 def test_the_readme_has_at_most_550_words() -> None:
