@@ -3,15 +3,24 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
 from typing import Any
 
+import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node
-from released_versions import V0_1, Version, each_version, still
+from released_versions import V0_1, V0_2B, Version, each_version, still
 
+from enforcer.cluster.etcd import rebuild
 from enforcer.cluster.etcd.api import Etcd, put
 from enforcer.cluster.etcd.board import EtcdBoard
 from enforcer.cluster.etcd.client import EtcdClient
+from enforcer.cluster.etcd.joining import Joining
+from enforcer.cluster.etcd.record_copy import RecordCopy
+from enforcer.cluster.etcd.records import Layout
+from enforcer.cluster.etcd.same_cluster import SameCluster
+from enforcer.model.lease import Holder
 
 
 async def restore(url: str, records: list[dict[str, Any]]) -> None:
@@ -44,5 +53,48 @@ def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, own
         assert (use.node, str(use.resource), use.holders) == ("node-2", "wwn-0x5000c500a/p1", ("node-1",))
         taken = await node.must_take("wwn-0x5000c500d")
         assert taken.token > max(record["revision"] for record in records), "a fenced node's lease is taken over"
+        if version is V0_2B:
+            clean = version.program.CLEAN
+            assert (await node.must_take(str(clean.resource))).clean_before == (clean,)
 
     play(Cluster("etcd", own_etcd.url, cluster="c/1"), scenario)
+
+
+def test_a_stopped_store_is_rebuilt_from_the_reports_that_it_has(
+    own_etcd: EtcdServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rebuild, "SLACK_S", -1000)
+
+    async def scenario() -> None:
+        await restore(own_etcd.url, V0_2B.load("stores/etcd-stopped.json"))
+        same = SameCluster(EtcdClient([own_etcd.url]), tmp_path, "c/1", grants=True)
+        done = await rebuild.EtcdRebuild(same, Layout("c/1"), Holder("node-4", "b", "s"), 1).rebuild(force=False)
+        await same.close()
+        assert done.reported == {"node-1": 1}
+        assert [(lease.holder.node, lease.resource.lun) for lease in done.stranded] == [("node-9", "wwn-b")]
+
+    asyncio.run(scenario())
+
+
+def test_a_rebuilt_store_keeps_its_tokens_and_bars_the_unheard_node(own_etcd: EtcdServer) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await restore(own_etcd.url, V0_2B.load("stores/etcd-rebuilt.json"))
+        node: Node = await cluster.boot("node-4")
+        leases = [V0_2B.program.lease(held.lease) for held in await node.store.leases()]
+        assert leases == V0_2B.answers["records"]["etcd-rebuilt"]
+        assert (await node.take("wwn-b")).blocking[0].lease.holder.node == "node-9"
+
+    play(Cluster("etcd", own_etcd.url, cluster="c/1"), scenario)
+
+
+def test_a_node_that_joins_waits_for_the_answer_of_a_released_node(own_etcd: EtcdServer) -> None:
+    async def scenario() -> None:
+        await restore(own_etcd.url, V0_2B.load("stores/etcd-rebuilt.json"))
+        client = EtcdClient([own_etcd.url])
+        joining = Joining(Etcd(client), Layout("c/1"), Holder("node-4", "b", "s"), 30)
+        records = await RecordCopy(Etcd(client), Layout("c/1")).read(budget_s=10)
+        await joining.speak(records, {"node-1": Holder("node-1", "boot-of-node-1", "s1")})
+        await client.close()
+        assert "for node-1 to confirm" in joining.why
+
+    asyncio.run(scenario())

@@ -13,7 +13,7 @@ from pathlib import Path
 from lab_asking import play
 from lab_cluster import Cluster
 from lab_sanlock import Disk, SanlockHosts
-from released_versions import V0_2, Version, each_version
+from released_versions import V0_2, V0_2B, Version, each_version, still
 
 from enforcer.cluster.sanlock.area import Area
 from enforcer.cluster.sanlock.records import load
@@ -59,6 +59,13 @@ def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> Non
     ]
     assert [f"{node} {boot} {at}" for (node, boot), (_by, at) in records.fenced.items()] == before["fences"]
     assert [f"{lun}: {node} {token}" for lun, (node, token) in records.turns.items()] == before["last grants"]
+
+
+def test_rosters_and_clean_releases_are_what_they_were(tmp_path: Path) -> None:
+    before = V0_2B.answers["records"]["sanlock"]["rosters"]
+    records = load(Area(unpack(V0_2B, tmp_path), "c1").read().body)
+    assert still(V0_2B.program.plain(records.rosters), before) == before != {}
+    assert records.cleans == (V0_2B.program.CLEAN,)
 
 
 @each_version

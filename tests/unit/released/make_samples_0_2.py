@@ -46,7 +46,6 @@ from enforcer.model.errors import Exit
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.lease_names import resource_of
 from enforcer.model.resource import ResourceId
-from tools import bpf
 
 SOURCE = Path(sys.argv[1]).resolve()
 PLACE = first.SAMPLES / program.PLACE
@@ -81,8 +80,8 @@ ARCHIVES = {  # what a wheel is built from. One archive would be larger than a t
 }
 
 
-def keep(name: str, value: object) -> None:
-    (PLACE / name).write_text(json.dumps(value, indent=1, ensure_ascii=False) + "\n")
+def keep(name: str, value: object, place: Path = PLACE) -> None:
+    (place / name).write_text(json.dumps(value, indent=1, ensure_ascii=False) + "\n")
 
 
 def write_log() -> None:
@@ -179,10 +178,10 @@ async def replies(work: Path) -> dict[str, Any]:
     return {**found, "": {"talk": talk}}
 
 
-def pack_source() -> None:
+def pack_source(place: Path = PLACE, archives: dict[str, tuple[str, ...]] = ARCHIVES) -> None:
     """Pack without owners and times, so that the same source gives the same bytes."""
     packed = set()
-    for name, parts in ARCHIVES.items():
+    for name, parts in archives.items():
         found = {file for part in parts for file in (SOURCE / part, *(SOURCE / part).rglob("*")) if file.is_file()}
         files = sorted(file for file in found - packed if file.suffix not in (".pyc", ".o"))
         packed |= found
@@ -192,10 +191,12 @@ def pack_source() -> None:
                 entry.size, entry.mode = file.stat().st_size, 0o755 if file.stat().st_mode & 0o100 else 0o644
                 entry.mtime = int(program.BEGAN.timestamp())  # a wheel can hold no time before 1980
                 archive.addfile(entry, io.BytesIO(file.read_bytes()))
-        (PLACE / name).write_bytes(lzma.compress(whole.getvalue()))
+        (place / name).write_bytes(lzma.compress(whole.getvalue()))
 
 
 def main(work: Path) -> None:
+    from tools import bpf  # only this build has it there
+
     assert Path(enforcer.__file__).is_relative_to(SOURCE), "set PYTHONPATH: this is not the released version"
     (first.HERE / "released_names_0_2.txt").write_text("\n".join(released_names.lines(everything=True)) + "\n")
     os.chdir(first.SAMPLES)

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import released_program
 import released_program_0_2
+import released_program_0_2b
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -24,7 +25,7 @@ class Version:
     program: ModuleType
 
     def __str__(self) -> str:
-        return self.program.VERSION
+        return self.program.VERSION if self.place == SAMPLES else self.program.PLACE
 
     @property
     def place(self) -> Path:
@@ -51,7 +52,10 @@ class Version:
         return [said for said in leases if said.split()[2] == node]
 
 
-V0_1, V0_2 = VERSIONS = (Version(released_program), Version(released_program_0_2))
+V0_1 = Version(released_program)
+V0_2 = Version(released_program_0_2)
+V0_2B = Version(released_program_0_2b)  # the second build that calls itself 0.2.0
+VERSIONS = (V0_1, V0_2, V0_2B)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """What was written for a released version, or by it, means the same to today's.
 
-released_program.py is a program for 0.1.0, and released_program_0_2.py one for 0.2.0. Each version's answers.json has
-what its program said with that version.
+released_program.py is a program for 0.1.0, and released_program_0_2.py and released_program_0_2b.py are for the two
+builds of 0.2.0. Each version's answers.json has what its program said with that version.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 import released_program as program
 from lab_waiting import LONG_S
-from released_versions import SAMPLES, V0_1, V0_2, VERSIONS, Version, each_version, still
+from released_versions import SAMPLES, V0_1, V0_2, V0_2B, VERSIONS, Version, each_version, still
 
 from enforcer.audit import reader
 from enforcer.cli import this_node
@@ -184,6 +184,18 @@ def test_the_daemons_understand_each_other_while_one_of_them_is_older() -> None:
 def test_the_files_that_0_2_leaves_in_the_run_directory_say_what_they_said(tmp_path: Path) -> None:
     before = V0_2.answers["run"]
     assert still(V0_2.program.read_run(shutil.copytree(V0_2.place / "run", tmp_path / "run")), before) == before
+
+
+def test_boots_and_the_other_new_files_of_0_2b_say_what_they_said(tmp_path: Path) -> None:
+    before = V0_2B.answers["files"]
+    assert still(V0_2B.program.read_files(shutil.copytree(V0_2B.place / "node", tmp_path / "node")), before) == before
+
+
+@pytest.mark.parametrize("name", ["kubernetes-in-use", "kubernetes-stopped", "kubernetes-rebuilt"])
+def test_the_kubernetes_objects_of_0_2b_say_what_they_said(name: str) -> None:
+    before = V0_2B.answers["records"][name]
+    now = asyncio.run(V0_2B.program.kubernetes_objects(V0_2B.load(f"stores/{name}.json")))
+    assert still(now, before) == before
 
 
 def test_the_files_in_the_run_directory_are_written_as_the_daemons_of_0_2_read_them(tmp_path: Path) -> None:

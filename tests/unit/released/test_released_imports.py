@@ -79,14 +79,29 @@ def test_released_names_take_the_arguments_that_they_took(module: str) -> None:
 @pytest.mark.parametrize("package", PACKAGES_0_2)
 def test_every_name_of_0_2_is_imported_and_called_as_it_was(package: str) -> None:
     """One case for each package, because there are thousands of names. It reports all that are broken."""
+    if broken := _broken(PACKAGES_0_2[package]):
+        pytest.fail(broken, pytrace=False)
+
+
+def test_every_name_of_0_2b_is_imported_and_called_as_it_was() -> None:
+    """It runs in a fresh interpreter. In this one, an import by an old path may have put a missing method back."""
+    check = "import test_released_imports as this; print(this._broken(sys.stdin.read().splitlines()), end='')"
+    here = Path(__file__).resolve().parent
+    names = (here / "released_names_0_2b.txt").read_text()
+    program = f"import sys; sys.path.append({str(here)!r}); {check}"
+    if broken := subprocess.check_output([sys.executable, "-c", program], input=names, cwd=here.parents[2], text=True):
+        pytest.fail(broken, pytrace=False)
+
+
+def _broken(lines: list[str]) -> str:
+    """Say which of these lines do not hold, and why."""
     broken = []
-    for line in PACKAGES_0_2[package]:
+    for line in lines:
         try:
             holds(line)
         except (ImportError, AttributeError, TypeError, ValueError, AssertionError) as error:
-            broken.append(f"{line}: {type(error).__name__}: {str(error).splitlines()[0]}")
-    if broken:
-        pytest.fail("\n".join(broken), pytrace=False)
+            broken.append(f"{line}: {error!r}")
+    return "\n".join(broken)
 
 
 @pytest.mark.parametrize("line", RENAMED, ids=lambda line: line.split()[0])

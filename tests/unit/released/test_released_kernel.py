@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Today's daemon can take over the kernel tables of 0.2.0, and the source of 0.2.0 is kept whole for upgrade tests."""
+"""Today's daemon can take over the kernel tables of both builds of 0.2.0. Their source is kept for upgrade tests."""
 
 from __future__ import annotations
 
@@ -9,52 +9,59 @@ from pathlib import Path
 
 import pytest
 from released_tables import layout, tables
-from released_versions import V0_2, still
+from released_versions import V0_2, V0_2B, Version, still
 
 from enforcer.kernel import abi, upgrade
 from tools.packaging import bpf
 
-BEFORE = V0_2.load("tables.json")
-READ_IN_AN_UPGRADE = (*BEFORE["shared"], "uses", "ledger")  # the counts are copied from the last two
+_COPIED = ("uses", "ledger")  # an upgrade copies the counts from these tables
 THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger"
+_each_build = pytest.mark.parametrize("version", [V0_2, V0_2B], ids=str)
 
 
 @pytest.fixture
-def source(tmp_path: Path) -> Path:
-    """The source of 0.2.0. It takes two archives, because a tracked file may have 512 KiB."""
-    for archive in V0_2.place.glob("source-*.tar.xz"):
+def source(version: Version, tmp_path: Path) -> Path:
+    """The source of that build. It takes several archives, because a tracked file may have 512 KiB."""
+    for archive in version.place.glob("source-*.tar.xz"):
         subprocess.run(["tar", "-xf", archive, "-C", tmp_path], check=True)
     return tmp_path
 
 
-def test_the_tables_of_0_2_are_understood() -> None:
-    assert upgrade.OLDEST_ABI <= BEFORE["abi"] == 11 <= abi.ABI
-    assert set(BEFORE["shared"]) <= set(upgrade.SHARED)
+@pytest.mark.parametrize(("version", "number"), [(V0_2, 11), (V0_2B, 13)], ids=str)
+def test_the_tables_of_0_2_are_understood(version: Version, number: int) -> None:
+    before = version.load("tables.json")
+    assert upgrade.OLDEST_ABI <= before["abi"] == number <= abi.ABI
+    assert set(before["shared"]) <= set(upgrade.SHARED)
 
 
-def test_what_both_gates_share_has_the_layout_that_it_had() -> None:
+@_each_build
+def test_what_both_gates_share_has_the_layout_that_it_had(version: Version) -> None:
     """A new ABI may change the other structs. Under the old number, nothing may change."""
     now = layout()
-    shared = {name: BEFORE["structs"][name] for name in (f"enf_{each}" for each in THEIR_STRUCTS.split())}
+    before = version.load("tables.json")
+    names = THEIR_STRUCTS.split() + (["reader"] if "readers" in before["shared"] else [])
+    shared = {name: before["structs"][name] for name in (f"enf_{each}" for each in names)}
     assert still(now["structs"], shared) == shared
-    assert BEFORE["numbers"].items() <= now["numbers"].items()
-    assert now["names"] == BEFORE["names"]
-    if BEFORE["abi"] == abi.ABI:
-        assert still(now["structs"], BEFORE["structs"]) == BEFORE["structs"]
+    assert before["numbers"].items() <= now["numbers"].items()
+    assert now["names"] == before["names"]
+    if before["abi"] == abi.ABI:
+        assert still(now["structs"], before["structs"]) == before["structs"]
 
 
 @pytest.mark.thorough
 def test_the_shared_tables_are_of_the_kind_and_size_that_they_were(tmp_path: Path) -> None:
     bpf.compile_object(tmp_path / "object.o")
     now = tables(tmp_path / "object.o")
-    for name in READ_IN_AN_UPGRADE:
-        # A table that is taken over keeps its number of entries, so a new version may want another.
-        assert {**now[name], "max_entries": 0} == {**BEFORE["tables"][name], "max_entries": 0}, name
+    for before in (V0_2.load("tables.json"), V0_2B.load("tables.json")):
+        for name in (*before["shared"], *_COPIED):
+            # A table that is taken over keeps its number of entries, so a new version may want another.
+            assert {**now[name], "max_entries": 0} == {**before["tables"][name], "max_entries": 0}, name
 
 
 @pytest.mark.thorough
-def test_the_source_of_0_2_has_every_module_and_its_programs_start(source: Path) -> None:
-    modules = [line for line in Path(__file__).with_name("released_names_0_2.txt").read_text().split("\n") if line]
+@pytest.mark.parametrize(("version", "names"), [(V0_2, "0_2"), (V0_2B, "0_2b")], ids=str)
+def test_the_source_of_0_2_has_every_module_and_its_programs_start(names: str, source: Path) -> None:
+    modules = Path(__file__).with_name(f"released_names_{names}.txt").read_text().splitlines()
     files = {".".join(file.relative_to(source).with_suffix("").parts) for file in source.glob("enforcer/**/*.py")}
     assert {name.removesuffix(".__init__") for name in files} == {line for line in modules if ":" not in line}
     programs = ", ".join(f"enforcer.{name}.main" for name in ("cli", "daemon", "keeper", "revoker"))
@@ -64,6 +71,7 @@ def test_the_source_of_0_2_has_every_module_and_its_programs_start(source: Path)
 
 
 @pytest.mark.thorough
-def test_the_source_of_0_2_compiles_to_its_tables(source: Path) -> None:
+@_each_build
+def test_the_source_of_0_2_compiles_to_its_tables(version: Version, source: Path) -> None:
     bpf.compile_object(source / "object.o", source)
-    assert tables(source / "object.o") == BEFORE["tables"]
+    assert tables(source / "object.o") == version.load("tables.json")["tables"]
