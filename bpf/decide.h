@@ -32,7 +32,9 @@ struct enf_question {
 static inline __attribute__((always_inline)) int enf_live(__u32 state, __u32 guard_flags, __u64 now_ns, __u64 deadline_ns)
 {
 	if (state != ENF_LIVE)
-		return 0;
+		return 0; /* the lease is not ours, or is being given back */
+	if (guard_flags & ENF_GUARD_WAIVER && guard_flags & ENF_GUARD_WRITTEN)
+		return 1; /* this node writes there anyway, and nobody takes the lease by the clock */
 	return !(guard_flags & ENF_GUARD_DEADLINE) || now_ns < deadline_ns;
 }
 
@@ -54,7 +56,7 @@ static inline __attribute__((always_inline)) int enf_decide(const struct enf_que
 	if (q->state == ENF_UNGUARDED)
 		return ENF_PASS; /* no rule speaks of it, or the system lives on it */
 	if (enf_live(q->state, q->guard_flags, q->now_ns, q->deadline_ns) && enf_covers(q->guard_flags, q->cluster))
-		return ENF_PASS; /* the lease is ours and its deadline has not passed */
+		return ENF_PASS; /* the lease is ours, and its deadline has not passed or is waived */
 	if (q->in_mount && q->asked && q->reader && q->guard_flags & ENF_GUARD_READER)
 		return ENF_PASS; /* the device is read-only, and stays so */
 	if (q->in_mount && q->early && !q->asked &&

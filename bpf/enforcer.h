@@ -46,6 +46,8 @@ enum enf_guard_flag {
 	ENF_GUARD_LOOP_REFUSE = 32, /* and does not only watch: without an answer it is refused */
 	ENF_GUARD_BESIDE = 64,  /* a rule may let a reader in beside the node that holds it */
 	ENF_GUARD_READER = 128, /* stands in no entry: the table "readers" has the device */
+	ENF_GUARD_WAIVER = 256, /* the deadline does not count while the device is ENF_GUARD_WRITTEN */
+	ENF_GUARD_WRITTEN = 512, /* a writable use goes on; stands in the entry only for a use that nobody has counted */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */

@@ -51,6 +51,8 @@ class GuardFlag(IntFlag):
     LOOP_REFUSE = 32
     BESIDE = 64
     READER = 128
+    WAIVER = 256
+    WRITTEN = 512
 
 
 class ReplyFlag(IntFlag):

@@ -39,8 +39,9 @@ class GuardQuestion:
 
 
 def live(state: GuardState, flags: GuardFlag, now_ns: int, deadline_ns: int) -> bool:
-    """True if the lease is ours and, where it hangs on the node's session, the deadline has not passed."""
-    return state is GuardState.LIVE and (GuardFlag.DEADLINE not in flags or now_ns < deadline_ns)
+    """True if the lease is ours, and its deadline has not passed, or is waived, or it has none."""
+    waived = GuardFlag.WAIVER in flags and GuardFlag.WRITTEN in flags
+    return state is GuardState.LIVE and (GuardFlag.DEADLINE not in flags or now_ns < deadline_ns or waived)
 
 
 def covers(flags: GuardFlag, cluster: bool) -> bool:

@@ -6,7 +6,8 @@ function through every order of events for two nodes. So what is explored is wha
 
 The rules, each of which a mutant breaks:
 
-- Nothing is permitted but what is live, not stale, and under a session whose deadline has not passed.
+- Nothing is permitted but what is live, not stale, and under a session whose deadline has not passed. The deadline
+  alone is waived for a device that this node writes to anyway, if :func:`allows_waiver` says so.
 - Giving back closes the guard's table first, looks for uses second, and tells the store last. A use that is found leads
   back to live; once the store was told, only a grant does.
 - A token only grows. A lower one than ever seen comes from a store that forgot (restored from a copy, made anew), and
@@ -23,6 +24,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 
 from enforcer.model.lease import SELF_FENCING, Guarantee
+from enforcer.model.resource import Mode
 
 
 class Phase(StrEnum):
@@ -68,9 +70,13 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """Somebody wants to use it; ``session_live``: the deadline in the kernel has not passed."""
+    """Somebody wants to use it; ``session_live``: the deadline in the kernel has not passed.
+
+    ``waived``: the guard waives the deadline for all devices of this use.
+    """
 
     session_live: bool
+    waived: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,8 +141,8 @@ _PUBLISH = (Action.PUBLISH,)
 def step(state: State, event: Event) -> Step:
     """What follows. An event that does not fit the state changes nothing."""
     match event:
-        case Asked(session_live):
-            if state.live and not state.stale and session_live:
+        case Asked(session_live, waived):
+            if state.live and not state.stale and (session_live or waived):
                 return state, (Action.PERMIT,)
             free = state.phase is Phase.FREE
             return (replace(state, phase=Phase.ACQUIRING) if free else state), (Action.ASK,)
@@ -198,6 +204,15 @@ def _looked(state: State, unused: bool) -> Step:
     if state.phase is Phase.CLOSING and not state.doubt:
         return replace(state, phase=Phase.LIVE), _PUBLISH
     return state, _PUBLISH
+
+
+def allows_waiver(mode: Mode, guarantee: Guarantee) -> bool:
+    """Tell whether a device may be opened again after the deadline, while a writable use of it goes on.
+
+    That use writes anyway, and no other node gets such a lease before this node is fenced or evicted. A promise to
+    fall silent forbids it: the cut begins at the deadline, and might miss a use that begins later.
+    """
+    return mode is Mode.EX and guarantee not in SELF_FENCING
 
 
 def is_idle(*, permits: bool, counted: bool, inherited: bool, lun_unknown: bool) -> bool:

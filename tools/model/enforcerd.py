@@ -105,7 +105,7 @@ def _idle(node: Node, scenario: Scenario) -> bool:
 def _used(node: Node, scenario: Scenario) -> bool:
     if node.paths is not Paths.LIVE and "no-path-no-use" in scenario.breaks:
         return False
-    return node.use == 2 or (node.use == 3 and "release-at-fentry" not in scenario.breaks)
+    return node.further or node.use == 2 or (node.use == 3 and "release-at-fentry" not in scenario.breaks)
 
 
 # ---- asking

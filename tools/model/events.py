@@ -24,7 +24,9 @@ BREAKS = {
     "hypervisor-pauses": "machines whose lease promises a cut may be paused, and their clocks with them",
     "session-ended-early": "the store may end a session before its time, while its lease promises a cut",
     "cut-fails": "what has the device open goes on to write after the deadline",
+    "open-is-its-own-use": "an open that waits for its verdict counts as the use for which the deadline is waived",
 }
+_ENDS = ("a further open passes", "a further open is refused", "its last close ends")
 
 
 def successors(world: World, scenario: Scenario) -> Iterator[Next]:
@@ -87,7 +89,7 @@ def settled(world: World) -> bool:
 
 
 def _waits(node: Node) -> bool:
-    if node.paused or node.doing or node.renewal or node.use in (1, 3):
+    if node.paused or node.doing or node.renewal or node.further or node.use in (1, 3):
         return True
     # what was taken over is over when its use is, which may take for ever
     return node.life.phase in (Phase.ACQUIRING, Phase.CLOSING) or (
@@ -110,7 +112,7 @@ def calm(world: World, scenario: Scenario) -> Next | None:
         if not node.daemon:
             return f"{NAMES[n]}: enforcerd starts", started(world, n)
         options = list(_steps(world, n, scenario))
-        for prefix in ("keeper: the answer", "enforcerd: ", "a permitted open", "its last close ends"):
+        for prefix in ("keeper: the answer", "enforcerd: ", "a permitted open", *_ENDS):
             for label, after in options:
                 if label.startswith(prefix) and after != world and not _again(node, label):
                     return f"{NAMES[n]}: {label}", after

@@ -13,7 +13,8 @@ from functools import cache
 from enforcer.kernel.abi import GuardFlag
 from enforcer.kernel.abi import GuardState as Entry
 from enforcer.kernel.decide import GuardDecision, GuardQuestion, decide
-from enforcer.model.lifecycle import State
+from enforcer.model.lease import Guarantee
+from enforcer.model.lifecycle import State, allows_waiver
 from enforcer.model.resource import Mode
 from tools.model.state import (
     FIGURES,
@@ -51,10 +52,15 @@ def tick(world: World, scenario: Scenario) -> World:
 def _older(node: Node, scenario: Scenario) -> Node:
     t0 = min(node.t0 + 1, OVER)
     cut = scenario.self_fencing and "cut-fails" not in scenario.breaks
-    silent = cut and FIGURES.silent_ns(-t0 * TICK_NS) <= 0
+    silent = cut and not node.late and FIGURES.silent_ns(-t0 * TICK_NS) <= 0
     renewal = node.renewal and (min(node.renewal[0] + 1, OVER), node.renewal[1])
     absent = tuple((boot, min(age + 1, WAITED)) for boot, age in node.absent)
-    return node._replace(t0=t0, renewal=renewal, absent=absent, use=0 if silent and node.use > 1 else node.use)
+    node = node._replace(t0=t0, renewal=renewal, absent=absent)
+    if not silent or node.use < 2:
+        return node
+    if node.further and _passes(node, scenario, cluster=False):  # it is judged while the cut is under way
+        return node._replace(use=2, further=False, late=True)
+    return node._replace(use=0)
 
 
 def faults(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
@@ -147,16 +153,22 @@ def stop_ns(t0: int) -> int:
 
 
 def caller(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
-    """Opens and closes. Raises Violation for one that would read what is not true any more."""
+    """Opens and closes. Raises Violation for one that comes too late, or would read what is not true any more."""
     node = world.nodes[n]
+    if node.further:
+        yield _judge_further(world, n, scenario)
+    elif node.use == 2 and scenario.reopens:
+        yield "a further open is counted", world.having(n, node._replace(further=True))
     if node.use in (0, 1):
         what = "a permitted open" if node.use else "an open that nobody asked about"
         using = node.using if node.use else _unasked(n, scenario)
         cluster = bool(node.use) and using is Mode.CW
-        passed = "guard-not-attached" in scenario.breaks or _guard(node.entry, node.shared, node.t0, cluster)
+        passed = "guard-not-attached" in scenario.breaks or _passes(node, scenario, cluster)
         reads_old = node.old and using is not Mode.CW
         if passed and reads_old and "guard-not-attached" not in scenario.breaks:
             raise Violation(f"{NAMES[n]} opens the device with blocks in its cache that another node has changed")
+        if passed and stop_ns(node.t0) <= 0 and "guard-not-attached" not in scenario.breaks:
+            raise Violation(f"{NAMES[n]} begins to write after its deadline")
         if passed:
             yield f"{what} passes the guard", world.having(n, node._replace(use=2, using=using, permit=False))
         elif node.use:
@@ -167,13 +179,40 @@ def caller(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield "its last close ends", world.having(n, node._replace(use=0))
 
 
+def _judge_further(world: World, n: int, scenario: Scenario) -> Next:
+    """Judge a further open for writing; the use before it may have ended meanwhile. Raises Violation."""
+    node = world.nodes[n]._replace(further=False)
+    goes_on = node.use > 1 and node.using is Mode.EX
+    if not _passes(world.nodes[n], scenario, cluster=False):
+        if goes_on and node.entry is Entry.LIVE and not scenario.self_fencing:
+            raise Violation(f"{NAMES[n]} is refused a device that it writes to anyway")
+        return "a further open is refused by the guard", world.having(n, node)
+    if stop_ns(node.t0) <= 0 and not goes_on:
+        raise Violation(f"{NAMES[n]} begins to write after its deadline")
+    return "a further open passes the guard", world.having(n, node._replace(use=2))
+
+
+def _passes(node: Node, scenario: Scenario, cluster: bool) -> bool:
+    written = node.use > 1 and node.using is not Mode.PR
+    written |= node.further and "open-is-its-own-use" in scenario.breaks
+    mode = Mode.CW if node.shared else Mode.EX
+    return _guard(node.entry, _flags(mode, scenario.guarantee, written), node.t0, cluster)
+
+
+@cache
+def _flags(mode: Mode, guarantee: Guarantee, written: bool) -> GuardFlag:
+    flags = GuardFlag.DEADLINE
+    flags |= GuardFlag.CLUSTER if mode is Mode.CW else 0
+    flags |= GuardFlag.WAIVER if allows_waiver(mode, guarantee) else 0
+    return flags | (GuardFlag.WRITTEN if written else 0)
+
+
 def _unasked(n: int, scenario: Scenario) -> Mode:
     """Whoever asks nobody writes, unless the device is write-protected."""
     return Mode.PR if all(claim.mode is Mode.PR for claim in scenario.wants[n]) else Mode.EX
 
 
 @cache
-def _guard(entry: Entry, shared: bool, t0: int, cluster: bool) -> bool:
-    flags = GuardFlag.DEADLINE | (GuardFlag.CLUSTER if shared else GuardFlag(0))
+def _guard(entry: Entry, flags: GuardFlag, t0: int, cluster: bool) -> bool:
     asked = GuardQuestion(entry, flags, 0, max(0, stop_ns(t0)), True, False, False, False, False, cluster=cluster)
     return decide(asked) is GuardDecision.PASS

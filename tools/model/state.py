@@ -101,7 +101,10 @@ class Paths(IntEnum):
 
 
 class Node(NamedTuple):
-    """One machine. ``use``: 0 none, 1 permitted, 2 open, 3 its last close is flushing."""
+    """One machine. ``use``: 0 none, 1 permitted, 2 open, 3 its last close is flushing.
+
+    ``further``: another open of the device that it has open. The kernel has counted it, and not judged it yet.
+    """
 
     on: bool = True
     paused: bool = False
@@ -111,6 +114,8 @@ class Node(NamedTuple):
     t0: int = OVER  # ticks since the renewal that the kernel's deadline counts from
     use: int = 0
     using: Mode = Mode.EX  # what that use is
+    further: bool = False
+    late: bool = False  # a file was opened while the cut was under way, and the cut has missed it
     paths: Paths = Paths.LIVE
     old: bool = False  # cached blocks are older than what another node could write
     keeper: int = 1  # 0 dead, 1 without a session, 2 with one
@@ -151,7 +156,7 @@ class World(NamedTuple):
 class Scenario:
     """Where a search begins. ``wants``: what each node asks for, each on one resource, in one mode or in several;
     ``steady``: nodes of which nothing fails and whose renewals are answered every second; ``breaks``: assumptions that
-    do not hold in it.
+    do not hold in it; ``reopens``: a node may open the device again while it has it open.
     """
 
     name: str
@@ -160,6 +165,7 @@ class Scenario:
     wants: tuple[tuple[Claim, ...], tuple[Claim, ...]]
     steady: frozenset[int] = frozenset()
     breaks: frozenset[str] = frozenset()
+    reopens: bool = False
 
     def resource(self, n: int) -> ResourceId:
         """What the node's lease is of."""
@@ -225,6 +231,8 @@ def canonical(world: World) -> World:
 def _tidy(node: Node) -> Node:
     if node.use == 0 and node.using is not Mode.EX:
         node = node._replace(using=Mode.EX)
+    if node.use == 0 and node.late:
+        node = node._replace(late=False)
     if node.mode is not Mode.EX and node.life.phase in (Phase.FREE, Phase.ACQUIRING):
         node = node._replace(mode=Mode.EX)
     if node.inherited and node.paths is Paths.LIVE:

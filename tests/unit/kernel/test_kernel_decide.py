@@ -30,6 +30,9 @@ int names_(int i) { int all[] = { ENF_PASS, ENF_REFUSE, ENF_WOULD_REFUSE, ENF_PA
 NOW = 1 << 40
 BOOLEANS = ("claim", "in_mount", "asked", "refused", "unknown_allow", "early", "cluster", "reader")
 FLAGS = [GuardFlag(number) | more for number in range(8) for more in (0, GuardFlag.BESIDE, GuardFlag.READER)]
+WAIVED = GuardFlag.WAIVER | GuardFlag.WRITTEN
+FLAGS += [GuardFlag.DEADLINE | more for more in (GuardFlag.WAIVER, GuardFlag.WRITTEN, WAIVED)]
+FLAGS += [GuardFlag.DEADLINE | WAIVED | more for more in (GuardFlag.CLUSTER, GuardFlag.READER)]
 Gcc = Callable[..., Path]
 
 
@@ -61,7 +64,7 @@ def test_layout(library: Any) -> None:
 
 def test_same_answer_on_every_input(library: Any) -> None:
     questions = list(everything())
-    assert len(questions) == 6 * 24 * 4 * 256
+    assert len(questions) == 6 * 29 * 4 * 256
     assert [q for q in questions if in_c(library, q) is not decide(q)] == []
 
 
@@ -92,7 +95,8 @@ def test_no_write_without_a_live_lease() -> None:
         enforced = GuardFlag.AUDIT not in q.guard_flags and q.state is not GuardState.UNGUARDED
         if not q.claim or not enforced or decide(q) in (GuardDecision.REFUSE, GuardDecision.WOULD_REFUSE):
             continue
-        live = q.state is GuardState.LIVE and (GuardFlag.DEADLINE not in q.guard_flags or q.now_ns < q.deadline_ns)
+        in_time = GuardFlag.DEADLINE not in q.guard_flags or q.now_ns < q.deadline_ns or WAIVED in q.guard_flags
+        live = q.state is GuardState.LIVE and in_time
         live = live and (q.cluster or GuardFlag.CLUSTER not in q.guard_flags)
         if GuardFlag.READER in q.guard_flags:  # only a reader, whatever lease there is
             live = q.in_mount and q.asked and q.reader
