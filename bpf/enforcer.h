@@ -4,7 +4,7 @@
 #ifndef ENFORCER_H
 #define ENFORCER_H
 
-#define ENF_ABI 13
+#define ENF_ABI 14
 
 #define ENF_PATH_BYTES 1024 /* a longer source or target is flagged, not guessed: PATH_MAX would cost 8 KiB a task */
 #define ENF_FSTYPE_BYTES 32 /* longest name in /proc/filesystems is under 16 */
@@ -224,6 +224,7 @@ struct enf_close { /* the last time that a program has closed a device */
 enum enf_use_flag {
 	ENF_USE_BY_PROGRAM = 1,  /* opened by a system call; otherwise by the kernel itself */
 	ENF_USE_UNPERMITTED = 2, /* its open waits for its verdict, or was refused */
+	ENF_USE_WRITER = 4,      /* it is counted in the table "writers" */
 };
 
 struct enf_use {
@@ -300,6 +301,7 @@ struct enf_frame { /* one vfs_get_tree of one task */
 	__u32 early[ENF_EARLY]; /* devices that were opened before the ask */
 	__u32 early_used;
 	__u32 pad;
+	__u64 last_member; /* the device that it has claimed last; the table "writers" leads to the others */
 };
 
 enum enf_frame_flag {

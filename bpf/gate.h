@@ -6,6 +6,7 @@
 #include "ledger.h"
 #include "loops.h"
 #include "places.h"
+#include "questions.h"
 #include "readers.h"
 
 static __always_inline __u32 fs_handling(const char *name)
@@ -313,7 +314,7 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 		return 0; /* no rule speaks of it, or the system lives on it */
 	if (!counted && !audit)
 		return -EBUSY; /* no room to count it: a lease might go while it is open */
-	if (g && live(g) && enf_covers(g->flags, false) && !has_reader(dev))
+	if (g && live(g, dev) && enf_covers(g->flags, false) && !has_reader(dev))
 		return 0; /* the lease is ours already */
 	silence = unanswered(g);
 	a = new_ask(ENF_OP_FILE_OPEN);
@@ -367,7 +368,7 @@ int BPF_PROG(gate_file_open, struct file *file, int ret)
 		remember_refusal();
 	if (error)
 		return bounded(error); /* argued in judge_open() */
-	permit_file(file, dev);
+	permit_file(file, dev, write && !ends_use(file));
 	return 0; /* permitted, under a lease that the count keeps; or no lease is needed */
 }
 
@@ -403,6 +404,9 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 		return ret; /* another module has refused already */
 	if (makes_reader_write(file, cmd))
 		return -EROFS; /* as the filesystem should say itself */
+	error = answer_question(file, cmd, arg);
+	if (error)
+		return bounded(error); /* no refusal: the daemon reads its answer from the errno */
 	error = judge_loop(file, cmd, arg, true);
 	if (error)
 		return bounded(error); /* a rule is against loop devices there, or nobody has answered */

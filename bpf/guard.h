@@ -16,12 +16,18 @@ int BPF_PROG(unmark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const
 {
 	struct enf_task *t = this_task();
 	struct enf_open *o = top_open(t);
+	struct enf_frame *f = top_frame(t);
+	__u64 key = (__u64)ret;
 
 	if (!t || !t->open_depth)
 		return 0;
 	if (o && o->dev == dev) { /* otherwise the mark is another open's, because this one's was skipped */
 		if ((__u64)ret < (__u64)-4095) { /* not ERR_PTR(), include/linux/err.h */
 			count_file(ret, dev, mode, holder, 0);
+			if (f && holder)
+				note_member(f, ret, dev);
+			else if (!f && mode & BLK_OPEN_WRITE)
+				count_writer(bpf_map_lookup_elem(&uses, &key));
 			report_use(ENF_EV_USE_BEGIN, dev, mode, (__u64)ret, holder);
 		}
 		add_inflight(dev, -1); /* skipped: it stays up, and the lease with it, until user space has looked */
@@ -96,7 +102,7 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 		return 1; /* switched off by the administrator */
 	g = bpf_map_lookup_elem(&guard, &dev);
 	q.state = g ? g->state : ENF_UNKNOWN;
-	q.guard_flags = (g ? g->flags : 0) | (has_reader(dev) ? ENF_GUARD_READER : 0);
+	q.guard_flags = (g ? flags_now(g, dev) : 0) | (has_reader(dev) ? ENF_GUARD_READER : 0);
 	q.now_ns = bpf_ktime_get_boot_ns();
 	q.deadline_ns = node_deadline_ns();
 	q.in_mount = !!f;

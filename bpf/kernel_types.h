@@ -20,7 +20,16 @@ typedef __u32 blk_mode_t;
 struct file_system_type { const char *name; int fs_flags; };
 struct gendisk;
 typedef struct { int counter; } atomic_t;
-struct block_device { dev_t bd_dev; struct gendisk *bd_disk; atomic_t bd_openers, __bd_flags; };
+struct kobject { const char *name; };
+struct device { struct kobject kobj; };
+struct kernfs_node { void *priv; };
+struct block_device {
+	dev_t bd_dev;
+	struct gendisk *bd_disk;
+	atomic_t bd_openers, __bd_flags;
+	void *bd_holder;
+	struct device bd_device;
+};
 struct gendisk { struct block_device *part0; unsigned long state; };
 struct super_block { dev_t s_dev; unsigned long s_flags, s_magic; struct file_system_type *s_type; struct block_device *s_bdev; };
 struct inode;
@@ -29,7 +38,7 @@ struct vfsmount { struct super_block *mnt_sb; };
 struct path { struct vfsmount *mnt; struct dentry *dentry; };
 struct nameidata { struct path path; }; /* fs/namei.c */
 struct mount { struct vfsmount mnt; int mnt_id; __u64 mnt_id_unique; }; /* fs/mount.h */
-struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; };
+struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; void *i_private; };
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
 struct xarray { unsigned int xa_flags; };
 struct address_space { struct inode *host; struct xarray i_pages; };
@@ -84,6 +93,7 @@ struct bpf_link { __u32 id; };
 #define FMODE_WRITE 0x2
 #define FS_REQUIRES_DEV 1
 #define SB_RDONLY 1
+#define SB_ACTIVE (1 << 30)
 #define MS_RDONLY 1
 #define MS_REMOUNT 32
 #define MNT_FORCE 1 /* include/linux/fs.h */
@@ -115,6 +125,7 @@ struct bpf_link { __u32 id; };
 #define NSEC_PER_TICK 10000000 /* USER_HZ is 100 on every architecture: include/asm-generic/param.h */
 
 #define BPF_FS_MAGIC 0xcafe4a11 /* include/uapi/linux/magic.h */
+#define SYSFS_MAGIC 0x62656572
 #define PTRACE_MODE_ATTACH 2	/* include/linux/ptrace.h */
 #define SIGHUP 1		/* include/uapi/asm-generic/signal.h */
 #define SIGINT 2
@@ -127,6 +138,7 @@ struct bpf_link { __u32 id; };
 #define EAGAIN 11
 #define EACCES 13
 #define EBUSY 16
+#define EEXIST 17
 #define EROFS 30
 #define ENOSYS 38
 #define ERESTARTSYS 512 /* include/linux/errno.h */

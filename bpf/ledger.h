@@ -55,10 +55,12 @@ int BPF_PROG(uncount_file, struct file *file)
 	use = *found;
 	if (bpf_map_delete_elem(&uses, &key))
 		return 0; /* it was counted once, so it is uncounted once */
+	forget_writer(key, &use);
 	l = bpf_map_lookup_elem(&ledger, &use.dev);
 	if (!l)
 		return 0; /* cannot be: it was made when the file was counted, and nobody removes it */
-	if (use.flags == ENF_USE_BY_PROGRAM) { /* written first: whoever reads a count of 0 finds who may open it again */
+	/* written first: whoever reads a count of 0 finds who may open it again */
+	if (use.flags & ENF_USE_BY_PROGRAM && !(use.flags & ENF_USE_UNPERMITTED)) {
 		closed.at_ns = bpf_ktime_get_boot_ns();
 		closed.tgid = use.tgid;
 		bpf_map_update_elem(&closes, &use.dev, &closed, BPF_ANY);
@@ -80,10 +82,11 @@ int take_over_count(struct enf_handover *old)
 {
 	struct enf_use use = old->use, *there;
 	struct enf_ledger *l = ledger_of(use.dev);
+	struct enf_writers *w = writers_of(use.dev);
 	__u64 file = old->file;
 	long error;
 
-	if (!l)
+	if (!l || !w)
 		return EBUSY; /* the table is full */
 	if (!file) {
 		__sync_fetch_and_add(&l->inflight, old->n);
@@ -91,14 +94,18 @@ int take_over_count(struct enf_handover *old)
 	}
 	if (old->n < 0) {
 		there = bpf_map_lookup_elem(&uses, &file);
-		if (there && there->since_ns == use.since_ns && !bpf_map_delete_elem(&uses, &file))
+		if (there && there->since_ns == use.since_ns && !bpf_map_delete_elem(&uses, &file)) {
+			forget_writer(file, &use);
 			__sync_fetch_and_add(&l->uses, -1);
+		}
 		return 0; /* it was closed while it was handed over */
 	}
 	__sync_fetch_and_add(&l->uses, 1);
 	error = bpf_map_update_elem(&uses, &file, &use, BPF_NOEXIST);
 	if (error)
 		__sync_fetch_and_add(&l->uses, -1);
+	else if (use.flags & ENF_USE_WRITER)
+		__sync_fetch_and_add(&w->files, 1);
 	return -error; /* EEXIST: both gates have counted it */
 }
 

@@ -20,12 +20,21 @@
 
 struct enf_fstype_key { char name[ENF_FSTYPE_BYTES]; };
 
+struct enf_writers { /* of one device; user space does not read it */
+	__s64 files;      /* open for writing, with a permit; those of mounts are not among them */
+	__u64 mount_file; /* struct file * by which a mount has claimed it, or 0 */
+	__u64 super;      /* struct super_block * of that mount, once it has succeeded */
+	__u32 mounter;    /* TID */
+	__u32 member_before; /* the device that the same mount has claimed before this one, or 0 */
+};
+
 TABLE(config, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_config);
 TABLE(selves, BPF_MAP_TYPE_ARRAY, ENF_SELVES, __u32, struct enf_self);	/* one element per writer */
 TABLE(stats, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_stats);
 TABLE(deadline, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_deadline);
 TABLE(guard, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_guard);	/* by dev_t */
 TABLE(ledger, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_ledger);	/* by dev_t */
+TABLE(writers, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_writers);	/* by dev_t */
 TABLE(closes, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_close);	/* by dev_t */
 TABLE(unwritten, BPF_MAP_TYPE_HASH, 32768, __u32, __u32);		/* by dev_t: its last close left dirty pages; the value says nothing */
 TABLE(readers, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_reader);	/* by dev_t: only read-only mounts may have it */

@@ -6,11 +6,6 @@
 
 #include "task.h"
 
-/* A name of up to eight characters as one number. */
-#define WORD(a, b, c, d, e, f, g, h)                                                                             \
-	((__u64)a | (__u64)b << 8 | (__u64)c << 16 | (__u64)d << 24 | (__u64)e << 32 | (__u64)f << 40 |         \
-	 (__u64)g << 48 | (__u64)h << 56)
-
 SEC("fentry/vfs_get_tree")
 int BPF_PROG(note_get_tree, struct fs_context *fc)
 {
@@ -92,6 +87,8 @@ int BPF_PROG(note_got_tree, struct fs_context *fc, int ret)
 			bpf_map_update_elem(&supers, &key, &made, BPF_NOEXIST); /* facts for people; uses hold the lease */
 			if (f->refused) /* it joined a superblock that was there: sb_kern_mount undoes it */
 				t->late_refusal = f->refused;
+			else
+				note_members_mounted(f, sb);
 		}
 		e = new_event(ENF_EV_MOUNT_DONE);
 		if (e) {

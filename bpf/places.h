@@ -7,11 +7,11 @@
 #include "verdict.h"
 
 /* True if any partition of this disk may be changed: the disk is not guarded, or its lease is ours and this file keeps it. */
-static __always_inline bool may_partition(struct file *file, const struct enf_guard *g)
+static __always_inline bool may_partition(struct file *file, const struct enf_guard *g, __u32 dev)
 {
 	if (!g)
 		return false;
-	return g->state == ENF_UNGUARDED || (file->f_mode & FMODE_WRITE && live(g) && enf_covers(g->flags, false));
+	return g->state == ENF_UNGUARDED || (file->f_mode & FMODE_WRITE && live(g, dev) && enf_covers(g->flags, false));
 }
 
 /* What an ioctl of a disk does to its partitions.  Nobody asks about BLKRRPART: the kernel takes the partitions from the
@@ -27,7 +27,7 @@ static __always_inline int judge_partition(struct file *file, unsigned int cmd, 
 	if (cmd != BLKPG || !enforcing())
 		return 0; /* changes no partition, or switched off by the administrator */
 	g = bpf_map_lookup_elem(&guard, &dev);
-	if (may_partition(file, g))
+	if (may_partition(file, g, dev))
 		return 0; /* no other node can have a part of it */
 	bpf_probe_read_user(&change, sizeof(change), (void *)arg); /* 0 if that fails: judged like a new size */
 	if (change == BLKPG_DEL_PARTITION)

@@ -17,7 +17,7 @@ static __always_inline int check_superblock(struct super_block *sb)
 		return 0; /* no device of its own: the gate has judged it */
 	dev = bdev->bd_dev;
 	g = bpf_map_lookup_elem(&guard, &dev);
-	if (!g || g->state == ENF_UNGUARDED || g->state == ENF_UNKNOWN || g->flags & ENF_GUARD_AUDIT || live(g))
+	if (!g || g->state == ENF_UNGUARDED || g->state == ENF_UNKNOWN || g->flags & ENF_GUARD_AUDIT || live(g, dev))
 		return 0; /* unguarded, only watched, or ours; an unknown one could not have been opened */
 	if (sb->s_flags & SB_RDONLY && has_reader(dev))
 		return 0; /* a reader may have no lease */

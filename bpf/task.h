@@ -9,11 +9,16 @@
 #define TASK_H
 
 #include "calls.h"
-#include "maps.h"
+#include "writers.h"
 #include <bpf/bpf_core_read.h>
 #include <bpf/bpf_tracing.h>
 
 #define CALL_MIX 0x9e3779b97f4a7c15ULL /* odd, so that no bit of an argument is lost */
+
+/* A name of up to eight characters as one number. */
+#define WORD(a, b, c, d, e, f, g, h)                                                                             \
+	((__u64)a | (__u64)b << 8 | (__u64)c << 16 | (__u64)d << 24 | (__u64)e << 32 | (__u64)f << 40 |         \
+	 (__u64)g << 48 | (__u64)h << 56)
 
 static __always_inline __u64 task_start_ns(void)
 {
@@ -227,7 +232,7 @@ static __always_inline bool count_file(struct file *file, __u32 dev, __u32 mode,
 }
 
 /* The open of a program's file goes on: from now on it is a use. */
-static __always_inline void permit_file(struct file *file, __u32 dev)
+static __always_inline void permit_file(struct file *file, __u32 dev, bool writes)
 {
 	__u64 key = (__u64)file;
 	struct enf_use *use = bpf_map_lookup_elem(&uses, &key);
@@ -237,6 +242,8 @@ static __always_inline void permit_file(struct file *file, __u32 dev)
 		return;
 	use->flags &= ~ENF_USE_UNPERMITTED;
 	__sync_fetch_and_add(&l->unpermitted, -1);
+	if (writes)
+		count_writer(use);
 }
 
 /* True in an fsconfig(2) that sets an option, which is every command before FSCONFIG_CMD_CREATE. */

@@ -50,6 +50,19 @@ static __always_inline bool has_reader(__u32 dev)
 	return bpf_map_lookup_elem(&readers, &dev);
 }
 
+/* The flags of an entry, with what the table "writers" adds. */
+static __always_inline __u32 flags_now(const struct enf_guard *g, __u32 dev)
+{
+	__u32 flags = g->flags;
+
+	return flags & ENF_GUARD_WAIVER && has_writer(dev) ? flags | ENF_GUARD_WRITTEN : flags;
+}
+
+static __always_inline bool live(const struct enf_guard *g, __u32 dev)
+{
+	return enf_live(g->state, flags_now(g, dev), bpf_ktime_get_boot_ns(), node_deadline_ns());
+}
+
 /* After an answer the table is asked once more: a permit that waited for its caller may be old. */
 static __always_inline bool usable(__u32 dev, bool cluster)
 {
@@ -62,12 +75,7 @@ static __always_inline bool usable(__u32 dev, bool cluster)
 		return true;
 	if (!enf_covers(g->flags, cluster) || has_reader(dev))
 		return false;
-	return enf_live(g->state, g->flags, bpf_ktime_get_boot_ns(), node_deadline_ns());
-}
-
-static __always_inline bool live(const struct enf_guard *g)
-{
-	return enf_live(g->state, g->flags, bpf_ktime_get_boot_ns(), node_deadline_ns());
+	return live(g, dev);
 }
 
 /* The errno for what needs a lease while nobody answers; 0 if the policy lets it pass then.  g: the guard's entry of the

@@ -11,7 +11,7 @@ from typing import Any
 
 from enforcer.kernel.libbpf import library
 
-ABI = 13
+ABI = 14
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
 UNLOCK_S = 86400
@@ -65,6 +65,7 @@ class ReplyFlag(IntFlag):
 class UseFlag(IntFlag):
     BY_PROGRAM = 1
     UNPERMITTED = 2
+    WRITER = 4
 
 
 class FsHandling(IntEnum):
@@ -243,6 +244,7 @@ class Frame(C.Structure):
         ("early", _u32 * EARLY),
         ("early_used", _u32),
         ("pad", _u32),
+        ("last_member", _u64),
     )
 
 

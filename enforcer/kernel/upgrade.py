@@ -23,6 +23,7 @@ SHARED = (
     *("events", "stats", "supers", "closes", "params"),  # no record is lost, and no event gets the number of another
 )
 _SETTLE_S = 0.2
+_BLK_OPEN_WRITE = 2  # include/linux/blkdev.h
 
 
 class _AnyConfig(C.Structure):
@@ -69,6 +70,8 @@ def hand_over_counts(old: Mapping[str, int], program: int) -> None:
 
     taken = []
     for key in filter(is_open, files):
+        if files[key].mode & _BLK_OPEN_WRITE and not files[key].flags & abi.UseFlag.UNPERMITTED:
+            files[key].flags |= abi.UseFlag.WRITER
         add(key, 1, files[key])
         taken.append(key)
     for dev, counts in opening.items():

@@ -1,0 +1,100 @@
+/* SPDX-License-Identifier: GPL-2.0-or-later */
+/* Writers: the writable uses of each device, for which the deadline can be waived.  The ledger cannot tell them: it also
+ * counts readers with a holder, and opens that wait for their verdict.  A writer is noted after its verdict and forgotten
+ * first, so whatever is skipped or does not fit only costs a waiver. */
+#ifndef WRITERS_H
+#define WRITERS_H
+
+#include "maps.h"
+#include <bpf/bpf_core_read.h>
+
+#define MOST_MEMBERS 256 /* of one filesystem; the others get no waiver */
+
+static __always_inline struct enf_writers *writers_of(__u32 dev)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev), none = {};
+
+	if (w)
+		return w;
+	bpf_map_update_elem(&writers, &dev, &none, BPF_NOEXIST);
+	return bpf_map_lookup_elem(&writers, &dev);
+}
+
+/* "use": an element of "uses" that is open for writing, with its permit. */
+static __always_inline void count_writer(struct enf_use *use)
+{
+	struct enf_writers *w = use ? writers_of(use->dev) : NULL;
+
+	if (!use || !w)
+		return; /* no room */
+	use->flags |= ENF_USE_WRITER;
+	__sync_fetch_and_add(&w->files, 1);
+}
+
+/* A mount has claimed a device.  That is no writer yet, because btrfs opens its members before it asks.  Nor does the mode
+ * of the open tell anything later, because a remount does not change it.  So the superblock is asked each time. */
+static __always_inline void note_member(struct enf_frame *f, struct file *file, __u32 dev)
+{
+	struct enf_writers *w = writers_of(dev);
+
+	if (!w)
+		return; /* no room */
+	w->super = 0;
+	w->mount_file = (__u64)file;
+	w->mounter = bpf_get_current_pid_tgid();
+	w->member_before = f->last_member;
+	f->last_member = dev;
+}
+
+struct member_walk {
+	__u64 super;
+	__u32 dev;
+	__u32 mounter;
+};
+
+static long give_super(__u32 index, struct member_walk *walk)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &walk->dev);
+
+	if (!w || w->mounter != walk->mounter)
+		return 1; /* the end of the list, or another mount has taken a device that this one had closed */
+	w->super = walk->super;
+	walk->dev = w->member_before;
+	return 0;
+}
+
+/* The mount has succeeded: its members belong to this superblock. */
+static __always_inline void note_members_mounted(struct enf_frame *f, struct super_block *sb)
+{
+	struct member_walk walk = { .super = (__u64)sb, .dev = f->last_member, .mounter = bpf_get_current_pid_tgid() };
+
+	bpf_loop(MOST_MEMBERS, give_super, &walk, 0);
+}
+
+static __always_inline void forget_writer(__u64 file, const struct enf_use *use)
+{
+	__u32 dev = use->dev;
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
+
+	if (!w)
+		return; /* it never had one */
+	if (use->flags & ENF_USE_WRITER)
+		__sync_fetch_and_add(&w->files, -1);
+	if (w->mount_file == file)
+		w->mount_file = 0;
+}
+
+static __always_inline bool has_writer(__u32 dev)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
+	struct super_block *sb;
+
+	if (!w)
+		return false; /* it never had one */
+	if (w->files > 0)
+		return true; /* a program or a driver has it open for writing */
+	sb = w->mount_file ? (void *)w->super : NULL;
+	return sb && (BPF_CORE_READ(sb, s_flags) & (SB_ACTIVE | SB_RDONLY)) == SB_ACTIVE;
+}
+
+#endif
