@@ -27,6 +27,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
+from enforcer.storage import gate_questions
 from enforcer.storage.nodes import devname, number_of
 from enforcer.storage.sysfs import Unreadable, link_of
 from enforcer.storage.usage import Usage, scan
@@ -119,7 +120,11 @@ class DiskAccess:
 
     def uses(self) -> dict[DevNum, Usage]:
         """What is in use on this node, as ``usage.scan`` finds it. Not for the event loop: see ``PROCESSES``."""
-        return scan(self.root)
+        return scan(self.root, partial(gate_questions.claimant, self.root))
+
+    def is_live(self, dev: DevNum) -> bool:
+        """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""
+        return gate_questions.is_live(self.root, dev)
 
     # -- in a thread -------------------------------------------------------------------------------------------------
 

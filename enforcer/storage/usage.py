@@ -2,26 +2,30 @@
 """What is in use on this node already, before or beside enforcement.
 
 The kernel's ledger starts when the programs are attached; a mount from the initramfs is older. So at start,
-and whenever tables disagree, the same facts are gathered from /proc and sysfs. Each source is blind
+and whenever tables disagree, the same facts are gathered from /proc, sysfs and configfs. Each list is blind
 somewhere: a lazily unmounted filesystem is in no mountinfo, a mount namespace kept alive by a bind mount
-alone belongs to no process, a claim inside the kernel (LIO, bcache) is in neither. The exclusive open sees
-all claims but not who has them, and no plain writers (``claims.py``). Together: in use if any of them says
-so; free only if the probe says so as well.
+alone belongs to no process, and ZFS is in no list at all. So the kernel programs are asked for the exclusive
+claim of each device too. They see all claims but not who has them, and no plain writers such as nvmet.
+Together: in use if any of them says so; free only if an exclusive open (``claims.py``) says so as well.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.files import ASK_THEIR_SERVER, cached_stat
 from enforcer.model.resource import DevNum
-from enforcer.storage import mounts, nodes
-from enforcer.storage.sysfs import Unreadable, all_devices, device_dir, linked_devices
+from enforcer.storage import exports, mounts, nodes
+from enforcer.storage.gate_questions import Claimant
+from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
 
 MOUNTED_AT = "mounted at "  # how the sentence begins that tells of a mount
+READ_ONLY = " (read-only)"  # how it ends if that mount cannot write
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,31 +45,40 @@ class Usage:
     swap: bool = False
     holders: tuple[str, ...] = ()  # kernel names of devices stacked on it
     writers: list[Writer] = field(default_factory=list)
+    read_only: bool = False  # the filesystem that is mounted from it
+    export: str = ""  # "LIO as iblock_0/lun"
+    claimed: bool = False  # exclusively, and by none of the above
 
     def sentence(self) -> str:
         """One clause for ``Device.in_use``: the plainest use that there is, or ""."""
         if self.mounted_at:
-            return f"{MOUNTED_AT}{self.mounted_at[0]}"
+            return f"{MOUNTED_AT}{self.mounted_at[0]}{READ_ONLY if self.read_only else ''}"
         if self.swap:
             return "active swap"
         if self.holders:
             return f"held by {self.holders[0]}"
+        if self.export:
+            return f"exported by {self.export}"
         if self.writers:
             return f"open for writing by {self.writers[0].comm} (pid {self.writers[0].pid})"
-        return ""
+        return "claimed by an unknown holder" if self.claimed else ""
 
 
-def scan(root: Path = Path("/")) -> dict[DevNum, Usage]:
+def scan(
+    root: Path = Path("/"), claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY
+) -> dict[DevNum, Usage]:
     """Everything in use, by device; devices without a use are left out.
 
-    Mounts of every mount namespace that has a process, swap, holders, writers. Needs root to be complete;
-    what a caller may not see is passed over in silence, so an unprivileged scan proves nothing. Never raises.
+    Mounts of every mount namespace that has a process, swap, holders, exports, writers, and the claims that
+    ``claimant`` tells of. Needs root to be complete; what a caller may not see is passed over in silence, so an
+    unprivileged scan proves nothing. Never raises.
     """
     found: dict[DevNum, Usage] = {}
 
     def usage(dev: DevNum) -> Usage:
         return found.setdefault(dev, Usage())
 
+    claimed = _claimed(root, claimant)
     processes = _processes(root)
     namespaces = _mounts_by_namespace(processes)
     for mount in dict.fromkeys(each for table in namespaces.values() for each in table):
@@ -76,6 +89,7 @@ def scan(root: Path = Path("/")) -> dict[DevNum, Usage]:
         for dev in devices:
             entry = usage(dev)
             entry.fstypes.add(mount.fstype)
+            entry.read_only = mount.options.split(b",")[0] == b"ro"
             if mount.shown_target not in entry.mounted_at:
                 entry.mounted_at.append(mount.shown_target)
     try:
@@ -88,12 +102,49 @@ def scan(root: Path = Path("/")) -> dict[DevNum, Usage]:
                 usage(dev).holders = holders
     except Unreadable:
         pass
+    for dev, export in _exported(root):
+        usage(dev).export = export
     for process in processes:
         for dev in _written_by(process, namespaces.get(_namespace(process), ())):
             writer = Writer(int(process.name), _comm(process))
             if writer not in usage(dev).writers:
                 usage(dev).writers.append(writer)
-    return found
+    return found | {dev: Usage(claimed=True) for dev in claimed - found.keys() if _stays_claimed(root, dev, claimant)}
+
+
+def _claimed(root: Path, claimant: Callable[[DevNum], Claimant]) -> set[DevNum]:
+    """Find the claimed devices. A map is left to the list of holders, because it may only carry the device."""
+    try:
+        return {dev for dev in all_devices(root) if claimant(dev) is Claimant.OTHER}
+    except Unreadable:
+        return set()
+
+
+def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claimant]) -> bool:
+    """Tell whether a device is claimed at a second look too, and not only for the sake of a partition.
+
+    The kernel lets nobody claim a disk while a partition of it is claimed. So the partitions are asked before and
+    after the disk: one of them may be mounted or unmounted just now.
+    """
+    try:
+        directory = device_dir(root, dev)
+        names = [name for name in children(directory) if name.startswith(directory.name)] if directory else []
+        partitions = [part for name in names if (part := read_dev(f"{directory}/{name}")) is not None]
+    except Unreadable:
+        return False
+
+    def for_partition() -> bool:
+        return any(claimant(part) is not Claimant.NOBODY for part in partitions)
+
+    return not for_partition() and claimant(dev) is Claimant.OTHER and not for_partition()
+
+
+def _exported(root: Path) -> Iterator[tuple[DevNum, str]]:
+    for target, listed in (("LIO", exports.of_lio), ("nvmet", exports.of_nvmet)):
+        with contextlib.suppress(Unreadable):
+            for export in (each for each in listed(root) if each.enabled):
+                for dev in [export.dev] if export.dev else mounts.node(root, export.path):
+                    yield dev, f"{target} as {export.name}"
 
 
 def _processes(root: Path) -> list[Path]:

@@ -7,20 +7,20 @@ Each list is read as the kernel writes it. The paths in them are followed in the
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.resource import DevNum
+from enforcer.storage import exports
 from enforcer.storage.mounts import split_options, swaps, unescape
-from enforcer.storage.sysfs import children, read_bytes
+from enforcer.storage.sysfs import read_bytes
 from enforcer.uses.stack import device_name
 from enforcer.uses.subject import Mounts, Spread
 
 _LAYERS = re.compile(rb"(?:lowerdir|upperdir|workdir|datadir)\+?")
-_NUMBER = re.compile(rb"Major: ([0-9]+) Minor: ([0-9]+)")
 
 
 class Kind(StrEnum):
@@ -106,32 +106,18 @@ class KernelUses:
                 )
 
     def scsi_targets(self) -> Iterator[KernelUse]:
-        """``info`` has the device's number, or a file's path (target_core_iblock.c, target_core_file.c)."""
-        core = self._root / "sys/kernel/config/target/core"
-        for adapter in children(core):
-            for name in children(core / adapter):
-                info = read_bytes(core / adapter / name / "info") if "_" in adapter else None
-                path = (read_bytes(core / adapter / name / "udev_path") or b"").removesuffix(b"\n") if info else b""
-                number = _NUMBER.match((info or b"").rpartition(b"\n        ")[2])
-                if number and int(number[1]):
-                    meets = DevNum(int(number[1]), int(number[2])) in self._spread.devices
-                else:
-                    meets = bool(path) and self._meets(path)
-                if meets:
-                    yield KernelUse(
-                        Kind.LIO, from_bytes(f"{adapter}/{name}".encode("utf-8", "surrogateescape")), from_bytes(path)
-                    )
+        """The backstores of LIO."""
+        return self._exports(Kind.LIO, exports.of_lio(self._root))
 
     def nvme_targets(self) -> Iterator[KernelUse]:
-        """``device_path`` of each namespace that is enabled (drivers/nvme/target/configfs.c)."""
-        subsystems = self._root / "sys/kernel/config/nvmet/subsystems"
-        for subsystem in children(subsystems):
-            for number in children(subsystems / subsystem / "namespaces"):
-                place = subsystems / subsystem / "namespaces" / number
-                path = (read_bytes(place / "device_path") or b"").removesuffix(b"\n")
-                if (read_bytes(place / "enable") or b"").strip() == b"1" and self._meets(path):
-                    name = f"{subsystem} namespace {number}"
-                    yield KernelUse(Kind.NVMET, from_bytes(name.encode("utf-8", "surrogateescape")), from_bytes(path))
+        """The namespaces of nvmet."""
+        return self._exports(Kind.NVMET, exports.of_nvmet(self._root))
+
+    def _exports(self, kind: Kind, found: Iterable[exports.Export]) -> Iterator[KernelUse]:
+        for each in found:
+            by_path = each.dev is None and bool(each.path) and self._meets(each.path)
+            if by_path or each.dev in self._spread.devices:
+                yield KernelUse(kind, each.name, from_bytes(each.path))
 
     def _meets(self, path: bytes) -> bool:
         """True if the path leads to a device or to a file of the subject."""

@@ -69,12 +69,13 @@ class Vacancy:
             )
             return True
         self._devices.unseen = False
+        used = False
         for dev in devices:
             sentence = await asyncio.to_thread(self._devices.use_of, dev, found[dev]) if dev in found else ""
-            if sentence:
-                return True
-            self._devices.note_use(dev, "")
-        return False
+            used |= bool(sentence)
+            if not sentence or self._devices.uses.noted(dev):  # a remount changes the sentence
+                self._devices.note_use(dev, sentence)
+        return used
 
     async def _seen(self) -> Seen:
         """A look at the whole machine that begins after this call. It serves all who ask before it begins: when a node
