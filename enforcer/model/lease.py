@@ -104,6 +104,9 @@ class Liveness(StrEnum):
     REBOOTED = "rebooted"  # the same machine is back under another boot id, and has proven that
 
 
+TAKEN_OVER = frozenset({Liveness.SILENT, Liveness.FENCED, Liveness.REBOOTED})  # whoever wants such a lease gets it
+
+
 @dataclass(frozen=True, slots=True)
 class HeldLease:
     """A lease with what the store knows of its holder, for ``who`` and for refusals."""

@@ -58,7 +58,9 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths)
-    watch = Watch(reservations, lambda: (lease for lease, _ in leases.held()), notice, disks.root)
+    watch = Watch(
+        reservations, lambda: (lease for lease, _ in leases.held()), notice, disks.root, evicted=leases.waivers.end
+    )
     uncounted = UncountedUses(devices, uses, disks)
     every_s = base.settings.store.deadlines().renew_s
     return Leasing(

@@ -18,7 +18,7 @@ from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look_nearby
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import Published, read
-from enforcer.model.lease import HeldLease, Liveness, NodeRecord
+from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -26,7 +26,6 @@ from enforcer.workflow.disks.other_names import VIRTIO, Neighbour, OtherNames, c
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 
 log = logging.getLogger(__name__)
-TAKEN_OVER = frozenset({Liveness.SILENT, Liveness.FENCED, Liveness.REBOOTED})  # whoever wants such a lease gets it
 
 
 class Neighbours:

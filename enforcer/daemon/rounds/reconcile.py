@@ -85,7 +85,7 @@ class Reconciler:
             self._state.trouble, self._state.stopped = "", False
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
-                log.warning("the lease store: %s; guarded devices are denied meanwhile", error)
+                log.warning("the lease store: %s; no lease is granted meanwhile", error)
             self._state.trouble, self._state.stopped = str(error), isinstance(error, StoreStopped)
             self._neighbours.publish_again()
         except EnforcerError as error:

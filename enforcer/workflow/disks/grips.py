@@ -30,6 +30,7 @@ class Grip:
     extents: Extents = ()
     raw: bool = False  # taken for a program that has opened the device, or left over from maps that are gone
     reads: bool = False  # a lease of readers. It opens nothing in the guard's table: they pass by their own
+    waiver: bool = False  # the deadline does not count for a device that this node writes to anyway
 
 
 def reaches(held: ResourceId, grip: Grip, wanted: ResourceId, extents: Extents) -> bool:

@@ -12,6 +12,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.resource import Device, DevNum, ResourceId, Resources
 from enforcer.model.volumes import METADATA, inside
 from enforcer.policy.match import rules_about_device
+from enforcer.storage.usage import READ_ONLY
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 from enforcer.workflow.disks.known import Known
@@ -111,6 +112,7 @@ class GuardTable:
             entry.state = GuardState.LIVE
             entry.token = max(grip.token for grip in grips)
             entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
+            entry.flags |= _waiver(known.device, grips) if self._deadline else 0
         return entry
 
     def covering(self, device: Device) -> list[Grip]:
@@ -128,3 +130,11 @@ class GuardTable:
         """A lease of it is just being given back (swap that was guarded before it was used): nothing may start."""
         held = (most_specific(self.grips, r) for r in known.device.resources)
         return any(h is not None and self.grips[h].hold is Hold.CLOSING for h in held)
+
+
+def _waiver(device: Device, grips: Collection[Grip]) -> GuardFlag:
+    """The flags by which the kernel waives the deadline. It knows all writers but those from before it counted."""
+    if not all(grip.waiver for grip in grips):
+        return GuardFlag(0)
+    uncounted_writer = device.in_use and not device.in_use.endswith(READ_ONLY)
+    return GuardFlag.WAIVER | GuardFlag.WRITTEN if uncounted_writer else GuardFlag.WAIVER

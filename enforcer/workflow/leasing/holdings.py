@@ -11,7 +11,7 @@ from enforcer.model.extents import union, within
 from enforcer.model.index import Index
 from enforcer.model.kept import Kept
 from enforcer.model.lease import Claim, Denied, Granted, Handover, Lease, Standing
-from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, step
+from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, allows_waiver, step
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.workflow.disks.grips import Grip, Hold
@@ -32,6 +32,7 @@ class Held:
     mapped: bool | None = None  # maps may have taken the device under it; None: its facts say what it is for
     unsaid: bool = False  # ``lease`` has stricter terms than the store has confirmed
     kept: Kept | None = None  # why the last try to give it back has failed, although nothing seemed to use it
+    forfeit: bool = False  # this node has heard of its fencing or eviction, so another node may take the lease
 
     @property
     def for_one_process(self) -> bool:
@@ -49,7 +50,8 @@ class Held:
         lease = self.lease
         raw = lease.facts.get("kind") == UseKind.WRITE_OPEN if self.mapped is None else not self.mapped
         shared = lease.mode is Mode.CW or self.for_one_process
-        return Grip(self.hold, lease.token, self.stale, shared, lease.extents, raw, lease.mode is Mode.PR)
+        waiver = allows_waiver(lease.mode, lease.guarantee) and not self.for_one_process and not self.forfeit
+        return Grip(self.hold, lease.token, self.stale, shared, lease.extents, raw, lease.mode is Mode.PR, waiver)
 
     @property
     def stale(self) -> bool:
@@ -130,6 +132,13 @@ class Holdings(dict[ResourceId, Held]):
         if held.grip != before:
             self.changed.add(resource)
         return held.grip != before
+
+    def forfeit(self, resources: Iterable[ResourceId]) -> None:
+        """Note that another node may take these leases now. That ends their waiver."""
+        for resource in resources:
+            if resource in self and not self[resource].forfeit:
+                self[resource].forfeit = True
+                self.changed.add(resource)
 
     def refused(self, granted: Iterable[ResourceId]) -> None:
         """These were granted anew for somebody who is not permitted to use them."""

@@ -17,7 +17,7 @@ from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease import TAKEN_OVER, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.lifecycle import Action, step
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.model.volumes import CHANGE
@@ -41,6 +41,7 @@ from enforcer.workflow.leasing.lun_locks import Turns
 from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, STALE_READER, UMOUNT_FIRST, Sharing, Want, covers, want_in_use
+from enforcer.workflow.leasing.waivers import Waivers
 from enforcer.workflow.portions import PORTION, in_portions
 from enforcer.workflow.reservations.lease_reservations import Reservations
 
@@ -58,6 +59,7 @@ class _Need:
     facts: Mapping[str, str]  # for people
     want: Want
     vouched: bool  # the cluster manager has seen to it that no other node uses it
+    others: tuple[DevNum, ...] = ()  # further devices that the same use opens
 
     @property
     def in_use(self) -> bool:
@@ -84,6 +86,7 @@ class Leases:
         self.readers = Readers(devices, uses, disks)
         self._sharing = Sharing(self._held, devices, uses, self.readers)
         self.kept = KeptLeases(self._held)
+        self.waivers = Waivers(ledger, client.session, disks)
         self.want_in_use: Callable[[Device], Awaitable[Want]] = want_in_use  # the mode for a use without a lease
         # what is done with the disks themselves
         self.paths = paths or PathChecks(devices, disks)
@@ -185,6 +188,7 @@ class Leases:
         budget_s: float,
         want: Want = EXCLUSIVE,
         vouched: bool = False,
+        others: tuple[DevNum, ...] = (),
     ) -> Granted | Denied:
         """Take all that a use of ``device`` touches, or nothing, within ``budget_s`` seconds.
 
@@ -192,9 +196,12 @@ class Leases:
         or until the permit is forgotten. Never raises for the store's sake. Requests for one LUN queue up. If the store
         is silent, a request that has waited for as long as its budget is denied for the reason of the one before.
 
-        ``vouched``: the cluster manager has seen to it that no other node uses the device.
+        ``vouched``: the cluster manager has seen to it that no other node uses the device. ``others``: further devices
+        that the same use opens.
         """
-        return await self._take(_Need(device, request, facts, want, vouched), budget_s)
+        if device.in_use and self.waivers.needed():  # a use that has ended unseen is no reason for a waiver
+            await self.confirm_uses((device.dev, *others), budget_s=budget_s / 2)
+        return await self._take(_Need(device, request, facts, want, vouched, others), budget_s)
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
@@ -332,7 +339,8 @@ class Leases:
             return None
         if not self._reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
             return None
-        asked = lifecycle.Asked(self._client.session.live())
+        late = self.waivers.needed()
+        asked = lifecycle.Asked(not late, waived=late and self.waivers.cover((need.device.dev, *need.others)))
         if any(Action.PERMIT not in step(h.life, asked)[1] for h in held):
             return None
         leases = tuple(h.lease for h in held)
@@ -404,6 +412,7 @@ class Leases:
                 continue
             if self._client.is_mine(known):
                 stored[known.lease.resource] = known.lease.token, known.lease.guarantee
+                self._held.forfeit([known.lease.resource] if known.liveness in TAKEN_OVER else [])
             else:
                 theirs.append(known)
         for resource in stored.keys() ^ self._held.keys() | {

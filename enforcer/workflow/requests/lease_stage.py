@@ -87,6 +87,8 @@ class LeaseStage:
                 self._leases.permit_over(request.permit_number)
                 return objection.verdict
         reason = "the lease is held here" + (FOR_A_READER if request.want.mode is Mode.PR else "")
+        if self._leases.waivers.needed():
+            reason = f"{reason}; its deadline is waived, because this node writes to the device anyway"
         if request.opinion.stance is Stance.VOUCHES:
             reason = f"{reason}, and {request.opinion.reason}"
         permit = request.permit(Source.STORE, reason)
@@ -113,6 +115,7 @@ class LeaseStage:
                 budget_s=max(LEAST_S, (request.deadline_ns - boot_ns()) / 1e9 - ANSWER_S),
                 want=request.want,
                 vouched=request.opinion.stance is Stance.VOUCHES,
+                others=tuple(other.dev for other in request.found.others),
             )
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)

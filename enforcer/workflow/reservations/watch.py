@@ -32,7 +32,10 @@ _ALARMS = {
 
 
 class Watch:
-    """``held()``: this node's leases. ``notice(kind, sentence)`` writes to the audit log."""
+    """``held()``: this node's leases. ``notice(kind, sentence)`` writes to the audit log.
+
+    ``evicted(lun)`` hears of an eviction, also while the store is away.
+    """
 
     def __init__(
         self,
@@ -40,7 +43,10 @@ class Watch:
         held: Callable[[], Iterable[Lease]],
         notice: Callable[[str, str], None],
         root: Path = Path("/"),
+        *,
+        evicted: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._evicted = evicted
         self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
         self._alarms: dict[str, Standing] = {}
         self._looks: dict[str, asyncio.Task[None]] = {}
@@ -126,6 +132,7 @@ class Watch:
             self._notice("alarm", f"{lun}: {_ALARMS[standing]}")
             if standing is Standing.DEPOSED:
                 await asyncio.to_thread(self._shut_down, self._reservations.used_on(lun))
+                self._evicted(lun)
 
     def _shut_down(self, devices: list[DevNum]) -> None:
         """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""

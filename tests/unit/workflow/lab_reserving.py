@@ -161,7 +161,10 @@ class Machine:
             notice=self.notice,
             multipathd=cast(Any, self.multipathd),
         )
-        self.watch = Watch(self.reservations, self.leases.values, self.notice, self.run_dir)
+        self.evictions: list[str] = []
+        self.watch = Watch(
+            self.reservations, self.leases.values, self.notice, self.run_dir, evicted=self.evictions.append
+        )
 
     def notice(self, kind: str, sentence: str) -> None:
         self.notices.append((kind, sentence))

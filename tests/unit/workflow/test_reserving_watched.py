@@ -62,6 +62,7 @@ async def test_an_evicted_node_shuts_its_filesystems_down_once(
         await node.round()
     assert shut_down == [str(node.top)] and node.noticed("alarm") == node.watch.alarms()
     assert "this node was evicted" in node.watch.alarms()[0]
+    assert node.evictions == [LUN.lun], "its waivers end"
     node.cut_off = False
     await node.umount()
     await node.round()

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 
 import pytest
@@ -45,13 +44,11 @@ def in_use(story: Story, two: Node, cluster: Cluster) -> Iterator[dict[str, ways
     cluster.wait_free(two, story.part(two, 1))
 
 
-def test_every_use_can_be_ended_after_the_session_has_run_out(in_use: dict[str, ways.Way], two: Node) -> None:
+def test_every_use_can_be_ended_after_the_session_has_run_out(
+    in_use: dict[str, ways.Way], two: Node, cluster: Cluster
+) -> None:
     two.run(KEEPER_KILLED, check=True)
-    limit = pace.Limit(60)
-    while two.run(f"/run/attempt open {next(iter(in_use))}").ok:
-        if limit.over():
-            raise pace.TooLate("the session of node-2 did not run out")
-        time.sleep(1)
+    pace.until(60, lambda: cluster.ask(two, "status")["keeper"]["deadline_in_s"] < 0, "its deadline does not pass")
     ended = {way.name: two.run(way.ended(dev)) for dev, way in in_use.items()}
     assert {name: said for name, said in ended.items() if not said.ok} == {}
 
