@@ -43,6 +43,7 @@ from tools.mutants import (
     paths,
     proofs,
     reserved,
+    running,
     story,
     stress,
     volumes,
@@ -52,7 +53,7 @@ from tools.mutants.row import Mutant, Suite
 from tools.packaging import bpf
 
 TABLES = (
-    *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes),
+    *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running),
     *(model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
