@@ -67,7 +67,17 @@ class UncountedUses:
         async for dev in in_portions((before | self._devices.uses.all_noted()) - found.keys()):
             self._devices.note_use(dev, "")
         sentences = {dev: await asyncio.to_thread(self._devices.use_of, dev, used) for dev, used in found.items()}
-        uncounted = {dev: sentence for dev, sentence in sentences.items() if not self._counts.permitted(dev)}
+        uncounted = {dev: sentence for dev, sentence in sentences.items() if self._is_older(dev, found[dev])}
         async for dev in in_portions(uncounted):
             self._devices.note_use(dev, uncounted[dev])
         return {dev for dev, sentence in uncounted.items() if sentence and dev not in before}
+
+    def _is_older(self, dev: DevNum, used: Usage) -> bool:
+        """Tell whether a use that a look has found may be one that the kernel has not counted."""
+        if used.export:
+            return True  # it may hold no claim, so nothing else would keep its lease after the counted files
+        if self._counts.permitted(dev):
+            return False
+        waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
+        self.wanted |= waits
+        return not waits
