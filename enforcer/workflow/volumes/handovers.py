@@ -184,7 +184,7 @@ class Handovers:
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)
             mapped = used.holders and not await asyncio.to_thread(self._devices.carries, dev)  # a path is no use
-            if used.mounted_at or used.swap or mapped:
+            if used.mounted_at or used.swap or mapped or used.export or used.claimed:
                 found[dev].add(KERNEL)
         return found
 

@@ -208,6 +208,21 @@ def test_an_offer_to_the_released_version_ends_with_its_wish_unless_it_is_made_b
     assert (side.offered(resource("x")), side.offered(A1)) == (plain if by_hand else None, None)
 
 
+@pytest.mark.parametrize("beside", [{"export": "nvmet as a namespace 1"}, {"claimed": True}], ids=["export", "claim"])
+def test_a_disk_that_the_kernel_has_used_since_before_the_daemon_is_not_handed_over(side, beside):
+    node = side.node
+    node.used = {SECOND: Usage(writers=[Writer(7, "kvm")], **beside)}
+
+    async def scenario():
+        node.devices.note_use(SECOND, "open")
+        assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
+        side.other_says(B, LISTENS)
+        await side.round()
+
+    run(scenario())
+    assert side.offered(B) is None
+
+
 def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daemon(side):
     node = side.node
     multipath(node)
