@@ -9,6 +9,7 @@
 
 #define IS_CLAIMED 0xec01 /* _IO(0xec, 1); sysfs has no ioctls of its own */
 #define IS_LIVE 0xec02
+#define IS_OPEN 0xec03
 #define YES (-EBUSY)
 #define NO (-ENOENT)
 #define BY_MAPPER (-EEXIST)
@@ -41,7 +42,7 @@ static __always_inline int answer_question(struct file *file, unsigned int cmd, 
 	struct block_device *bdev;
 	struct enf_guard *g;
 
-	if ((cmd != IS_CLAIMED && cmd != IS_LIVE) || BPF_CORE_READ(file, f_inode, i_sb, s_magic) != SYSFS_MAGIC || !is_self())
+	if (cmd < IS_CLAIMED || cmd > IS_OPEN || BPF_CORE_READ(file, f_inode, i_sb, s_magic) != SYSFS_MAGIC || !is_self())
 		return 0; /* somebody else's ioctl */
 	if (cmd == IS_LIVE) {
 		g = bpf_map_lookup_elem(&guard, &dev);
@@ -50,6 +51,9 @@ static __always_inline int answer_question(struct file *file, unsigned int cmd, 
 	bdev = device_of_directory(BPF_CORE_READ(file, f_inode));
 	if (BPF_CORE_READ(bdev, bd_dev) != dev)
 		return 0; /* not the directory of that device: no answer is better than a wrong one */
+	if (cmd == IS_OPEN)
+		return BPF_CORE_READ(bdev, bd_openers.counter) > 0 ? YES : NO;
+	note_look(bdev, dev);
 	return claim_of(bdev);
 }
 

@@ -50,12 +50,14 @@ static __always_inline bool has_reader(__u32 dev)
 	return bpf_map_lookup_elem(&readers, &dev);
 }
 
-/* The flags of an entry, with what the table "writers" adds. */
+/* The flags of an entry.  ENF_GUARD_WRITTEN is among them only if a writable use goes on at this moment. */
 static __always_inline __u32 flags_now(const struct enf_guard *g, __u32 dev)
 {
 	__u32 flags = g->flags;
 
-	return flags & ENF_GUARD_WAIVER && has_writer(dev) ? flags | ENF_GUARD_WRITTEN : flags;
+	if (flags & ENF_GUARD_WAIVER && has_writer(dev, flags & ENF_GUARD_WRITTEN))
+		return flags | ENF_GUARD_WRITTEN;
+	return flags & ~ENF_GUARD_WRITTEN;
 }
 
 static __always_inline bool live(const struct enf_guard *g, __u32 dev)

@@ -84,7 +84,29 @@ static __always_inline void forget_writer(__u64 file, const struct enf_use *use)
 		w->mount_file = 0;
 }
 
-static __always_inline bool has_writer(__u32 dev)
+/* The daemon looks for uses that are older than the counts. */
+static __always_inline void note_look(struct block_device *bdev, __u32 dev)
+{
+	struct enf_writers *w = writers_of(dev);
+
+	if (!w)
+		return; /* no room */
+	w->holder = (__u64)BPF_CORE_READ(bdev, bd_holder);
+	w->bdev = (__u64)bdev;
+}
+
+/* Nothing tells of the end of an older use, and the daemon that has seen it may be dead by now.  So the device must still
+ * be open, and claimed as it was then. */
+static __always_inline bool is_as_at_last_look(const struct enf_writers *w, __u32 dev)
+{
+	struct block_device *bdev = (void *)w->bdev;
+
+	return bdev && BPF_CORE_READ(bdev, bd_dev) == dev && BPF_CORE_READ(bdev, bd_openers.counter) > 0 &&
+	       (__u64)BPF_CORE_READ(bdev, bd_holder) == w->holder;
+}
+
+/* "older": the daemon has found a writable use that nobody has counted. */
+static __always_inline bool has_writer(__u32 dev, bool older)
 {
 	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
 	struct super_block *sb;
@@ -93,6 +115,8 @@ static __always_inline bool has_writer(__u32 dev)
 		return false; /* it never had one */
 	if (w->files > 0)
 		return true; /* a program or a driver has it open for writing */
+	if (older && is_as_at_last_look(w, dev))
+		return true; /* that use goes on */
 	sb = w->mount_file ? (void *)w->super : NULL;
 	return sb && (BPF_CORE_READ(sb, s_flags) & (SB_ACTIVE | SB_RDONLY)) == SB_ACTIVE;
 }

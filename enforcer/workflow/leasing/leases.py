@@ -199,8 +199,6 @@ class Leases:
         ``vouched``: the cluster manager has seen to it that no other node uses the device. ``others``: further devices
         that the same use opens.
         """
-        if device.in_use and self.waivers.needed():  # a use that has ended unseen is no reason for a waiver
-            await self.confirm_uses((device.dev, *others), budget_s=budget_s / 2)
         return await self._take(_Need(device, request, facts, want, vouched, others), budget_s)
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
@@ -412,7 +410,8 @@ class Leases:
                 continue
             if self._client.is_mine(known):
                 stored[known.lease.resource] = known.lease.token, known.lease.guarantee
-                self._held.forfeit([known.lease.resource] if known.liveness in TAKEN_OVER else [])
+                if known.liveness in TAKEN_OVER and known.lease.mode is Mode.EX:
+                    self._held.forfeit([known.lease.resource])
             else:
                 theirs.append(known)
         for resource in stored.keys() ^ self._held.keys() | {

@@ -115,7 +115,10 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_lasts(story: Story, 
         assert _opens(one, writable)
         story.works(one, f"mount {writable} /run/c")
         assert not _opens(one, read_only)
+        story.works(one, DAEMON_KILLED)  # so nobody sees the end of the use
+        assert _opens(one, writable)
         story.works(one, "umount /run/a /run/c")
+        assert not _opens(one, writable)
         assert not one.run(f"mount {writable} /run/a").ok
 
 
