@@ -28,6 +28,7 @@ from typing import Any, NamedTuple, TypeVar
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage import gate_questions
+from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.nodes import devname, number_of
 from enforcer.storage.sysfs import Unreadable, link_of
 from enforcer.storage.usage import Usage, scan
@@ -111,6 +112,7 @@ class DiskAccess:
         ``root``: where /dev, /proc and /sys are.
         """
         self.root, self._scratch = root, scratch
+        self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
         self._nodes: dict[DevNum, str] = {}
         self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
 
@@ -120,7 +122,7 @@ class DiskAccess:
 
     def uses(self) -> dict[DevNum, Usage]:
         """What is in use on this node, as ``usage.scan`` finds it. Not for the event loop: see ``PROCESSES``."""
-        return scan(self.root, partial(gate_questions.claimant, self.root))
+        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported.find)
 
     def is_live(self, dev: DevNum) -> bool:
         """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""

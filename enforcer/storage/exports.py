@@ -3,16 +3,19 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.resource import DevNum
-from enforcer.storage.sysfs import children, read_bytes
+from enforcer.storage import mounts
+from enforcer.storage.sysfs import Unreadable, children, read_bytes
 
+log = logging.getLogger(__name__)
 _NUMBER = re.compile(rb"Major: ([0-9]+) Minor: ([0-9]+)")
 _FILE = re.compile(rb"\bFile: (.*)  Size: [0-9]+  Mode: ")
 
@@ -25,6 +28,36 @@ class Export:
     path: bytes  # as the administrator gave it; it may lead elsewhere by now
     dev: DevNum | None = None  # if the kernel tells it
     enabled: bool = True
+
+
+class ExportedDevices:
+    """Finds the block devices behind the exports, again and again.
+
+    An export keeps the device that it has opened, wherever its path leads later: a volume may be renamed, and udev may
+    move a link. So it is taken to have the device of the last look, as long as ``is_open`` says that of the device.
+    """
+
+    def __init__(self, root: Path, is_open: Callable[[DevNum], bool]) -> None:
+        self._root = root
+        self._is_open = is_open
+        self._before: dict[tuple[str, bytes], DevNum] = {}  # by name and path
+
+    def find(self) -> dict[DevNum, str]:
+        """Each device, and its export as in "LIO as iblock_0/lun". Never raises."""
+        before = {key: dev for key, dev in self._before.items() if self._is_open(dev)}
+        found = dict[tuple[str, bytes], DevNum]()
+        for target, listed in (("LIO", of_lio), ("nvmet", of_nvmet)):
+            try:
+                for export in (each for each in listed(self._root) if each.enabled):
+                    key = (f"{target} as {export.name}", export.path)
+                    dev = export.dev or before.get(key) or next(iter(mounts.node(self._root, export.path)), None)
+                    if dev is not None:
+                        found[key] = dev
+            except Unreadable as error:
+                log.error("the exports of %s cannot be listed, so one of them may have no lease: %s", target, error)
+                found = before | found
+        self._before = found
+        return {dev: name for (name, _), dev in found.items()}
 
 
 def of_lio(root: Path) -> Iterator[Export]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import errno
 import fcntl
+import logging
 import os
 from enum import Enum, auto
 from pathlib import Path
@@ -17,8 +18,11 @@ from pathlib import Path
 from enforcer.model.resource import DevNum
 from enforcer.storage.sysfs import link_of
 
+log = logging.getLogger(__name__)
 _IS_CLAIMED = 0xEC01
 _IS_LIVE = 0xEC02
+_IS_OPEN = 0xEC03
+_EXPECTED = (errno.EBUSY, errno.EEXIST, errno.ENOENT, errno.ENODEV, errno.ENOTTY)  # the last: no gate answers
 
 
 class Claimant(Enum):
@@ -40,16 +44,21 @@ def is_live(root: Path, dev: DevNum) -> bool:
     return _ask(root, dev, _IS_LIVE) == errno.EBUSY
 
 
+def is_open(root: Path, dev: DevNum) -> bool:
+    """Tell whether anything has a device open, in the kernel too. Never raises."""
+    return _ask(root, dev, _IS_OPEN) == errno.EBUSY
+
+
 def _ask(root: Path, dev: DevNum, question: int) -> int:
-    """The errno of the ioctl; 0 if the device is gone."""
+    """The errno of the ioctl. A device that is gone gives ENOENT, which also stands for no."""
     try:
         directory = os.open(link_of(root, dev), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except OSError:
-        return 0
-    try:
-        fcntl.ioctl(directory, question, ctypes.c_int(dev.to_kernel()).value)
+        try:
+            fcntl.ioctl(directory, question, ctypes.c_int(dev.to_kernel()).value)
+        finally:
+            os.close(directory)
     except OSError as error:
+        if error.errno not in _EXPECTED:
+            log.error("the kernel cannot be asked about %s, so an older use of it may have no lease: %s", dev, error)
         return error.errno or 0
-    finally:
-        os.close(directory)
     return 0

@@ -11,16 +11,15 @@ Together: in use if any of them says so; free only if an exclusive open (``claim
 
 from __future__ import annotations
 
-import contextlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.files import ASK_THEIR_SERVER, cached_stat
 from enforcer.model.resource import DevNum
-from enforcer.storage import exports, mounts, nodes
+from enforcer.storage import mounts, nodes
 from enforcer.storage.gate_questions import Claimant
 from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
 
@@ -65,12 +64,14 @@ class Usage:
 
 
 def scan(
-    root: Path = Path("/"), claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY
+    root: Path = Path("/"),
+    claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY,
+    exported: Callable[[], Mapping[DevNum, str]] = dict,
 ) -> dict[DevNum, Usage]:
     """Everything in use, by device; devices without a use are left out.
 
-    Mounts of every mount namespace that has a process, swap, holders, exports, writers, and the claims that
-    ``claimant`` tells of. Needs root to be complete; what a caller may not see is passed over in silence, so an
+    Mounts of every mount namespace that has a process, swap, holders, writers, and what ``claimant`` and
+    ``exported`` tell of. Needs root to be complete; what a caller may not see is passed over in silence, so an
     unprivileged scan proves nothing. Never raises.
     """
     found: dict[DevNum, Usage] = {}
@@ -102,7 +103,7 @@ def scan(
                 usage(dev).holders = holders
     except Unreadable:
         pass
-    for dev, export in _exported(root):
+    for dev, export in exported().items():
         usage(dev).export = export
     for process in processes:
         for dev in _written_by(process, namespaces.get(_namespace(process), ())):
@@ -137,14 +138,6 @@ def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claiman
         return any(claimant(part) is not Claimant.NOBODY for part in partitions)
 
     return not for_partition() and claimant(dev) is Claimant.OTHER and not for_partition()
-
-
-def _exported(root: Path) -> Iterator[tuple[DevNum, str]]:
-    for target, listed in (("LIO", exports.of_lio), ("nvmet", exports.of_nvmet)):
-        with contextlib.suppress(Unreadable):
-            for export in (each for each in listed(root) if each.enabled):
-                for dev in [export.dev] if export.dev else mounts.node(root, export.path):
-                    yield dev, f"{target} as {export.name}"
 
 
 def _processes(root: Path) -> list[Path]:

@@ -8,6 +8,7 @@ from lab_machine import Machine, lv_uuid
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import gate_questions, mounts, usage
+from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.gate_questions import Claimant
 
 SDC = DevNum(8, 32)
@@ -18,7 +19,8 @@ STATUS = "Status: ACTIVATED  Max Queue Depth: 0  SectorSize: 512  HwMaxSectors: 
 
 
 def _found(san: Machine, claims: dict[DevNum, Claimant] | None = None) -> dict[DevNum, str]:
-    found = usage.scan(san.root, lambda dev: (claims or {}).get(dev, Claimant.NOBODY))
+    exported = ExportedDevices(san.root, lambda _: True)
+    found = usage.scan(san.root, lambda dev: (claims or {}).get(dev, Claimant.NOBODY), exported.find)
     return {dev: used.sentence() for dev, used in found.items()}
 
 
@@ -72,3 +74,23 @@ def test_an_export_is_a_use_while_it_is_enabled(san: Machine, monkeypatch: pytes
         DevNum(8, 0): "exported by nvmet as three namespace 1",
     }
     assert _found(san) == (exports if enabled else {})
+
+
+@pytest.mark.parametrize("path_leads_to", [[], [SDD]])
+def test_an_export_keeps_its_device_wherever_its_path_leads_later(
+    san: Machine, monkeypatch: pytest.MonkeyPatch, path_leads_to: list[DevNum]
+) -> None:
+    place = "sys/kernel/config/nvmet/subsystems/a/namespaces/1"
+    san.write(f"{place}/device_path", "/dev/vg/lv\n")
+    san.write(f"{place}/enable", "1\n")
+    opened = {SDC}
+    exported = ExportedDevices(san.root, opened.__contains__)
+    monkeypatch.setattr(mounts, "node", lambda *_: [SDC])
+    assert list(exported.find()) == [SDC]
+    monkeypatch.setattr(mounts, "node", lambda *_: path_leads_to)
+    assert list(exported.find()) == [SDC]
+    san.write(f"{place}/enable", "1" * (1 << 17))
+    assert list(exported.find()) == [SDC], "a list that cannot be read ends no use"
+    san.write(f"{place}/enable", "1\n")
+    opened.clear()
+    assert list(exported.find()) == path_leads_to, "it was disabled and enabled again"

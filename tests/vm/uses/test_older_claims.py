@@ -15,6 +15,7 @@ CONFIG = "/sys/kernel/config"
 BLOCK = f"{CONFIG}/target/core/iblock_0/lab"
 FILE = f"{CONFIG}/target/core/fileio_0/lab"
 NAMESPACE = f"{CONFIG}/nvmet/subsystems/lab/namespaces/1"
+LINK = "/dev/exported"
 MODULES = f"modprobe -a target_core_iblock target_core_file nvmet && mount -t configfs none {CONFIG}"
 # A claim by a program that only reads, and a filesystem that is in no mount table any more.
 CLAIMS = 'python3 -c \'import os, time; os.open("\'$D\'", os.O_EXCL); open("/run/claimed", "w"); time.sleep(3600)\''
@@ -43,7 +44,7 @@ def _older_uses(cluster: Cluster, node: Node) -> list[OlderUse]:
         ),
         OlderUse(
             node.device(cluster.ext4),
-            f"mkdir -p {NAMESPACE}; echo -n $D > {NAMESPACE}/device_path; echo 1 > {NAMESPACE}/enable",
+            f"mkdir -p {NAMESPACE}; cd {NAMESPACE}; ln -s $D {LINK}; echo -n {LINK} > device_path; echo 1 > enable",
             f"echo 0 > {NAMESPACE}/enable",
             "exported by nvmet as lab namespace 1",
         ),
@@ -72,6 +73,7 @@ def test_each_gets_its_lease_and_keeps_it_until_it_ends(story: Story, cluster: C
     pace.until(20, lambda: len(cluster.leases(two)) >= len(uses), lambda: cluster.leases(two))
     held = {lease["resource"]: lease["facts"]["use"] for lease in cluster.leases(two)}
     assert held == {cluster.state_of(one, use.device)["resources"][0]: use.shown for use in uses}
+    story.works(one, f"rm {LINK}")  # as udev does when a volume is renamed
     disks = (cluster.xfs, cluster.ext4, cluster.twin, cluster.disk)
     marks = [disk.mark() for disk in disks]
     for use in _older_uses(cluster, two):
@@ -81,7 +83,7 @@ def test_each_gets_its_lease_and_keeps_it_until_it_ends(story: Story, cluster: C
     story.works(two, f"mount {story.part(two, 2)} {ways.MOUNT_POINT} && umount {ways.MOUNT_POINT}")
     cluster.wait_free(two, story.part(two, 2))
 
-    for ended, use in enumerate(uses, 1):
+    for ended, use in enumerate(uses, 1):  # each end takes a look at all uses, which must keep the others
         story.works(one, use.end)
         cluster.wait_free(one, use.device)
         assert len(cluster.leases(two)) == len(uses) - ended
