@@ -131,8 +131,10 @@ class Watch:
             log.critical("%s: %s", lun, _ALARMS[standing])
             self._notice("alarm", f"{lun}: {_ALARMS[standing]}")
             if standing is Standing.DEPOSED:
-                await asyncio.to_thread(self._shut_down, self._reservations.used_on(lun))
-                self._evicted(lun)
+                try:
+                    self._evicted(lun)  # first, because a shutdown may hang
+                finally:
+                    await asyncio.to_thread(self._shut_down, self._reservations.used_on(lun))
 
     def _shut_down(self, devices: list[DevNum]) -> None:
         """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""
