@@ -61,6 +61,7 @@ class OwnDevices:
             self.leases.uses.permitted(it.dev),
             it.in_use,
             reader=it.dev in self.leases.readers,
+            waived=self.leases.waivers.needed() and self.leases.waivers.cover([it.dev]),
         )
 
     def shown(self, known: Known) -> dict[str, object]:

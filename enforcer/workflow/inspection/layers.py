@@ -64,6 +64,7 @@ class Layers:
     runs_on: tuple[str, ...] | None = None  # None: no cluster manager manages it
     own_names: frozenset[str] = field(default_factory=frozenset)  # of this node, in the words of marks
     reader: bool = False  # all its uses here are readers, which may have no lease
+    waived: bool = False  # the guard lets it be opened although the deadline has passed
 
     def ours(self) -> tuple[Lease, ...]:
         return tuple(h.lease for h in self.stored or () if h.lease.holder.node == self.node and not h.namesake)
@@ -107,7 +108,8 @@ def _kernel(it: Layers) -> Iterator[str]:
     elif it.state == "elsewhere" and tokens and not it.others():
         yield f"the kernel's table says that it is held elsewhere, and {_store_says(it)}"
     if it.state == "live" and it.deadline_left_s is not None and it.deadline_left_s <= 0:
-        yield f"live in the kernel's table, but its deadline passed {-it.deadline_left_s:.0f} s ago: nothing new starts"
+        passed = f"live in the kernel's table, but its deadline passed {-it.deadline_left_s:.0f} s ago"
+        yield f"{passed}: {'it is waived while this node writes there' if it.waived else 'nothing new starts'}"
 
 
 def _marks(it: Layers) -> Iterator[str]:

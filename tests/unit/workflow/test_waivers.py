@@ -17,6 +17,7 @@ from enforcer.model.lease import Guarantee, Handover, HeldLease, Liveness
 from enforcer.model.resource import DevNum, Mode
 from enforcer.storage.companions import Companions
 from enforcer.storage.usage import Usage
+from enforcer.workflow.inspection.layers import Layers, compare
 
 FOR_EVER = 1 << 62
 
@@ -144,9 +145,17 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_can_write(
     assert run(node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=5)) is None
     _lose_store(node)
     assert _permitted(court)
-    node.used[SECOND] = replace(mounted, read_only=True)
-    assert not _permitted(court)
-    node.used[SECOND] = mounted
-    assert _permitted(court)
-    node.used.clear()
-    assert not _permitted(court)
+    for found, permitted in (
+        ({SECOND: replace(mounted, read_only=True)}, False),
+        ({SECOND: mounted}, True),
+        ({}, False),
+    ):
+        node.used = found
+        run(node.leases.confirm_uses([SECOND], budget_s=5))
+        assert _permitted(court) is permitted
+
+
+def test_who_says_whether_a_passed_deadline_is_waived() -> None:
+    late = Layers("sdb", ME.node, (B,), True, (), "live", 0, -5.0)
+    assert compare(late)[-1].endswith("passed 5 s ago: nothing new starts")
+    assert compare(replace(late, waived=True))[-1].endswith("it is waived while this node writes there")
