@@ -55,6 +55,11 @@ def released_0_2(place: Path) -> Path:
     return _unpacked(place, *(RELEASED.parent / "0.2.0").glob("source-*.tar.xz"))
 
 
+def released_0_2b(place: Path) -> Path:
+    """The same for the second build of 0.2.0."""
+    return _unpacked(place, *(RELEASED.parent / "0.2.0b").glob("source-*.tar.xz"))
+
+
 def _unpacked(place: Path, *archives: Path) -> Path:
     place.mkdir(exist_ok=True)
     for archive in archives:

@@ -175,6 +175,8 @@ def test_without_a_quorum_mounts_are_refused_and_the_kernel_stops_by_itself(
 def test_a_lease_outlives_the_session_of_its_holder(
     live: str, story: Story, etcd: EtcdServer, cluster: Cluster, one: Node, two: Node
 ) -> None:
+    read = story.part(one, 2)
+    story.works(one, f"mkdir -p /run/read && mount -t ext4 -o ro {read} /run/read")
     held, boot_id, old = leases(etcd, "node-1"), one.boot_id, sessions(etcd)
     since = cluster.now_ns(one)
     one.link(False)
@@ -187,7 +189,7 @@ def test_a_lease_outlives_the_session_of_its_holder(
         assert record["reason"].startswith("stranded: node-1"), record
         assert record["remedy"] == f"enforcer fence confirm node-1 --boot-id {boot_id}"
         story.works(one, f"/run/attempt open {live}")  # its holder writes there anyway
-        assert one.run(f"/run/attempt open {story.part(one, 2)}").rc == 1, "it may begin nothing else any more"
+        assert one.run(f"/run/attempt open {read}").rc == 1, "it may begin to write nowhere else, leased or not"
         assert blind.wait(30) == 3, blind.output()
         reasons = [r["reason"] for r in cluster.new_records(one, since, least=2)]
         assert all("out of reach" in reason for reason in reasons), reasons
@@ -203,4 +205,5 @@ def test_a_lease_outlives_the_session_of_its_holder(
     assert leases(etcd, "node-1") == held, "under which the lease is the same, with its token"
     record = story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
     assert "stranded" not in record["reason"]
+    story.works(one, "umount /run/read")
     story.works(one, f"/run/attempt open {live} && echo x > {LIVE}/f && sync {LIVE}/f")

@@ -17,6 +17,7 @@ from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import Node
 
 SETTINGS = "/etc/enforcer/enforcer.toml"
+DAEMON = f"{sys.executable} -m enforcer.daemon.main"
 
 
 @pytest.fixture
@@ -60,14 +61,22 @@ def test_no_open_succeeds_during_upgrades_and_restarts(cluster: Cluster, node: N
     assert node.run("cat /run/enforcerd.log").out.count("have taken over") == times // 2
 
 
-def run_released(cluster: Cluster, node: Node, tmp_path: Path) -> None:
-    subprocess.run([sys.executable, "-m", "compileall", "-q", variants.released(tmp_path) / "enforcer"], check=True)
-    node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", tmp_path, "enforcer"]))
+def detach(cluster: Cluster, node: Node) -> None:
     cluster.stop_daemon(node)
-    node.run(f"sed -i /^protect/d {SETTINGS}", check=True)  # it does not know this key
-    daemon = f"{sys.executable} -m enforcer.daemon.main"
-    node.run(f"mkdir /run/old; tar -xf /run/old.tar -C /run/old; cd {CHECKOUT}; {daemon} --detach", check=True)
-    cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {daemon} >>/run/enforcerd.log 2>&1"))
+    node.run(f"sed -i /^protect/d {SETTINGS}", check=True)  # 0.1.0 does not know this key
+    node.run(f"cd {CHECKOUT}; {DAEMON} --detach", check=True)
+
+
+def start_released(cluster: Cluster, node: Node, source: Path) -> None:
+    subprocess.run([sys.executable, "-m", "compileall", "-q", source / "enforcer"], check=True)
+    node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", source, "enforcer"]))
+    node.run("mkdir /run/old; tar -xf /run/old.tar -C /run/old", check=True)
+    cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {DAEMON} >>/run/enforcerd.log 2>&1"))
+
+
+def run_released(cluster: Cluster, node: Node, tmp_path: Path) -> None:
+    detach(cluster, node)
+    start_released(cluster, node, variants.released(tmp_path))
 
 
 def test_during_an_upgrade_a_group_is_used_by_one_node_at_a_time(vg, cluster, one, two, tmp_path) -> None:
@@ -101,6 +110,29 @@ def test_the_programs_of_the_released_version_are_taken_over(
         cluster.stop_daemon(node, "KILL")
         cluster.ready(node, 300, daemon=cluster.start_daemon(node))
     pace.until(30, lambda: not cluster.ask(two, "status")["other_versions"], "status still shows an older node")
+
+
+def test_an_upgrade_from_0_2_leases_an_older_export_and_gives_mounts_their_waiver(
+    cluster: Cluster, node: Node, tmp_path: Path
+) -> None:
+    writable = f"{node.device(cluster.disk)}1"
+    read_only = f"{node.device(cluster.disk)}2"
+    exported = node.device(cluster.xfs)
+    detach(cluster, node)
+    node.run(
+        "modprobe target_core_iblock && mount -t configfs none /sys/kernel/config && cd /sys/kernel/config/target/core"
+        f" && mkdir -p iblock_0/a && echo udev_path={exported} > iblock_0/a/control && echo 1 > iblock_0/a/enable",
+        check=True,
+    )
+    start_released(cluster, node, variants.released_0_2b(tmp_path))
+    node.run(f"mkdir /run/a /run/b && mount {writable} /run/a && mount -o ro {read_only} /run/b", check=True)
+    assert cluster.state_of(node, exported)["state"] == "free"
+    cluster.stop_daemon(node)
+    cluster.ready(node, 300, daemon=cluster.start_daemon(node))
+    pace.until(30, lambda: cluster.state_of(node, exported)["state"] == "live", "the export gets no lease")
+    node.link(False)
+    pace.until(60, lambda: not node.run(f"/run/attempt open {read_only}").ok, "a read-only mount has a waiver")
+    node.run(f"/run/attempt open {writable}", check=True)
 
 
 SET_ABI = """
