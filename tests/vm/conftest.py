@@ -153,10 +153,15 @@ def two(cluster: Cluster) -> Node:
 
 
 @pytest.fixture
-def vg(cluster: Cluster) -> Iterator[Group]:
+def spoils(request: pytest.FixtureRequest) -> None:
+    """The case may leave anything on the pair. The next case, if there is one, begins with the saved state."""
+    request.session.stash[SPOILT] = True
+
+
+@pytest.fixture
+def vg(cluster: Cluster, spoils: None) -> Group:
     """An empty volume group on two LUNs."""
-    with volume_group(cluster) as group:
-        yield group
+    return volume_group(cluster)
 
 
 @pytest.fixture

@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from typing import Any
 
 from tools.lab import lvm, pace
@@ -126,15 +124,11 @@ def touches(write: tuple[str, Request], places: list[Place]) -> bool:
     return any(disk == name and each.offset < at.stop and at.start < each.offset + each.count for name, at in places)
 
 
-@contextlib.contextmanager
-def volume_group(cluster: Cluster, name: str = "vg") -> Iterator[Group]:
-    """Afterwards, the lab is as it was at its beginning."""
+def volume_group(cluster: Cluster, name: str = "vg") -> Group:
+    """Make an empty group. Whoever needs the lab's filesystems afterwards must call ``cluster.anew``."""
     group = Group(cluster, name)
     for node in cluster.nodes:
         group.furnish(node)
     group.works(cluster.nodes[0], f"wipefs -qa $A $B && vgcreate -qy -s 1M {name} $A $B")
     group.wait_free()
-    try:
-        yield group
-    finally:
-        cluster.anew()
+    return group

@@ -64,12 +64,13 @@ LIVES = {
 @pytest.fixture(scope="module")
 def guests(cluster):
     """Each node has another volume of the group in use all the time."""
-    with volume_group(cluster, "guests") as group:
-        group.works(cluster.nodes[0], "vgreduce -q guests $B")
-        group.make(*(node.name for node in cluster.nodes))
-        for node in cluster.nodes:
-            group.works(node, f"mount /dev/guests/{node.name} /run/m")
-        yield group
+    group = volume_group(cluster, "guests")
+    group.works(cluster.nodes[0], "vgreduce -q guests $B")
+    group.make(*(node.name for node in cluster.nodes))
+    for node in cluster.nodes:
+        group.works(node, f"mount /dev/guests/{node.name} /run/m")
+    yield group
+    cluster.anew()
 
 
 @pytest.mark.parametrize("platform", LIVES)
