@@ -267,7 +267,7 @@ DEAD_MUTANTS = (
         "bpf/supers.h",
         "\treturn 0; /* an umount is never refused for want of an answer */\n",
         "\treturn -EBUSY;\n",
-        f"{DEAD}::test_every_umount_works_without_the_daemon",
+        f"{DEAD}::test_an_umount_works_without_the_daemon",
     ),
     Mutant(
         "adopted-anew",

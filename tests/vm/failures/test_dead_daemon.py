@@ -20,9 +20,10 @@ from tools.lab.vm import Node
 
 @pytest.fixture(scope="module")
 def dead(story: Story, cluster: Cluster) -> Node:
-    """node-2 without its daemon, with a guarded filesystem mounted at /run/live."""
+    """node-2 without its daemon, with guarded filesystems mounted at /run/live and /run/short."""
     two = cluster.nodes[1]
     story.works(two, f"mkfs.ext4 -qF {story.part(two)} && mkdir -p /run/live && mount {story.part(two)} /run/live")
+    story.works(two, f"mkdir -p /run/short && mount {story.part(two, 2)} /run/short")
     story.works(two, DAEMON_KILLED)
     return two
 
@@ -61,12 +62,19 @@ def test_the_live_mount_works_and_can_be_remounted(story: Story, dead: Node) -> 
 
 
 @pytest.mark.ci
+def test_an_umount_works_without_the_daemon(story: Story, dead: Node) -> None:
+    story.works(dead, "umount /run/short")
+
+
+@pytest.mark.ci
 def test_the_restarted_daemon_adopts_the_lease_with_its_token(
     story: Story, dead: Node, one: Node, cluster: Cluster
 ) -> None:
     def token() -> int:
         leases = cluster.ask(one, "who")["leases"]
-        return next(int(h["token"]) for h in leases if h["holder"]["node"] == "node-2")
+        return next(
+            int(h["token"]) for h in leases if h["holder"]["node"] == "node-2" and h["resource"].endswith("/p1")
+        )
 
     before = token()
     cluster.start_daemon(dead)
@@ -92,13 +100,8 @@ def test_an_umount_gives_the_lease_back_after_all(story: Story, dead: Node, clus
 
 
 @pytest.mark.ci
-def test_every_umount_works_without_the_daemon(story: Story, two: Node, cluster: Cluster) -> None:
-    story.works(two, f"mkdir -p /run/live && mount {story.part(two)} /run/live")
-    story.works(two, DAEMON_KILLED)
-    story.works(two, "umount /run/live")
-    cluster.start_daemon(two)
-    cluster.ready(two)
-    cluster.wait_free(two, story.part(two))
+def test_the_lease_of_what_was_unmounted_meanwhile_is_given_back(story: Story, dead: Node, cluster: Cluster) -> None:
+    cluster.wait_free(dead, story.part(dead, 2))
 
 
 @pytest.fixture
