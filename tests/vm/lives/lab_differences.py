@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The allowed differences between a life with the gate and one without. ``docs/promises.md`` shows the same list."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A refusal that is allowed. The first three fields are its row in the manual."""
+
+    refused: str
+    reason: str
+    remedy: str
+    says: str  # a pattern for the reason in the audit record
+    steps: Mapping[str, tuple[str, ...]]  # by life
+    racing: tuple[str, ...] = ()  # lives whose steps are refused only now and then, so that no test can show it
+
+    def covers(self, life: str, step: str) -> bool:
+        return step in self.steps.get(life, ())
+
+
+KERNEL_OPEN = Difference(
+    "LIO, nvmet, bcache or DRBD opens a disk that this node has not leased.",
+    "The kernel opens the disk by itself, and cannot wait for a lease there.",
+    "Hold the disk open meanwhile: `exec 9<>/dev/sdb`.",
+    says="no lease is held here",
+    steps={"lio": ("begin",), "nvmet": ("begin",), "bcache": ("begin", "add a disk"), "drbd": ("create", "begin")},
+    racing=("drbd",),  # drbdadm first runs drbdmeta, whose lease stays for half a second after its end
+)
+NEW_DISK = Difference(
+    "While the store is away, a stack gets a further disk.",
+    "Nobody can tell whether another node uses that disk.",
+    "Repeat the command when the store is back.",
+    says="",
+    steps={"btrfs": ("add a disk", "replace a disk"), "md": ("add a disk",), "bcache": ("make a cache", "add a disk")},
+)
+LVM_CHANGE = Difference(
+    "While the store is away, a command changes a volume group.",
+    "Each change takes a lease of the metadata, because other nodes may change it too.",
+    "Repeat the command when the store is back.",
+    says="",
+    steps={
+        "lvm": ("grow", "snapshot", "drop the snapshot", "replace a disk"),
+        "lvm-raid": ("grow", "replace a disk"),
+        "lvm-thin": ("grow", "snapshot", "add a disk"),
+    },
+)
+ALLOWED = (KERNEL_OPEN, NEW_DISK, LVM_CHANGE)

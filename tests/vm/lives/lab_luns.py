@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Empty LUNs that are plugged into running nodes, so that the saved pair serves every life."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Iterator
+
+from tools.lab import pace
+from tools.lab.cluster import Cluster
+from tools.lab.disk import SharedDisk
+from tools.lab.vm import Node
+
+_WWN = 0x5000C50011FE0000  # the lab's rule "san" guards these, and lets no caller wait
+_numbers = itertools.count()
+
+
+@contextlib.contextmanager
+def luns(cluster: Cluster, count: int, mib: int) -> Iterator[list[SharedDisk]]:
+    """Give all nodes new LUNs. After a failure the nodes are left without their server, and must begin anew."""
+    disks = [SharedDisk(f"life{n}", mib << 20, wwn=_WWN + n) for n in itertools.islice(_numbers, count)]
+    try:
+        for disk in disks:
+            disk.start(cluster.lab.workdir)
+            for node in cluster.nodes:
+                _plug(node, disk)
+        for disk, node in itertools.product(disks, cluster.nodes):
+            _wait_known(cluster, node, disk)
+        yield disks
+        for disk, node in itertools.product(disks, cluster.nodes):
+            if node.alive:
+                node.unplug(disk)
+                _drop_drive(node, disk)
+    finally:
+        for node in cluster.nodes:
+            node.disks = tuple(disk for disk in node.disks if disk not in disks)
+        for disk in disks:
+            disk.stop()
+            disk.image.unlink(missing_ok=True)
+            disk.log.unlink(missing_ok=True)
+
+
+def _plug(node: Node, disk: SharedDisk) -> None:
+    node.disks += (disk,)
+    device = node.scsi_disk(disk, 0)
+    server = {"type": "unix", "path": str(disk.socket)}
+    drive = {"driver": "nbd", "node-name": device["drive"], "server": server, "export": node.name, "discard": "unmap"}
+    node.qmp("blockdev-add", drive)
+    node.qmp("device_add", device)
+
+
+def _wait_known(cluster: Cluster, node: Node, disk: SharedDisk) -> None:
+    """Wait as ``udevadm settle`` would: the guard refuses a disk that the daemon has not classified."""
+    pace.until(60, lambda: node.paths(disk), f"{node.name} does not find {disk.name}")
+    device = node.device(disk)
+    pace.until(60, lambda: cluster.state_of(node, device), f"the daemon of {node.name} does not know {device}")
+
+
+def _drop_drive(node: Node, disk: SharedDisk) -> None:
+    node.qmp("blockdev-del", {"node-name": node.scsi_disk(disk, 0)["drive"]})

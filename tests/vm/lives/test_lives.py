@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Each life under each condition: it works as without the gate, the other node never writes, and no lease is left."""
+
+from __future__ import annotations
+
+import pytest
+from lab_conditions import CONDITIONS, live
+from lab_lives import LIVES
+
+# Each life runs plainly, and these run under the other conditions too. The rest is for a soak run.
+USUAL = {
+    "plain": tuple(LIVES),
+    "first_start": ("lio", "nvmet", "bcache"),
+    "restart": ("md", "lvm-thin", "nvmet"),
+    "store_away": ("ext4", "btrfs", "database"),
+    "both_begin": ("xfs", "luks", "lio"),
+    "holder_dies": ("ext4", "lvm-raid", "drbd"),
+}
+SPLIT_MIRROR = "a known limit: each node can get one member of an md mirror, and run it as a degraded array"
+MARKS = {
+    ("database", "store_away"): [pytest.mark.ci],
+    ("md", "both_begin"): [pytest.mark.skip(reason=SPLIT_MIRROR)],
+}
+
+
+def _crossing(life, condition):
+    marks = MARKS.get((life, condition), [])
+    rare = [] if life in USUAL[condition] else [pytest.mark.soak]
+    return pytest.param(life, condition, marks=marks + rare, id=f"{life}-{condition}")
+
+
+@pytest.mark.parametrize(("life", "condition"), [_crossing(life, each) for each in CONDITIONS for life in LIVES])
+def test_a_stack_lives_as_without_the_gate_and_has_one_writer(cluster, life, condition, request):
+    if condition == "holder_dies":
+        request.getfixturevalue("spoils")
+    live(cluster, LIVES[life], CONDITIONS[condition])
+    assert not cluster.alarms().keys() & {node.name for node in cluster.nodes if node.alive}
