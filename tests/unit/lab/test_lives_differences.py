@@ -28,4 +28,4 @@ def test_each_difference_names_only_steps_that_exist(allowed):
     lives = import_module("lab_lives").LIVES
     for difference in allowed:
         for life, steps in difference.steps.items():
-            assert set(steps) <= {"create", "begin", *(step.name for step in lives[life].steps)}, life
+            assert set(steps) <= {"create", "begin", "stop", *(step.name for step in lives[life].steps)}, life

@@ -14,7 +14,7 @@ class Difference:
     refused: str
     reason: str
     remedy: str
-    says: str  # a pattern for the reason in the audit record
+    says: str  # a pattern for the reason in the audit record or, if the gate refuses nothing, for the tool's words
     steps: Mapping[str, tuple[str, ...]]  # by life
     racing: tuple[str, ...] = ()  # lives whose steps are refused only now and then, so that no test can show it
 
@@ -48,4 +48,12 @@ LVM_CHANGE = Difference(
         "lvm-thin": ("grow", "snapshot", "add a disk"),
     },
 )
-ALLOWED = (KERNEL_OPEN, NEW_DISK, LVM_CHANGE)
+HELD_OPEN = Difference(
+    "`drbdadm secondary` or `down` comes about a second after the last use.",
+    "The daemon opens the DRBD device for a moment, to write it back before its lease goes.",
+    "Repeat the command.",
+    says="held open by someone",
+    steps={"drbd": ("create", "change the role", "stop")},
+    racing=("drbd",),
+)
+ALLOWED = (KERNEL_OPEN, HELD_OPEN, NEW_DISK, LVM_CHANGE)

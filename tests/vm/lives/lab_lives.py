@@ -194,8 +194,7 @@ _DRBD = Life(
     name="drbd",
     modules="drbd",
     guarded="drbd-books_0",
-    names="drbdadm() { command drbdadm -c /run/life/drbd.conf $@; }",
-    prepare="""mkdir -p /var/lib/drbd; cat > /run/life/drbd.conf <<END
+    prepare="""mkdir -p /var/lib/drbd; cat > /etc/drbd.conf <<END
 global { usage-count no; }
 resource books {
   device /dev/drbd0; disk $A; meta-disk internal;

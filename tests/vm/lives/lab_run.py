@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from lab_differences import KERNEL_OPEN, LVM_CHANGE, NEW_DISK, Difference
+from lab_differences import HELD_OPEN, KERNEL_OPEN, LVM_CHANGE, NEW_DISK, Difference
 from lab_life import Life, Step
 from lab_shell import Shell
 
@@ -22,6 +22,14 @@ from tools.lab.story import NotAsTold
 from tools.lab.vm import Node, Result
 
 _RAW_WRITES = "for disk in $DISKS; do dd if=/dev/zero of=$disk bs=4k count=1 oflag=direct || true; done"
+_REPEATING_DRBDADM = f"""drbdadm() {{
+    for _ in {{1..20}}; do
+        said=$(command drbdadm "$@" 2>&1) && return
+        [[ $said = *'{HELD_OPEN.says}'* ]] && sleep 0.5 || break
+    done
+    echo "$said"; return 1
+}}
+"""
 _RULE = """[[rule]]
 id    = "life"
 on    = ["mount", "swap", "write-open", "dm-load", "loop"]
@@ -188,6 +196,8 @@ class Run:
                 self._show(KERNEL_OPEN, name, command)
                 self._clear_away(self.holder, undo)
             command = self._remedied(name, command, new or self._shell.on)
+        if self.holder not in self.ungated and HELD_OPEN.covers(self.life.name, name):
+            command = _REPEATING_DRBDADM + command
         done = self._shell.run(self.holder, command)
         self._say(f"{self.holder.name}: {name}")
         if not done.ok:
