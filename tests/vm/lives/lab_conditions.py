@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 
 from lab_life import Life
@@ -33,9 +32,10 @@ def first_start(run: Run) -> None:
     run.create()
     _start_daemon(run)
     run.ungated.clear()
-    with contextlib.suppress(pace.TooLate):  # the rival will show what a missing lease means
-        pace.until(30, run.all_leased, "")
-    run.intrude()
+    try:
+        pace.until(30, run.all_leased, "a disk of the stack gets no lease")
+    finally:
+        run.intrude()  # it shows what a missing lease means
     run.steps()
     run.end()
 
@@ -52,14 +52,17 @@ def restart(run: Run) -> None:
 
 
 def store_away(run: Run) -> None:
-    """Take each step after the holder's deadline. A step that may be refused then must work when the store is back."""
+    """Take each step after the holder's deadline. A step that may be refused then must work when the store is back.
+
+    Only the holder loses the store. A rival without it could get no lease anyway, so its tries would prove little.
+    """
     run.create()
     for step in run.life.steps:
-        _stop_store(run.cluster)
+        _lose_store(run)
         if run.refused_without_store(step):
-            _start_store(run.cluster)
+            _regain_store(run)
         run.step(step)
-    _start_store(run.cluster)
+    _regain_store(run)
     run.intrude()
     run.end()
 
@@ -117,32 +120,36 @@ def _without_gate(cluster: Cluster, life: Life, condition: Condition) -> None:
 
 def _start_daemon(run: Run) -> None:
     run.cluster.ready(run.holder, daemon=run.cluster.start_daemon(run.holder))
+    run.say("the daemon is ready")
 
 
-def _stop_store(cluster: Cluster) -> None:
-    """Stop all members of etcd, and wait until each node's deadline has passed."""
-    cluster.lab.etcd.kill()
-
-    def left_s() -> float:
-        return max(cluster.ask(node, "status")["keeper"]["deadline_in_s"] or 0 for node in cluster.nodes)
-
-    pace.until(2 * cluster.ttl_s, lambda: left_s() <= 0, "a node's deadline does not pass", every_s=1)
+def _lose_store(run: Run) -> None:
+    """Cut the holder's cable to the store, and wait until its deadline has passed and its session has ended."""
+    run.holder.link(False)
+    pace.until(2 * run.cluster.ttl_s, lambda: _left_s(run) <= 0, "the holder's deadline does not pass", every_s=1)
+    _wait_stranded(run)
 
 
-def _start_store(cluster: Cluster) -> None:
-    cluster.lab.etcd.start()
-    for node in cluster.nodes:
-        cluster.ready(node)
-        pace.until(
-            30, lambda node=node: (cluster.ask(node, "status")["keeper"]["deadline_in_s"] or 0) > 0, "no session"
-        )
+def _regain_store(run: Run) -> None:
+    run.holder.link(True)
+    run.cluster.ready(run.holder)
+    pace.until(30, lambda: _left_s(run) > 0 and not _stranded(run), "the holder gets no new session")
+
+
+def _left_s(run: Run) -> float:
+    return run.cluster.ask(run.holder, "status")["keeper"]["deadline_in_s"] or 0
+
+
+def _stranded(run: Run) -> list[dict]:
+    return [lease for lease in run.cluster.leases(run.rival) if lease["liveness"] == "stranded"]
+
+
+def _wait_stranded(run: Run) -> list[dict]:
+    return pace.until(3 * run.cluster.ttl_s, lambda: _stranded(run), "the holder's leases are not stranded", every_s=1)
 
 
 def _confirm_fencing(run: Run, boot_id: str) -> None:
-    def stranded() -> list[dict]:
-        return [lease for lease in run.cluster.leases(run.rival) if lease["liveness"] == "stranded"]
-
-    leases = pace.until(3 * run.cluster.ttl_s, stranded, "the dead node's leases are not stranded", every_s=1)
+    name = _wait_stranded(run)[0]["holder"]["node"]
     run.intrude()
-    said = run.cluster.ask(run.rival, "fence-confirm", node=leases[0]["holder"]["node"], boot_id=boot_id, force=False)
+    said = run.cluster.ask(run.rival, "fence-confirm", node=name, boot_id=boot_id, force=False)
     assert said.get("resources"), said

@@ -160,7 +160,7 @@ class Run:
             return
         began = self._shell.run(self.rival, self.life.begin)
         wrote = self._shell.run(self.rival, _RAW_WRITES)
-        self._say(f"{self.rival.name} tries")
+        self.say(f"{self.rival.name} tries")
         self._judge_log()
         if began.ok:
             raise SecondWriter(f"{self.rival.name} has begun too: {began.out}")
@@ -199,7 +199,7 @@ class Run:
         if self.holder not in self.ungated and HELD_OPEN.covers(self.life.name, name):
             command = _REPEATING_DRBDADM + command
         done = self._shell.run(self.holder, command)
-        self._say(f"{self.holder.name}: {name}")
+        self.say(f"{self.holder.name}: {name}")
         if not done.ok:
             raise StepFailed(name, self._told(self.holder, done))
 
@@ -222,7 +222,7 @@ class Run:
             pace.until(5, lambda: any(re.search(difference.says, each) for each in reasons()), reasons)
         except pace.TooLate:
             raise StepFailed(name, self._told(self.holder, done)) from None
-        self._say(f"{self.holder.name}: {name} is refused, as the list allows: {reasons()[0]}")
+        self.say(f"{self.holder.name}: {name} is refused, as the list allows: {reasons()[0]}")
 
     def leased(self, letter: str) -> bool:
         """Say whether the store has a lease on any part of a disk."""
@@ -254,5 +254,5 @@ class Run:
             if each["effect"] == "refuse"
         ]
 
-    def _say(self, line: str) -> None:
+    def say(self, line: str) -> None:
         print(f"{time.monotonic() - self._began:6.1f} s  {line}", flush=True)
