@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 OPENERS = Patience(3.0)  # a disk that does not answer within this may be in use
 PROGRAM_NS = 5_000_000_000  # for so long after a close, the same program may open the device again
 MOMENT_NS = 500_000_000  # within this, what it has started may do so: "btrfs replace" goes on in the background
+# mdadm --create writes to one member after the other, and hands them to the kernel only at its end (Create.c).
+_MDADM_NS = 600_000_000_000
 
 
 class Uses:
@@ -147,7 +149,9 @@ class Uses:
         if closed is None:
             return False
         passed_ns = boot_ns() - closed.at_ns
-        program = running(closed.tgid) if passed_ns < PROGRAM_NS else None
+        program = running(closed.tgid) if passed_ns < _MDADM_NS else None
+        if passed_ns >= PROGRAM_NS:
+            return program == "mdadm"
         # QEMU closes a disk at the end of a live migration, and its guest stands still until the lease has moved
         return passed_ns < moment_ns if program is None else not is_qemu(program)
 

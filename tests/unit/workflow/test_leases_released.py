@@ -18,6 +18,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Granted
 from enforcer.model.resource import DevNum
+from enforcer.workflow.disks import use_counts
 from enforcer.workflow.disks.use_counts import MOMENT_NS, PROGRAM_NS
 from enforcer.workflow.leasing.leases import PERMIT_NS
 from enforcer.workflow.leasing.releases import REOPENED_POLL_S
@@ -72,6 +73,22 @@ def test_a_program_that_has_closed_a_device_may_open_it_again_under_the_same_lea
         assert node.store.ours() == {}
 
     run(scenario())
+
+
+@pytest.mark.parametrize("end", ["it ends", "ten minutes have passed"])
+def test_mdadm_keeps_the_lease_of_a_member_while_it_prepares_the_others(
+    node: Node, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    programs = {7: "mdadm"}
+    monkeypatch.setattr(use_counts, "running", programs.get)
+    node.close(SECOND, 7)
+    node.pass_s(500)
+    assert node.leases.uses.may_be_opened_again([SECOND])
+    if end == "it ends":
+        programs.clear()
+    else:
+        node.pass_s(100)
+    assert not node.leases.uses.may_be_opened_again([SECOND])
 
 
 def test_a_program_that_has_ended_keeps_a_lease_for_a_moment_only(node: Node) -> None:

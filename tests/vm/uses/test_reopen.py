@@ -230,3 +230,13 @@ def test_a_tool_that_opens_free_devices_again_is_never_refused(
 def test_after_all_that_the_holder_gives_its_lease_back(held: str, story: Story, one: Node, cluster: Cluster) -> None:
     story.works(one, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, story.part(one, 2))
+
+
+def test_mdadm_creates_an_array_although_its_last_member_is_slow(story: Story, one: Node, cluster: Cluster) -> None:
+    """The first member waits for the kernel much longer than another program's device would."""
+    first = one.device(cluster.ext4)
+    table = f"0 40000 delay {story.part(one, 2)} 0 0 {story.part(one, 2)} 0 3000"
+    story.works(one, f"modprobe -a raid1 dm_delay && dmsetup create --noudevsync slow --table '{table}'")
+    slow = story.works(one, "echo /dev/$(dmsetup info -c --noheadings -o blkdevname slow)").out.strip()
+    story.works(one, f"mdadm --create /dev/md7 --run -l1 -n2 --assume-clean --bitmap=internal {first} {slow}", 120)
+    cluster.anew()
