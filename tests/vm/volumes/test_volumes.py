@@ -114,7 +114,6 @@ def test_an_old_map_is_not_written_through(vg, cluster, one, two):
 
     pace.until(30, lambda: old() == {"gone", "x", "origin"}, "node-2 does not learn which maps are old")
     vg.works(one, "lvchange --refresh vg/x && mount /dev/vg/x /run/m")
-    print(vg.works(two, cluster.cli("who vg:vg")))
 
 
 def test_a_volume_that_became_part_of_a_pool_is_not_written_through_its_old_map(vg, one, two):
