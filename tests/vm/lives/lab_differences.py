@@ -6,6 +6,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+_NO_STORE = "the lease store did not answer"
+
 
 @dataclass(frozen=True)
 class Difference:
@@ -14,7 +16,7 @@ class Difference:
     refused: str
     reason: str
     remedy: str
-    says: str  # a pattern for the reason in the audit record or, if the gate refuses nothing, for the tool's words
+    says: str  # a pattern for the reason in the audit record, or for the tool's words where there is no record
     steps: Mapping[str, tuple[str, ...]]  # by life
     racing: tuple[str, ...] = ()  # lives whose steps are refused only now and then, so that no test can show it
 
@@ -34,14 +36,21 @@ NEW_DISK = Difference(
     "While the store is away, a stack gets a further disk.",
     "Nobody can tell whether another node uses that disk.",
     "Repeat the command when the store is back.",
-    says="",
+    says=_NO_STORE,
     steps={"btrfs": ("add a disk", "replace a disk"), "md": ("add a disk",), "bcache": ("make a cache", "add a disk")},
+)
+NEW_WRITER = Difference(
+    "While the store is away, a filesystem that was unmounted or made read-only becomes writable again.",
+    "The deadline is waived only while the node writes to the device.",
+    "Repeat the command when the store is back.",
+    says=f"mount point is busy|{_NO_STORE}",
+    steps={"ext4": ("remount",), "drbd": ("change the role",)},
 )
 LVM_CHANGE = Difference(
     "While the store is away, a command changes a volume group.",
     "Each change takes a lease of the metadata, because other nodes may change it too.",
     "Repeat the command when the store is back.",
-    says="",
+    says=_NO_STORE,
     steps={
         "lvm": ("grow", "snapshot", "drop the snapshot", "replace a disk"),
         "lvm-raid": ("grow", "replace a disk"),
@@ -56,4 +65,5 @@ HELD_OPEN = Difference(
     steps={"drbd": ("create", "change the role", "stop")},
     racing=("drbd",),
 )
-ALLOWED = (KERNEL_OPEN, HELD_OPEN, NEW_DISK, LVM_CHANGE)
+WITHOUT_STORE = (NEW_DISK, NEW_WRITER, LVM_CHANGE)
+ALLOWED = (KERNEL_OPEN, HELD_OPEN, *WITHOUT_STORE)

@@ -17,8 +17,8 @@ _EXT4 = Life(
         Step("tune", "tune2fs -L books -m 1 $A"),
         Step("snapshot", "fsfreeze -f $M; dd if=$A of=/dev/null bs=1M count=4 iflag=direct; fsfreeze -u $M"),
         Step("mount twice", "mount $A $S; intact $S/data; umount $S"),
-        Step("remount", "mount -o remount,ro $M; mount -o remount,rw $M"),
         Step("trim", "fstrim $M"),
+        Step("remount", "mount -o remount,ro $M; mount -o remount,rw $M"),
     ),
     stop="umount $M",
     check="e2fsck -fn $A",
@@ -208,7 +208,9 @@ END""",
     steps=(
         Step("grow", "drbdadm resize books; resize2fs /dev/drbd0"),
         Step("adjust", "drbdadm disconnect books; drbdadm adjust books"),
-        Step("change the role", "umount $M; drbdadm secondary books; drbdadm primary books; mount /dev/drbd0 $M"),
+        Step(
+            "change the role", "umount $M || true; drbdadm secondary books; drbdadm primary books; mount /dev/drbd0 $M"
+        ),
     ),
     stop="umount $M; drbdadm down books",
     check="drbdadm get-gi books",

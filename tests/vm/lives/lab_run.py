@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from lab_differences import HELD_OPEN, KERNEL_OPEN, LVM_CHANGE, NEW_DISK, Difference
+from lab_differences import HELD_OPEN, KERNEL_OPEN, WITHOUT_STORE, Difference
 from lab_life import Life, Step
 from lab_shell import Shell
 
@@ -126,7 +126,7 @@ class Run:
 
     def refused_without_store(self, step: Step) -> bool:
         """Say whether the list lets this step fail while the store is away. If so, show that it does."""
-        difference = next((each for each in (NEW_DISK, LVM_CHANGE) if each.covers(self.life.name, step.name)), None)
+        difference = next((each for each in WITHOUT_STORE if each.covers(self.life.name, step.name)), None)
         if difference is not None:
             self._show(difference, step.name, step.command)
         return difference is not None
@@ -216,7 +216,7 @@ class Run:
             raise NotAsTold(f"{name} works, so it does not belong to this difference: {difference.refused}")
 
         def reasons() -> list[str]:
-            return self._refusals(self.holder, since_ns)
+            return [*self._refusals(self.holder, since_ns), done.out.strip()]
 
         try:
             pace.until(5, lambda: any(re.search(difference.says, each) for each in reasons()), reasons)
