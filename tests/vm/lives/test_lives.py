@@ -21,6 +21,8 @@ MARKS = {
     ("database", "store_away"): [pytest.mark.ci],
     ("md", "both_begin"): [pytest.mark.skip(reason=SPLIT_MIRROR)],
 }
+# The kernel programs warn when they refuse a remount.
+ALARMS = {("ext4", "store_away"): {"node1": 1}}
 
 
 def _crossing(life, condition):
@@ -31,7 +33,10 @@ def _crossing(life, condition):
 
 @pytest.mark.parametrize(("life", "condition"), [_crossing(life, each) for each in CONDITIONS for life in LIVES])
 def test_a_stack_lives_as_without_the_gate_and_has_one_writer(cluster, life, condition, request):
-    if condition == "holder_dies":
+    expected = ALARMS.get((life, condition), {})
+    if expected or condition == "holder_dies":
         request.getfixturevalue("spoils")
     live(cluster, LIVES[life], CONDITIONS[condition])
-    assert not cluster.alarms().keys() & {node.name for node in cluster.nodes if node.alive}
+    alarms = cluster.alarms()
+    alive = [node.name for node in cluster.nodes if node.alive]
+    assert {name: alarms[name]["counters"]["alarms"] for name in alive if name in alarms} == expected, alarms
