@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import re
 
-_WORD = r"""(?:'[^']*'|[^\s;,])+"""
+# As shlex.quote writes it. The group is atomic, or a row of quotes would be tried in every way that it can be paired.
+_WORD = r"""(?>(?:"'"|'[^']*'|[^\s;,])+)"""
 _COMMAND = re.compile(rf"enforcer fence confirm ({_WORD}) --boot-id {_WORD}")
 _THEN = "and only then:"
 

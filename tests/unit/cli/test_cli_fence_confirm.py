@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import shlex
 import signal
 import subprocess
 import sys
@@ -103,3 +104,10 @@ def test_on_a_terminal_it_shows_what_it_frees_and_asks(daemon: Daemon, answer: b
 def test_every_other_call_is_not_asked(daemon: Daemon, flags: str, terminal: str) -> None:
     assert typed(daemon, b"no\n", *flags.split(), terminal=terminal)[0] == 0
     assert [request["verb"] for request in daemon.requests] == ["fence-confirm"]
+
+
+@pytest.mark.parametrize("name", ["it's", "a b;c", "'" * 200])
+def test_a_name_with_quotes_is_one_word_and_hangs_nothing(name: str) -> None:
+    command = f"enforcer fence confirm {shlex.quote(name)} --boot-id {shlex.quote(name)}"
+    assert advice.lines(f"{command}; or wait")[1:] == [command, "or wait"]
+    assert not advice.offers_confirm(f"enforcer fence confirm {name}")
