@@ -8,6 +8,7 @@ import itertools
 from collections.abc import Iterator
 
 from tools.lab import pace
+from tools.lab.channel import QmpError
 from tools.lab.cluster import Cluster
 from tools.lab.disk import SharedDisk
 from tools.lab.vm import Node
@@ -58,4 +59,15 @@ def _wait_known(cluster: Cluster, node: Node, disk: SharedDisk) -> None:
 
 
 def _drop_drive(node: Node, disk: SharedDisk) -> None:
-    node.qmp("blockdev-del", {"node-name": node.scsi_disk(disk, 0)["drive"]})
+    """QEMU frees a device some time after the guest has lost it, and keeps its drive until then."""
+
+    def dropped() -> bool:
+        try:
+            node.qmp("blockdev-del", {"node-name": node.scsi_disk(disk, 0)["drive"]})
+        except QmpError as error:
+            if "is in use" not in str(error):
+                raise
+            return False
+        return True
+
+    pace.until(20, dropped, f"QEMU keeps the drive of {disk.name}")
