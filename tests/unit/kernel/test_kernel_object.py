@@ -40,6 +40,7 @@ MAPS = TABLES | {
     "parts",
     "unlocked",
     "short_types",
+    "writers",
 }
 
 
