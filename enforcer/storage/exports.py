@@ -50,7 +50,7 @@ class ExportedDevices:
             try:
                 for export in (each for each in listed(self._root) if each.enabled):
                     key = (f"{target} as {export.name}", export.path)
-                    dev = export.dev or before.get(key) or next(iter(mounts.node(self._root, export.path)), None)
+                    dev = export.dev or before.get(key) or self._behind(export.path)
                     if dev is not None:
                         found[key] = dev
             except Unreadable as error:
@@ -58,6 +58,10 @@ class ExportedDevices:
                 found = before | found
         self._before = found
         return {dev: name for (name, _), dev in found.items()}
+
+    def _behind(self, path: bytes) -> DevNum | None:
+        """The device that a path leads to. If nobody has that open, the path was moved, and the export has another."""
+        return next(filter(self._is_open, mounts.node(self._root, path)), None)
 
 
 def of_lio(root: Path) -> Iterator[Export]:

@@ -93,4 +93,6 @@ def test_an_export_keeps_its_device_wherever_its_path_leads_later(
     assert list(exported.find()) == [SDC], "a list that cannot be read ends no use"
     san.write(f"{place}/enable", "1\n")
     opened.clear()
+    assert exported.find() == {}, "no export has a device that is not open"
+    opened.add(SDD)
     assert list(exported.find()) == path_leads_to, "it was disabled and enabled again"
