@@ -52,9 +52,10 @@ def restart(run: Run) -> None:
 
 
 def store_away(run: Run) -> None:
-    """Take each step after the holder's deadline. A step that may be refused then must work when the store is back.
+    """Take each step after the holder's deadline, and stop the stack then.
 
-    Only the holder loses the store. A rival without it could get no lease anyway, so its tries would prove little.
+    A step that may be refused must work when the store is back. Only the holder loses the store. A rival without
+    it could get no lease anyway, so its tries would prove little.
     """
     run.create()
     for step in run.life.steps:
@@ -62,9 +63,10 @@ def store_away(run: Run) -> None:
         if run.refused_without_store(step):
             _regain_store(run)
         run.step(step)
+    _lose_store(run)
+    run.stop()
     _regain_store(run)
-    run.intrude()
-    run.end()
+    run.end_stopped()
 
 
 def both_begin(run: Run) -> None:

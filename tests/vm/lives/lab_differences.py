@@ -27,14 +27,14 @@ class Difference:
 KERNEL_OPEN = Difference(
     "LIO, nvmet, bcache or DRBD opens a disk that this node has not leased.",
     "The kernel opens the disk by itself, and cannot wait for a lease there.",
-    "Hold the disk open meanwhile: `exec 9<>/dev/sdb`.",
+    "Type `exec 9<>/dev/sdb` before the command, and `exec 9>&-` after it.",
     says="no lease is held here",
     steps={"lio": ("begin",), "nvmet": ("begin",), "bcache": ("begin", "add a disk"), "drbd": ("create", "begin")},
     racing=("drbd",),  # drbdadm first runs drbdmeta, whose lease stays for half a second after its end
 )
 NEW_DISK = Difference(
-    "While the store is away, a stack gets a further disk.",
-    "Nobody can tell whether another node uses that disk.",
+    "While the store is away, a stack is made, is started, or gets a further disk.",
+    "Nobody can tell whether another node uses a disk that this node does not write to.",
     "Repeat the command when the store is back.",
     says=_NO_STORE,
     steps={"btrfs": ("add a disk", "replace a disk"), "md": ("add a disk",), "bcache": ("make a cache", "add a disk")},
@@ -43,7 +43,7 @@ NEW_WRITER = Difference(
     "While the store is away, a filesystem that was unmounted or made read-only becomes writable again.",
     "The deadline is waived only while the node writes to the device.",
     "Repeat the command when the store is back.",
-    says=f"mount point is busy|{_NO_STORE}",
+    says=f"^read-only\n.*mount point is busy|{_NO_STORE}",
     steps={"ext4": ("remount",), "drbd": ("change the role",)},
 )
 LVM_CHANGE = Difference(
@@ -58,8 +58,8 @@ LVM_CHANGE = Difference(
     },
 )
 HELD_OPEN = Difference(
-    "`drbdadm secondary` or `down` comes about a second after the last use.",
-    "The daemon opens the DRBD device for a moment, to write it back before its lease goes.",
+    "`drbdadm secondary` or `down` is run while the daemon gives the lease back, just after the last use.",
+    "The daemon opens the DRBD device for a moment, to write its cache back.",
     "Repeat the command.",
     says="held open by someone",
     steps={"drbd": ("create", "change the role", "stop")},

@@ -18,7 +18,7 @@ _EXT4 = Life(
         Step("snapshot", "fsfreeze -f $M; dd if=$A of=/dev/null bs=1M count=4 iflag=direct; fsfreeze -u $M"),
         Step("mount twice", "mount $A $S; intact $S/data; umount $S"),
         Step("trim", "fstrim $M"),
-        Step("remount", "mount -o remount,ro $M; mount -o remount,rw $M"),
+        Step("remount", "mount -o remount,ro $M; echo read-only; mount -o remount,rw $M"),
     ),
     stop="umount $M",
     check="e2fsck -fn $A",

@@ -49,6 +49,10 @@ class SecondWriter(NotAsTold):
     """The rival got at a stack that the holder uses."""
 
 
+class DataDamaged(NotAsTold):
+    """The stack holds other data than was written. No busy machine excuses that."""
+
+
 class Run:
     """Plays the parts of a life. A condition calls them in order, and lets things happen in between.
 
@@ -138,8 +142,11 @@ class Run:
         self._marks = {}
 
     def end(self) -> None:
-        """Stop, check, begin again, stop and destroy. Then no lease may be left."""
         self.stop()
+        self.end_stopped()
+
+    def end_stopped(self) -> None:
+        """Check, begin again, stop and destroy. Then no lease may be left."""
         self._type("check", self.life.check)
         self.begin()
         self.stop()
@@ -196,12 +203,19 @@ class Run:
                 self._show(KERNEL_OPEN, name, command)
                 self._clear_away(self.holder, undo)
             command = self._remedied(name, command, new or self._shell.on)
-        if self.holder not in self.ungated and HELD_OPEN.covers(self.life.name, name):
-            command = _REPEATING_DRBDADM + command
-        done = self._shell.run(self.holder, command)
+        done = self._run_on_holder(name, command)
         self.say(f"{self.holder.name}: {name}")
         if not done.ok:
             raise StepFailed(name, self._told(self.holder, done))
+
+    def _run_on_holder(self, name: str, command: str) -> Result:
+        """Raises DataDamaged."""
+        if self.holder not in self.ungated and HELD_OPEN.covers(self.life.name, name):
+            command = _REPEATING_DRBDADM + command
+        done = self._shell.run(self.holder, command)
+        if " differ: " in done.out:  # the words of cmp
+            raise DataDamaged(f"{name}: {self._told(self.holder, done)}")
+        return done
 
     def _remedied(self, name: str, command: str, letters: str) -> str:
         if not KERNEL_OPEN.covers(self.life.name, name):
@@ -211,7 +225,7 @@ class Run:
     def _show(self, difference: Difference, name: str, command: str) -> None:
         """Show that the gate refuses a command, and for the reason in the list."""
         since_ns = self.cluster.now_ns(self.holder)
-        done = self._shell.run(self.holder, command)
+        done = self._run_on_holder(name, command)
         if done.ok:
             raise NotAsTold(f"{name} works, so it does not belong to this difference: {difference.refused}")
 

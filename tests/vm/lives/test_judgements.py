@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from lab_conditions import FaultOfTheTest, live, plain
 from lab_life import Life, Step
-from lab_run import SecondWriter
+from lab_run import DataDamaged, SecondWriter
 
 from tools.lab.cluster import NotFree
 from tools.lab.story import RefusedOrLate
@@ -48,3 +48,9 @@ def test_a_step_that_fails_without_the_gate_too_is_a_fault_of_the_test(cluster):
 def test_a_lease_that_is_left_is_found(cluster):
     with pytest.raises(NotFree, match="leases are left"):
         live(cluster, replace(SHORT, destroy=SHORT.begin), plain)
+
+
+def test_damaged_data_is_found(cluster):
+    step = Step("overwrite", "dd if=/dev/zero of=$A count=1 conv=fsync")
+    with pytest.raises(DataDamaged, match="use after overwrite"):
+        live(cluster, replace(SHORT, steps=(step,)), plain)
