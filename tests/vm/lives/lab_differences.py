@@ -40,11 +40,11 @@ NEW_DISK = Difference(
     steps={"btrfs": ("add a disk", "replace a disk"), "md": ("add a disk",), "bcache": ("make a cache", "add a disk")},
 )
 NEW_WRITER = Difference(
-    "While the store is away, a filesystem that was unmounted or made read-only becomes writable again.",
-    "The deadline is waived only while the node writes to the device.",
+    "While the store is away, a device that is unused, or mounted read-only, is opened or mounted for writing.",
+    "The deadline is waived only while the node writes to that very device. A stack below it does not count.",
     "Repeat the command when the store is back.",
     says=f"^read-only\n.*mount point is busy|{_NO_STORE}",
-    steps={"ext4": ("remount",), "drbd": ("change the role",)},
+    steps={"ext4": ("remount",), "drbd": ("change the role",), "bcache": ("mount again",)},
 )
 LVM_CHANGE = Difference(
     "While the store is away, a command changes a volume group.",

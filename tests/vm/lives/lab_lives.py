@@ -175,16 +175,17 @@ _BCACHE = Life(
     names="""SYS=/sys/block/bcache0/bcache
         register() { for disk; do echo $disk > /sys/fs/bcache/register; done; }
         gone() { while compgen -G "$1"; do sleep 0.1; done; }""",
-    create="make-bcache --bucket 64k -B $A -C $B",
-    begin="register $DISKS; until test -b /dev/bcache0; do sleep 0.1; done",
-    data="/dev/bcache0",
+    create=f"make-bcache --bucket 64k -B $A -C $B; {_MKFS},offset=8192,nodiscard $A 32M",  # behind its superblock
+    begin="register $DISKS; until test -b /dev/bcache0; do sleep 0.1; done; mount /dev/bcache0 $M",
     steps=(
         Step("write back", "echo writeback > $SYS/cache_mode; echo 0 > $SYS/writeback_delay"),
         Step("drop the cache", "echo 1 > $SYS/cache/unregister; gone '/sys/fs/bcache/*-*'", on="A"),
+        Step("mount again", "umount -q $M || true; mount /dev/bcache0 $M"),
         Step("make a cache", "make-bcache --bucket 64k -C $C"),
         Step("add a disk", "register $C; basename /sys/fs/bcache/*-* > $SYS/attach", on="AC"),
     ),
-    stop="""for stop in /sys/block/*/bcache/stop /sys/fs/bcache/*-*/stop; do echo 1 > $stop || true; done
+    stop="""umount $M
+        for stop in /sys/block/*/bcache/stop /sys/fs/bcache/*-*/stop; do echo 1 > $stop || true; done
         gone '/sys/block/*/bcache'""",
     check="for disk in $DISKS; do bcache-super-show $disk; done",
 )
