@@ -239,9 +239,10 @@ class Run:
         self.say(f"{self.holder.name}: {name} is refused, as the list allows: {reasons()[0]}")
 
     def leased(self, letter: str) -> bool:
-        """Say whether the store has a lease on any part of a disk."""
+        """Say whether a node that is not fenced has a lease on any part of a disk."""
         wwn = f"{self._disks[letter].wwn:016x}"
-        return any(wwn in lease["resource"] for lease in self.cluster.leases(self.holder))
+        leases = self.cluster.leases(self.holder)
+        return any(wwn in lease["resource"] and lease["liveness"] != "fenced" for lease in leases)
 
     def all_leased(self) -> bool:
         return all(map(self.leased, self._shell.on))
