@@ -132,7 +132,7 @@ class Run:
         """Say whether the list lets this step fail while the store is away. If so, show that it does."""
         difference = next((each for each in WITHOUT_STORE if each.covers(self.life.name, step.name)), None)
         if difference is not None:
-            self._show(difference, step.name, step.command)
+            self._show(difference, step.name, self._remedied(step.name, step.command, step.on))
         return difference is not None
 
     def stop(self) -> None:
