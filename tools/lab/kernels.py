@@ -136,13 +136,19 @@ def say(text: str) -> None:
 class Apt:
     """apt-get and apt-cache over a state of their own."""
 
-    def __init__(self, state: Path, suites: Sequence[str] = SUITES, machine: str = "amd64") -> None:
+    def __init__(
+        self,
+        state: Path,
+        suites: Sequence[str] = SUITES,
+        machine: str = "amd64",
+        components: Sequence[str] = ("main",),
+    ) -> None:
         for name in ("lists/partial", "parts", "cache/archives/partial"):
             (state / name).mkdir(parents=True, exist_ok=True)
         keyring = "/usr/share/keyrings/debian-archive-keyring.gpg"
         (state / "parts/kernels.sources").write_text(
             f"Types: deb\nURIs: {mirror()}\nSuites: {' '.join(suites)}\n"
-            f"Components: main\nArchitectures: {machine}\nSigned-By: {keyring}\n"
+            f"Components: {' '.join(components)}\nArchitectures: {machine}\nSigned-By: {keyring}\n"
         )
         self.options = [
             f"-oDir::State::Lists={state}/lists",
@@ -237,13 +243,14 @@ def _prepare(version: str, place: Path, apt: Apt) -> None:
 
 
 @contextmanager
-def _locked(path: Path) -> Iterator[None]:
+def locked(path: Path, waiting: str = "kernels: another run prepares kernels, waiting") -> Iterator[None]:
+    """Hold the lock of a part of the cache. If another run has it, say so and wait."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("w") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say("another run prepares kernels, waiting")
+            print(waiting, file=sys.stderr, flush=True)
             fcntl.flock(file, fcntl.LOCK_EX)
         yield
 
@@ -257,7 +264,7 @@ def newest(series: str, *, refresh: bool = False) -> Kernel:
     """The newest kernel of a series (``6.12``, ``6.18``, ``newest``); from the cache if one was chosen."""
     base = cache_dir() / "kernels"
     chosen = base / f"series-{series}"
-    with _locked(base / "lock"):
+    with locked(base / "lock"):
         if not refresh and chosen.exists() and (kernel := _cached(chosen.read_text().strip())):
             return kernel
         apt = Apt(base / "apt")
