@@ -7,7 +7,7 @@ import contextlib
 import math
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from enforcer.audit.loose import text
 from enforcer.boot.systemd import Systemd
@@ -24,15 +24,65 @@ RETRY_S = 20.0
 RETRIES_END_S = 900.0
 
 
+class Patience:
+    """Says what something waits for, and decides how long the boot waits with it."""
+
+    def __init__(self, name: str, outcome: str, systemd: Systemd, output: Output, *, holds_target: bool) -> None:
+        """``outcome``: a word such as "mounted". ``holds_target``: remote-fs.target waits for it."""
+        self._name = name
+        self._outcome = outcome
+        self._systemd = systemd
+        self._output = output
+        self._holds_target = holds_target
+        self._told = ""
+        self._waits_since: float | None = None
+
+    def pause(self, why: str) -> None:
+        """Say once what is missing, and sleep. Let the boot go on if it has waited long enough."""
+        self._say(why)
+        if self._waits_since is None:
+            self._waits_since = time.monotonic()
+        if time.monotonic() - self._waits_since >= BOOT_WAITS_S:
+            self._let_boot_go_on()
+        time.sleep(POLL_S)
+
+    def with_retries(self, attempt: Callable[[], object], take_back: Callable[[], None] = lambda: None) -> None:
+        """Make an attempt, and repeat it in a boot: after a power cut, the SAN may come late. Raises EnforcerError."""
+        end = math.inf
+        while True:
+            try:
+                attempt()
+                return
+            except EnforcerError as error:
+                end = min(end, time.monotonic() + RETRIES_END_S)
+                if isinstance(error, NotRunning) or time.monotonic() >= end or not self._systemd.is_booting():
+                    raise
+                take_back()
+                self._say(f"another try: {error}")
+            self._let_boot_go_on()  # at once, because the attempt may never succeed
+            time.sleep(RETRY_S)
+
+    def _say(self, why: str) -> None:
+        if why != self._told:
+            self._output.line(f"{self._name} waits for {why}")
+            self._told = why
+
+    def _let_boot_go_on(self) -> None:
+        if self._waits_since != math.inf:
+            self._waits_since = math.inf
+            if self._systemd.let_boot_go_on(holds_target=self._holds_target):
+                later = f"which is {self._outcome} as soon as it can be"
+                self._output.line(f"the boot goes on without {self._name}, {later}")
+
+
 class Waiting:
     """Asks the daemon for one line. After ``BOOT_WAITS_S`` without daemon or store, the boot goes on without it."""
 
     def __init__(self, line: Line, lines: Sequence[Line], client: Client, systemd: Systemd, output: Output) -> None:
         """``lines``: all of fstab."""
-        self._holds_target = any("nofail" not in each.options for each in with_dependents(line, lines))
+        holds_target = any("nofail" not in each.options for each in with_dependents(line, lines))
         self._client, self._systemd, self._output = client, systemd, output
-        self._target, self._told = for_terminal(line.target), ""
-        self._waits_since: float | None = None
+        self._patience = Patience(for_terminal(line.target), "mounted", systemd, output, holds_target=holds_target)
         self._me = {"client": line.client}
         fstype = "" if line.fstype == "auto" or "," in line.fstype else line.fstype
         self._wanted = {**self._me, "source": line.source, "target": line.target, "fstype": fstype, "only": True}
@@ -55,19 +105,7 @@ class Waiting:
 
     def until_ready_with_retries(self) -> None:
         """Like ``until_ready``, but a boot tries failed steps again: after a power cut, the SAN may come late."""
-        end = math.inf
-        while True:
-            try:
-                self.until_ready()
-                return
-            except EnforcerError as error:
-                end = min(end, time.monotonic() + RETRIES_END_S)
-                if isinstance(error, NotRunning) or time.monotonic() >= end or not self._systemd.is_booting():
-                    raise
-                self.give_up()
-                self._say(f"another try: {error}")
-            self._let_boot_go_on()  # at once, because the step may never succeed
-            time.sleep(RETRY_S)
+        self._patience.with_retries(self.until_ready, self.give_up)
 
     def run_steps(self) -> None:
         """Wait for the steps of the line's rule. Raises EnforcerError."""
@@ -90,20 +128,4 @@ class Waiting:
 
     def pause(self, why: str) -> None:
         """Say once what is missing, and sleep. Let the boot go on if it has waited long enough."""
-        self._say(why)
-        if self._waits_since is None:
-            self._waits_since = time.monotonic()
-        if time.monotonic() - self._waits_since >= BOOT_WAITS_S:
-            self._let_boot_go_on()
-        time.sleep(POLL_S)
-
-    def _say(self, why: str) -> None:
-        if why != self._told:
-            self._output.line(f"{self._target} waits for {why}")
-            self._told = why
-
-    def _let_boot_go_on(self) -> None:
-        if self._waits_since != math.inf:
-            self._waits_since = math.inf
-            if self._systemd.let_boot_go_on(holds_target=self._holds_target):
-                self._output.line(f"the boot goes on without {self._target}, which is mounted as soon as it can be")
+        self._patience.pause(why)
