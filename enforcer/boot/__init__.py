@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Brings the lines of fstab that name the gate through a boot: the steps, the store, fsck, and then the mount."""
+"""Brings shared ZFS pools, and the lines of fstab that name the gate, through a boot in which the store comes late."""

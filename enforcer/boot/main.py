@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The commands of two units: ``python3 -m enforcer.boot.main prepare DIRECTORY`` and ``check HEX DEVICE``.
+"""The commands that units run as ``python3 -m enforcer.boot.main``.
 
+They are ``prepare DIRECTORY``, ``check HEX DEVICE``, ``import-pool POOL`` and ``export-pool POOL``.
 ``HEX`` is the mount point in hexadecimal digits, which no unit file can misread.
 """
 
@@ -13,6 +14,7 @@ import sys
 from collections.abc import Sequence
 
 from enforcer.boot.check import check
+from enforcer.boot.pools import Importing, Pool, pool_name
 from enforcer.boot.systemd import Systemd
 from enforcer.boot.waiting import Waiting
 from enforcer.cli.client import Client
@@ -34,9 +36,21 @@ def _find(name: str, lines: Sequence[Line]) -> Line:
     return found[0]
 
 
+def _run_for_pool(verb: str, instance: str, client: Client, systemd: Systemd) -> int:
+    output = Output()
+    pool = Pool(pool_name(instance), output)
+    if verb == "import-pool":
+        Importing(pool, client, systemd, output).run()
+    else:
+        pool.export()
+    return Exit.OK
+
+
 def run(arguments: Sequence[str], lines: Sequence[Line], client: Client, systemd: Systemd) -> int:
     """Returns the exit status. Raises EnforcerError, OSError, KeyboardInterrupt."""
     verb, name, *device = arguments
+    if verb in ("import-pool", "export-pool"):
+        return _run_for_pool(verb, name, client, systemd)
     line, output = _find(os.fsdecode(bytes.fromhex(name)) if verb == "check" else name, lines), Output()
     if any(mount.target == os.fsencode(line.target) and mount.fstype != b"autofs" for mount in mountinfo.read()):
         return Exit.OK  # each unit that requires the mount starts these units again

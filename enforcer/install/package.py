@@ -29,6 +29,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy import parse
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
+_ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
 _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
 
 
@@ -127,6 +128,10 @@ def remove() -> None:
     with contextlib.suppress(OSError):
         for sentence in left_in_fstab(generator.read()):
             _say(sentence)
+    with contextlib.suppress(OSError):
+        for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):
+            link.unlink()
+            _say(f"{for_terminal(link.name)} is disabled, so nothing imports its pool at boot any more")
 
 
 def left_in_fstab(lines: Sequence[generator.Line]) -> Iterator[str]:

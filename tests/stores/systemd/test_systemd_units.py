@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 UNITS = (
     *("enforcerd.service", "enforcer-keeper.service", "enforcer-revoker.service", "enforcer-drain.service"),
     "enforcer-prepare@.service",
+    "enforcer-zfs-import@.service",
 )
 # The order of kubeadm's unit. Starting it starts all of ours, so a cycle would show.
 KUBELET = f"""[Unit]

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Imports a shared ZFS pool when the lease store answers, and exports it again.
+
+Nothing here takes a lease or forces anything. The gate judges the import like one by hand.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+
+from enforcer.audit.loose import text
+from enforcer.boot.systemd import Systemd
+from enforcer.boot.waiting import Patience
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError, NotRunning, UsageError
+from enforcer.model.escape import for_terminal
+
+_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.: -]*")  # zpool-create(8)
+_BUSY_S = 60.0
+_POLL_S = 1.0
+
+
+def pool_name(instance: str) -> str:
+    """Read the pool's name from the unit's ``%I``. Raises UsageError."""
+    name = instance.replace("/", "-")  # systemd has made a slash of each dash, and no pool's name has a slash
+    if not _NAME.fullmatch(name):
+        hint = "systemd-escape --template=enforcer-zfs-import@.service 'POOL' prints the name of the unit"
+        raise UsageError(f'"{for_terminal(name)}" is not the name of a pool', hint=hint)
+    return name
+
+
+class Pool:
+    """One pool, as zpool(8) sees it. All methods raise OSError."""
+
+    def __init__(self, name: str, output: Output) -> None:
+        self.name = name
+        self._output = output
+
+    def is_imported(self) -> bool:
+        """True if this node has the pool."""
+        return not self._zpool("list", "-H", "-o", "name")
+
+    def bring_in(self) -> None:
+        """Import it, and mount its datasets. Raises EnforcerError."""
+        # A pool in the cache file would be imported before the network at the next boot.
+        if trouble := self._zpool("import", "-o", "cachefile=none"):
+            if not self.is_imported():
+                raise EnforcerError(f"pool {self.name} is not imported: {trouble}", hint="enforcer explain last")
+            # A failure would export the whole pool because one dataset cannot be mounted.
+            self._output.line(f"pool {self.name} is imported, but zpool says: {trouble}")
+
+    def export(self) -> None:
+        """Export it, if it is imported. Its users may still be stopping, so try again. Raises EnforcerError."""
+        end = time.monotonic() + _BUSY_S
+        while self.is_imported() and (trouble := self._zpool("export")):
+            if time.monotonic() >= end:
+                hint = f"end what uses it, and run zpool export '{self.name}'"
+                raise EnforcerError(f"pool {self.name} is not exported: {trouble}", hint=hint)
+            time.sleep(_POLL_S)
+
+    def _zpool(self, *arguments: str) -> str:
+        """Returns why it failed, or "" if it did not."""
+        command = ["zpool", *arguments, self.name]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, errors="backslashreplace")
+        if not done.returncode:
+            return ""
+        return for_terminal(" ".join(done.stderr.split()), 1024) or f"exit status {done.returncode}"
+
+
+class Importing:
+    """Brings one pool through a boot, with the patience that a line of fstab gets."""
+
+    def __init__(self, pool: Pool, client: Client, systemd: Systemd, output: Output) -> None:
+        self._pool = pool
+        self._client = client
+        self._systemd = systemd
+        self._patience = Patience(f"pool {pool.name}", "imported", systemd, output, holds_target=True)
+
+    def run(self) -> None:
+        """Return when the pool is imported. Raises EnforcerError, OSError."""
+        self._patience.with_retries(self._attempt)
+
+    def _attempt(self) -> None:
+        while not self._pool.is_imported():
+            if why := self._waits_for():
+                self._patience.pause(why)
+                continue
+            try:
+                self._pool.bring_in()
+                return
+            except EnforcerError:
+                if not self._waits_for():  # the daemon may learn only from a refusal that the store has gone
+                    raise
+
+    def _waits_for(self) -> str:
+        """Say what is missing, or "". Raises EnforcerError if the daemon stays down."""
+        # The pool's disks are not known yet. For a path that is no device, the daemon goes by the rules alone.
+        absent = f"/dev/zfs/{self._pool.name}"
+        try:
+            return text(self._client.ask("prepare-outlook", {"device": absent}), "waits_for", 1024)
+        except NotRunning as error:
+            if not self._systemd.daemon_comes():
+                raise
+            return f"the daemon: {error}"
