@@ -18,6 +18,7 @@ PROGRAMS = {
 UNITS = "/usr/lib/systemd/system"
 EARLY = f"{UNITS}/enforcerd.service.d/10-early.conf"
 NOT_EARLY = "/etc/systemd/system/enforcerd.service.d/10-early.conf"  # the administrator's, in its place
+ON_ZFS = f"{UNITS}/enforcerd.service.d/10-on-zfs.conf"
 GENERATOR = "/usr/lib/systemd/system-generators/enforcer-fstab-generator"
 SETTINGS, POLICY = "/etc/enforcer/enforcer.toml", "/etc/enforcer/policy.d"
 LOGROTATE = "/etc/logrotate.d/mount-enforcer"
@@ -67,6 +68,11 @@ def shipped(prefix: Path) -> dict[str, File]:
 def early() -> File:
     """Starts the daemon before the local filesystems. Raises OSError."""
     return File((_SOURCES / "tools/shipped/systemd/enforcerd-early.conf").read_text(encoding="utf-8"))
+
+
+def on_zfs() -> File:
+    """Starts the daemon after the datasets of ZFS are mounted. Raises OSError."""
+    return File((_SOURCES / "tools/shipped/systemd/enforcerd-on-zfs.conf").read_text(encoding="utf-8"))
 
 
 def first_settings() -> File:

@@ -62,11 +62,15 @@ class Root:
         """What differs from node to node. Raises EnforcerError too."""
         self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
         self.put({layout.SETTINGS: layout.first_settings()})
-        if apart := [path for path in (str(prefix), *_NEEDED_AT_START) if self.live and on_own_filesystem(path)]:
+        apart = [path for path in (str(prefix), *_NEEDED_AT_START) if self.live and on_own_filesystem(path)]
+        self.at(layout.ON_ZFS).unlink(missing_ok=True)  # together with the early start it would make a cycle
+        if apart:
             self.at(layout.EARLY).unlink(missing_ok=True)
             self.done.append(
                 ("note", f"{apart[0]} is not on the root filesystem, so enforcerd starts after local ones")
             )
+            if any(b"zfs" in _filesystems_above(path) for path in apart):
+                self.put({layout.ON_ZFS: layout.on_zfs()})
         else:
             self.put({layout.EARLY: layout.early()})
         if self.live:
@@ -87,6 +91,11 @@ class Root:
 
 def on_own_filesystem(path: str) -> bool:
     """By the table of mounts: a bind mount has the device number of the root."""
-    mounts = {mount.target for mount in mountinfo.read()} - {b"/"}
+    return bool(_filesystems_above(path))
+
+
+def _filesystems_above(path: str) -> set[bytes]:
+    """The types of the filesystems that must be mounted to reach a path, apart from the root."""
     real = Path(path).resolve()
-    return any(bytes(each) in mounts for each in (real, *real.parents))
+    places = {bytes(each) for each in (real, *real.parents)} - {b"/"}
+    return {mount.fstype for mount in mountinfo.read() if mount.target in places}

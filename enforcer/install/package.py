@@ -123,7 +123,8 @@ def remove() -> None:
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
     with contextlib.suppress(OSError):
-        Path(layout.EARLY).unlink()
+        Path(layout.ON_ZFS).unlink(missing_ok=True)
+        Path(layout.EARLY).unlink(missing_ok=True)
         Path(layout.EARLY).parent.rmdir()
     with contextlib.suppress(OSError):
         for sentence in left_in_fstab(generator.read()):

@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The boot that the real systemd plans from our units and from stand-ins with the order of Debian's units of ZFS."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from enforcer.install import layout
+from enforcer.install.layout import File
+from enforcer.install.node import Root
+
+DAEMON = "enforcerd.service"
+IMPORTS = ("zfs-import-cache.service", "zfs-import-scan.service")
+POOL = r"enforcer-zfs-import@san-1.a:b_c\x20d.service"
+EARLY = {layout.EARLY: layout.early()}
+ON_ZFS = {layout.ON_ZFS: layout.on_zfs()}
+
+
+def service(*order: str) -> str:
+    return "\n".join(("[Unit]", *order, "[Service]", "ExecStart=/bin/true", ""))
+
+
+def early_service(after: str, before: str) -> str:
+    return service("DefaultDependencies=no", f"After={after}", f"Before={before}")
+
+
+DISKS = "systemd-udev-settle.service cryptsetup.target systemd-remount-fs.service"
+OTHERS = {
+    "zfs-load-module.service": early_service(DISKS, ""),
+    **dict.fromkeys(IMPORTS, early_service(f"{DISKS} zfs-load-module.service multipathd.service", "zfs-import.target")),
+    "zfs-import.target": "[Unit]\n",
+    "zfs-mount.service": early_service(f"{DISKS} zfs-load-module.service zfs-import.target", "local-fs.target"),
+    "multipathd.service": early_service("systemd-remount-fs.service", "local-fs-pre.target"),
+    "open-iscsi.service": early_service("network-online.target", "remote-fs-pre.target"),
+    # As with NetworkManager, the network comes after the local filesystems.
+    "net.service": service("Wants=network.target", "Before=network.target network-online.target"),
+}
+
+
+class Plan:
+    """A boot with all our units. ``datasets``: the mount points for which zfs-mount-generator has written a unit."""
+
+    def __init__(self, top: Path, drop_ins: dict[str, File], *datasets: str) -> None:
+        units = dict(OTHERS)
+        for place in datasets:
+            order = "After=zfs-import.target\nWants=zfs-import.target\nBefore=zfs-mount.service local-fs.target"
+            name = place[1:].replace("/", "-") or "-"
+            units[f"{name}.mount"] = f"[Unit]\n{order}\n[Mount]\nWhere={place}\nWhat=rpool/data\nType=zfs\n"
+        wanted = (DAEMON, "enforcer-revoker.service", "enforcer-drain.service", POOL, "remote-fs.target", *units)
+        units["boot.target"] = f"[Unit]\nWants=basic.target {' '.join(wanted)}\n"
+        others = {f"{layout.UNITS}/{name}": File(text) for name, text in units.items()}
+        Root(top).put({**layout.shipped(Path("/usr")), **drop_ins, **others})
+        test = ["/usr/lib/systemd/systemd", "--test", "--system", "--unit=boot.target", "--no-pager"]
+        path = {"SYSTEMD_UNIT_PATH": f"{top}{layout.UNITS}:{layout.UNITS}"}
+        user = None if os.geteuid() else 65534  # it refuses root
+        done = subprocess.run(test, env=path, user=user, capture_output=True, text=True)
+        self.has_cycle = "ordering cycle" in done.stderr
+        self._text = done.stdout
+        assert self.has_cycle or not done.returncode, done.stderr
+
+    def of(self, unit: str, key: str) -> set[str]:
+        """The values of one setting, as systemd has loaded the unit."""
+        found = re.search(rf"^\t-> Unit {re.escape(unit)}:\n((?:\t\t.*\n)*)", self._text, re.MULTILINE)
+        assert found, f"systemd has not loaded {unit}"
+        return set(re.findall(rf"^\t+{key}: (.*?)(?: \(.*\))?$", found[1], re.MULTILINE))
+
+    def waits_for(self, unit: str) -> set[str]:
+        """All units that start in this boot, and before this one."""
+        started = set(re.findall(r"Action: (\S+) -> start", self._text))
+        found = [unit]
+        for each in found:
+            found += self.of(each, "After") & started - set(found)
+        return set(found[1:])
+
+
+@pytest.fixture
+def top() -> Iterator[Path]:
+    place = Path(tempfile.mkdtemp())
+    place.chmod(0o755)
+    yield place
+    shutil.rmtree(place)
+
+
+@pytest.mark.parametrize("datasets", [(), ("/", "/home")], ids=["no generator", "root on ZFS with the generator"])
+def test_local_pools_wait_for_the_gate_and_not_for_the_network(top: Path, datasets: tuple[str, ...]) -> None:
+    plan = Plan(top, EARLY, *datasets)
+    assert not plan.has_cycle
+    assert all(DAEMON in plan.waits_for(unit) for unit in IMPORTS)
+    assert not {"net.service", POOL} & plan.waits_for("local-fs.target")
+
+
+@pytest.mark.parametrize("datasets", [(), ("/", "/var", "/var/lib")], ids=["no generator", "generator"])
+def test_a_daemon_whose_files_lie_on_a_dataset_waits_for_that(top: Path, datasets: tuple[str, ...]) -> None:
+    plan = Plan(top, ON_ZFS, *datasets)
+    assert not plan.has_cycle
+    assert all("zfs-mount.service" in plan.waits_for(unit) for unit in (DAEMON, "enforcer-keeper.service"))
+    assert not {"net.service", POOL} & plan.waits_for("local-fs.target")
+
+
+def test_the_early_start_would_make_a_cycle_there(top: Path) -> None:
+    assert Plan(top, EARLY, "/", "/var/lib").has_cycle
+
+
+def test_a_shared_pool_comes_after_all_that_it_needs_and_is_bound_to_nothing(top: Path) -> None:
+    plan = Plan(top, {})
+    assert not plan.has_cycle
+    needed = {DAEMON, "enforcer-keeper.service", "net.service", "open-iscsi.service", "multipathd.service"}
+    assert needed | {"zfs-mount.service"} <= plan.waits_for(POOL)
+    assert {"remote-fs.target", "shutdown.target"} <= plan.of(POOL, "Before")
+    assert "shutdown.target" in plan.of(POOL, "Conflicts")
+    assert not any(plan.of(DAEMON, key) for key in ("RequiredBy", "BoundBy", "ConsistsOf"))
