@@ -30,6 +30,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import gate_questions
 from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.nodes import devname, number_of
+from enforcer.storage.pools.zfs import ImportedPools
 from enforcer.storage.sysfs import Unreadable, link_of
 from enforcer.storage.usage import Usage, scan
 
@@ -113,6 +114,7 @@ class DiskAccess:
         """
         self.root, self._scratch = root, scratch
         self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
+        self.zfs = ImportedPools(root)
         self._nodes: dict[DevNum, str] = {}
         self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
 

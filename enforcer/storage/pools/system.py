@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The disks of a ZFS pool on which the system itself lives."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.resource import DevNum
+from enforcer.storage import mounts, sysfs
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.in_time import InTime
+from enforcer.storage.pools.labels import read_label
+from enforcer.storage.pools.zfs import Config
+
+_WITHIN_S = 2.0
+
+
+class SystemPools:
+    """Finds the disks by the pool's configuration, and believes a path only if the label there names the pool.
+
+    The path of a missing disk may lead to a shared LUN by now, which must stay guarded.
+    """
+
+    def __init__(self, disks: DiskAccess) -> None:
+        self._disks = disks
+        self._root = disks.root
+        self._in_time = InTime(_WITHIN_S)
+        self._configs: dict[bytes, Config] = {}
+        self._proven: set[tuple[Pool, DevNum, object]] = set()  # the last tells two devices with one number apart
+
+    def disks(self, name: bytes) -> tuple[DevNum, ...]:
+        """List the disks of the pool with this name. While ZFS is busy, its last answer holds. Raises Unreadable."""
+        try:
+            self._configs = self._in_time.ask(self._root, self._disks.zfs.all)
+        except (OSError, ValueError) as error:
+            if name not in self._configs:
+                raise sysfs.Unreadable(
+                    f"ZFS does not tell the disks of its pools: {str(error) or 'no answer'}"
+                ) from error
+        config = self._configs.get(name, Config())
+        found = (dev for path in config.disks for dev in mounts.node(self._root, path))
+        return tuple(dev for dev in found if config.pool is not None and self._is_member(config.pool, dev))
+
+    def _is_member(self, pool: Pool, dev: DevNum) -> bool:
+        key = pool, dev, sysfs.generation(self._root, dev)
+        if key not in self._proven:
+            try:
+                label = self._in_time.ask(dev, partial(read_label, self._disks, dev, PoolKind.ZFS))
+            except OSError:
+                return False
+            if pool in label.pools:
+                self._proven.add(key)
+        return key in self._proven
