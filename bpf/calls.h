@@ -61,11 +61,14 @@ __noinline int x86_call_number(int number)
 		return number; /* none, or one of the newer calls, which have the same number everywhere */
 	if (in_32_bit_call()) { /* arch/arm64/tools/syscall_32.tbl */
 		switch (number) {
-		case 21: case 33: case 54: case 115: return number; /* mount access ioctl swapoff */
+		case 4: case 21: case 33: case 54: case 115: case 146: case 181: case 187: case 239:
+			return number; /* write mount access ioctl swapoff writev pwrite64 sendfile sendfile64 */
 		case 269: return 271; /* utimes */
 		case 326: return 299; /* futimesat */
 		case 334: return 307; /* faccessat */
+		case 340: return 313; /* splice */
 		case 348: return 320; /* utimensat */
+		case 391: return 377; /* copy_file_range */
 		}
 		return number + NR_UNNAMED;
 	}
@@ -76,10 +79,17 @@ __noinline int x86_call_number(int number)
 	case 48: return 269; /* faccessat */
 	case 56: return 257; /* openat */
 	case 64: return NR_WRITE;
+	case 66: return 20;   /* writev */
+	case 68: return 18;   /* pwrite64 */
+	case 70: return 296;  /* pwritev */
+	case 71: return 40;   /* sendfile */
+	case 76: return 275;  /* splice */
 	case 88: return 280;  /* utimensat */
 	case 224: return 167; /* swapon */
 	case 225: return 168; /* swapoff */
 	case 265: return 304; /* open_by_handle_at */
+	case 285: return 326; /* copy_file_range */
+	case 287: return 328; /* pwritev2 */
 	}
 	return number + NR_UNNAMED;
 }

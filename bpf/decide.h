@@ -27,6 +27,8 @@ struct enf_question {
 	__u32 cluster;	 /* the open of a cluster filesystem that was permitted as such */
 	__u32 reader;	 /* in_mount: it is read-only, and once it has asked, it was permitted as a reader */
 	__u64 pad;
+	__u32 pool;	 /* md or ZFS opens it */
+	__u32 reopen;	 /* ZFS does, and has it open still, or had a moment ago */
 };
 
 static inline __attribute__((always_inline)) int enf_live(__u32 state, __u32 guard_flags, __u64 now_ns, __u64 deadline_ns)
@@ -47,6 +49,15 @@ static inline __attribute__((always_inline)) int enf_covers(__u32 guard_flags, _
 	return !(guard_flags & ENF_GUARD_CLUSTER) || cluster;
 }
 
+/* A reopen is no more than a mounted filesystem may do, so it does not wait for a daemon that has just started.  But it
+ * ends at the deadline unless that is waived, because a cut might miss it. */
+static inline __attribute__((always_inline)) int enf_may_reopen(const struct enf_question *q)
+{
+	if (q->state != ENF_LIVE && q->state != ENF_FREE)
+		return 0; /* the lease is lost, or another node has it */
+	return q->guard_flags & ENF_GUARD_WAIVER || !(q->guard_flags & ENF_GUARD_DEADLINE) || q->now_ns < q->deadline_ns;
+}
+
 static inline __attribute__((always_inline)) int enf_decide(const struct enf_question *q)
 {
 	if (q->in_mount && q->refused)
@@ -55,8 +66,11 @@ static inline __attribute__((always_inline)) int enf_decide(const struct enf_que
 		return ENF_PASS; /* a plain read harms nobody: blkid and udev do it all day */
 	if (q->state == ENF_UNGUARDED)
 		return ENF_PASS; /* no rule speaks of it, or the system lives on it */
-	if (enf_live(q->state, q->guard_flags, q->now_ns, q->deadline_ns) && enf_covers(q->guard_flags, q->cluster))
-		return ENF_PASS; /* the lease is ours, and its deadline has not passed or is waived */
+	if (q->reopen && enf_may_reopen(q))
+		return ENF_PASS; /* the same use goes on */
+	if (enf_live(q->state, q->guard_flags, q->now_ns, q->deadline_ns) && enf_covers(q->guard_flags, q->cluster) &&
+	    (!q->pool || q->guard_flags & ENF_GUARD_POOL))
+		return ENF_PASS; /* the leases are ours, and their deadline has not passed or is waived */
 	if (q->in_mount && q->asked && q->reader && q->guard_flags & ENF_GUARD_READER)
 		return ENF_PASS; /* the device is read-only, and stays so */
 	if (q->in_mount && q->early && !q->asked &&

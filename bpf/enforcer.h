@@ -15,6 +15,7 @@
 #define ENF_EARLY 16        /* members of one filesystem that are opened before its ask */
 #define ENF_PARAMS 8        /* options of one mount that name devices; btrfs may list members */
 #define ENF_SELVES 4        /* enforcerd, keeper, revoker, upcall anchor */
+#define ENF_REOPEN_MS 1000  /* for so long after its close, an open by ZFS is the same use */
 #define ENF_UNLOCK_S 86400  /* the protection is never off for longer */
 
 enum enf_op { /* which gate asks */
@@ -26,6 +27,7 @@ enum enf_op { /* which gate asks */
 	ENF_OP_LOOP = 6,      /* a loop device gets a file; dev: the device that the file is */
 	ENF_OP_UMOUNT = 7,    /* arg: id of the mount in mountinfo; the answer refuses nothing */
 	ENF_OP_WRITABLE = 8,  /* BLKROSET; dev: a reader's device; arg: it or its disk, which is to become writable */
+	ENF_OP_POOL = 9,      /* an ioctl hands disks to md or ZFS; dev: the disk for md, 0 for ZFS */
 };
 
 enum enf_state { /* of one dev_t in the guard table */
@@ -48,6 +50,7 @@ enum enf_guard_flag {
 	ENF_GUARD_READER = 128, /* stands in no entry: the table "readers" has the device */
 	ENF_GUARD_WAIVER = 256, /* the deadline does not count while the device is ENF_GUARD_WRITTEN */
 	ENF_GUARD_WRITTEN = 512, /* a writable use goes on; stands in the entry only for a use that nobody has counted */
+	ENF_GUARD_POOL = 1024,  /* md and ZFS may open it: this node has the lease of its pool, or it needs none */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */
@@ -107,6 +110,7 @@ enum enf_event_flag {
 	ENF_EVENT_HOLDER = 8,
 	ENF_EVENT_JOINED = 16, /* the mount found a superblock that was live already */
 	ENF_EVENT_DENIED = 32, /* no answer, because of ENF_ASK_DENIED */
+	ENF_EVENT_POOL = 64,   /* md or ZFS wanted a device that lacks ENF_GUARD_POOL */
 };
 
 struct enf_reply { /* value of the extended attribute that answers an ask */
@@ -215,9 +219,9 @@ struct enf_reader { /* written by user space; the kernel removes it when the mou
 	__u32 pad;
 };
 
-struct enf_close { /* the last time that a program has closed a device */
+struct enf_close { /* the last time that a program, or ZFS, has closed a device */
 	__u64 at_ns; /* boot clock */
-	__u32 tgid;  /* of the program that had opened it */
+	__u32 tgid;  /* of the program that had opened it; 0 for ZFS */
 	__u32 pad;
 };
 
@@ -320,8 +324,13 @@ enum enf_permit_flag {
 	ENF_PERMIT_NO_ANSWER = 1, /* sb_mount asked and nobody answered: the guard decides */
 };
 
+enum enf_claim {
+	ENF_CLAIM_ANY = 1,
+	ENF_CLAIM_ZFS = 2,
+};
+
 struct enf_open { /* one open of a block device inside the kernel, of one task */
-	__u32 claim;
+	__u32 claim; /* enum enf_claim, or 0 */
 	__u32 dev; /* counted in flight for this dev_t, or 0 */
 };
 

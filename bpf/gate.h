@@ -6,6 +6,7 @@
 #include "ledger.h"
 #include "loops.h"
 #include "places.h"
+#include "pools.h"
 #include "questions.h"
 #include "readers.h"
 
@@ -303,7 +304,7 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	struct enf_ask *a;
 	__u32 audit;
 	int error, answer, silence;
-	bool cluster;
+	bool cluster, leased;
 	struct enf_task *t;
 
 	if (!c->enforce)
@@ -314,9 +315,10 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 		return 0; /* no rule speaks of it, or the system lives on it */
 	if (!counted && !audit)
 		return -EBUSY; /* no room to count it: a lease might go while it is open */
-	if (g && live(g, dev) && enf_covers(g->flags, false) && !has_reader(dev))
-		return 0; /* the lease is ours already */
-	silence = unanswered(g);
+	leased = g && live(g, dev) && enf_covers(g->flags, false) && !has_reader(dev);
+	if (g && leased && (g->flags & ENF_GUARD_POOL || dev >> 20 == MD_MAJOR || !is_mdadm()))
+		return 0; /* the lease is ours already, and mdadm also has that of the disk's array */
+	silence = leased ? 0 : unanswered(g); /* the guard still keeps md out */
 	a = new_ask(ENF_OP_FILE_OPEN);
 	if (!a)
 		return audit ? 0 : -EBUSY; /* no room to ask for a guarded device */
@@ -376,8 +378,7 @@ int BPF_PROG(gate_file_open, struct file *file, int ret)
 static __always_inline void note_openers(struct file *file)
 {
 	__u32 dev = file->f_inode->i_rdev;
-	struct inode *inode = file->f_mapping->host;
-	struct block_device *bdev = (void *)inode - bpf_core_field_offset(struct bdev_inode, vfs_inode);
+	struct block_device *bdev = device_of_file(file);
 	struct enf_ledger *l = ledger_of(dev);
 
 	if (!l)
@@ -410,6 +411,9 @@ int BPF_PROG(gate_file_ioctl, struct file *file, unsigned int cmd, unsigned long
 	error = judge_loop(file, cmd, arg, true);
 	if (error)
 		return bounded(error); /* a rule is against loop devices there, or nobody has answered */
+	error = judge_pool(file, cmd, arg);
+	if (error)
+		return bounded(error); /* another node has the pool, or one of its disks */
 	note_loop(file, cmd, arg);
 	if (cmd == BLKSSZGET && (file->f_inode->i_mode & S_IFMT) == S_IFBLK && is_self())
 		note_openers(file);

@@ -8,7 +8,9 @@
 SEC("fentry/bdev_file_open_by_dev")
 int BPF_PROG(mark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const struct blk_holder_ops *hops)
 {
-	return push_open(holder || mode & BLK_OPEN_WRITE);
+	if ((__u64)holder == ZFS_HOLDER)
+		return push_open(ENF_CLAIM_ZFS);
+	return push_open(holder || mode & BLK_OPEN_WRITE ? ENF_CLAIM_ANY : 0);
 }
 
 SEC("fexit/bdev_file_open_by_dev")
@@ -28,6 +30,8 @@ int BPF_PROG(unmark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const
 				note_member(f, ret, dev);
 			else if (!f && mode & BLK_OPEN_WRITE)
 				count_writer(bpf_map_lookup_elem(&uses, &key));
+			if (o->claim == ENF_CLAIM_ZFS && mode & BLK_OPEN_WRITE)
+				note_look(device_of_file(ret), dev);
 			report_use(ENF_EV_USE_BEGIN, dev, mode, (__u64)ret, holder);
 		}
 		add_inflight(dev, -1); /* skipped: it stays up, and the lease with it, until user space has looked */
@@ -52,7 +56,7 @@ static __always_inline void report_guard(__u32 kind, __u32 dev, const struct enf
 	unanswered = (f && f->flags & ENF_FRAME_NO_ANSWER) || (t && t->gate_no_answer);
 	e->intent = unanswered ? (f && f->intent ? f->intent : t ? t->gate_intent : 0) : new_intent();
 	e->flags = (f ? ENF_EVENT_IN_MOUNT : 0) | (write ? ENF_EVENT_WRITE : 0) |
-		   (unanswered ? ENF_EVENT_FAIL_MODE : 0);
+		   (unanswered ? ENF_EVENT_FAIL_MODE : 0) | (q->pool && !(q->guard_flags & ENF_GUARD_POOL) ? ENF_EVENT_POOL : 0);
 	if (f)
 		__builtin_memcpy(e->fstype, f->fstype, sizeof(e->fstype));
 	bpf_ringbuf_submit(e, 0);
@@ -91,6 +95,8 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 		return 1; /* fsconfig(2) names a member: btrfs reads its superblock and closes it before the call ends */
 	if (!f && class == OTHER && loads_carrier(t))
 		return 1; /* multipath takes a path: what uses the map is judged, and counted, by the map's own number */
+	if (!write && zfs_opens(o) && tries_import())
+		return 1; /* nothing is written, and nothing stays open */
 	/* an unmarked read is inotify and the like, but inside a mount it is a mount whose marks were skipped */
 	q.claim = f || write || (o && o->claim) || (!o && (class == MOUNTS || walks_path()));
 	if (q.claim) { /* counted before it is judged, as in file_open */
@@ -112,6 +118,8 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 	q.cluster = f ? f->flags & ENF_FRAME_CLUSTER && f->dev == dev : class == OTHER && starts_heartbeat(t, dev);
 	q.reader = f && f->flags & (q.asked ? ENF_FRAME_READER : ENF_FRAME_READ_ONLY);
 	q.unknown_allow = c->unknown_allow;
+	q.pool = zfs_opens(o) || md_opens();
+	q.reopen = zfs_opens(o) && zfs_reopens(dev);
 	what = enf_decide(&q);
 	if (what == ENF_WOULD_REFUSE && !(f && q.asked && !(f->flags & ENF_FRAME_NO_ANSWER)))
 		report_guard(ENF_EV_GUARD_WOULD, dev, &q, t, f, 0, write);

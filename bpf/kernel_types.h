@@ -22,7 +22,7 @@ struct gendisk;
 typedef struct { int counter; } atomic_t;
 struct kobject { const char *name; };
 struct device { struct kobject kobj; };
-struct kernfs_node { void *priv; };
+struct kernfs_node { const char *name; void *priv; };
 struct block_device {
 	dev_t bd_dev;
 	struct gendisk *bd_disk;
@@ -153,6 +153,7 @@ struct bpf_link { __u32 id; };
 #define BLKPG_DEL_PARTITION 2
 
 #define MD_MAJOR 9 /* include/uapi/linux/major.h */
+#define MISC_MAJOR 10
 #define LOOP_MAJOR 7 /* the same file, loop.h */
 #define LOOP_SET_FD 0x4C00
 #define LOOP_CLR_FD 0x4C01
@@ -161,10 +162,23 @@ struct bpf_link { __u32 id; };
 #define DM_CONTROL_DEV ((10 << 20) | 236) /* MISC_MAJOR, MAPPER_CTRL_MINOR: include/linux/miscdevice.h */
 #define DM_IOCTL 0xfd			  /* include/uapi/linux/dm-ioctl.h */
 #define DM_TABLE_LOAD_CMD 9
+#define MD_ADD_NEW_DISK 0x40140921 /* include/uapi/linux/raid/md_u.h */
+#define MD_HOT_ADD_DISK 0x928
+#define ZFS_IOC_POOL_CREATE 0x5a00 /* include/sys/fs/zfs.h of OpenZFS */
+#define ZFS_IOC_POOL_IMPORT 0x5a02
+#define ZFS_IOC_POOL_TRYIMPORT 0x5a06
+#define ZFS_IOC_VDEV_ADD 0x5a0b
+#define ZFS_IOC_VDEV_SET_STATE 0x5a0d
+#define ZFS_IOC_VDEV_ATTACH 0x5a0e
+#define ZFS_IOC_CLEAR 0x5a21
+#define ZFS_IOC_POOL_REOPEN 0x5a3d
+#define ZFS_STATE_ONLINE 7
+#define ZFS_COOKIE_AT 12616 /* zc_cookie in zfs_cmd_t, include/sys/zfs_ioctl.h */
 #define NR_WRITE 1
 #define NR_IOCTL 16 /* arch/x86/entry/syscalls/syscall_64.tbl */
 #define NR_MOUNT 165
 #define NR_MOUNT_COMPAT 21 /* arch/x86/entry/syscalls/syscall_32.tbl */
+#define NR_IOCTL_COMPAT 54
 #define NR_FSCONFIG 431
 #define FSCONFIG_CMD_CREATE 6 /* include/uapi/linux/mount.h */
 

@@ -50,6 +50,7 @@ int BPF_PROG(uncount_file, struct file *file)
 	struct enf_ledger *l;
 	bool last;
 
+	note_zfs_close(file); /* first: whoever reads a count of 0 finds that ZFS may open it again */
 	if (!found)
 		return 0; /* not a file that was counted */
 	use = *found;
@@ -119,6 +120,7 @@ int BPF_PROG(forget_at_birth, struct block_device *bdev, dev_t dev)
 	bpf_map_delete_elem(&guard, &number); /* a reused number has no identity: born unknown */
 	bpf_map_delete_elem(&unwritten, &number);
 	bpf_map_delete_elem(&readers, &number);
+	bpf_map_delete_elem(&closes, &number);
 	if (whole && whole != bdev) {
 		disk = BPF_CORE_READ(whole, bd_dev);
 		g = bpf_map_lookup_elem(&guard, &disk);

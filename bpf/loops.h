@@ -16,18 +16,6 @@ static __always_inline bool attaches(unsigned int cmd)
 	return cmd == LOOP_SET_FD || cmd == LOOP_CHANGE_FD || cmd == LOOP_CONFIGURE;
 }
 
-/* The file behind a descriptor of this task, or NULL.  Only read from, never kept: another thread may close it. */
-static __always_inline struct file *open_file(__u32 fd)
-{
-	struct task_struct *me = (void *)bpf_get_current_task();
-	struct fdtable *table = BPF_CORE_READ(me, files, fdt);
-	struct file **slots = BPF_CORE_READ(table, fd), *found = NULL;
-
-	if (fd < BPF_CORE_READ(table, max_fds))
-		bpf_probe_read_kernel(&found, sizeof(found), slots + fd);
-	return found;
-}
-
 /* A loop device on a regular file lies on no LUN, like an empty one.  So the policy says the same of both. */
 static __always_inline bool stays_unguarded(__u32 dev, unsigned int cmd, unsigned long arg)
 {

@@ -5,6 +5,7 @@
 
 #include "ask.h"
 #include "decide.h"
+#include "drivers.h"
 
 /* The verifier wants to see [-4095, 0]; what lies outside is nonsense and refuses. */
 static __always_inline int bounded(int error)

@@ -84,7 +84,7 @@ static __always_inline void forget_writer(__u64 file, const struct enf_use *use)
 		w->mount_file = 0;
 }
 
-/* The daemon looks for uses that are older than the counts. */
+/* The daemon looks for uses that are older than the counts, or ZFS has opened the device. */
 static __always_inline void note_look(struct block_device *bdev, __u32 dev)
 {
 	struct enf_writers *w = writers_of(dev);

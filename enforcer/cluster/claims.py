@@ -22,7 +22,7 @@ The only two exclusive leases of one resource that stand side by side are those 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
@@ -42,6 +42,7 @@ from enforcer.model.lease import (
     Liveness,
     Standing,
 )
+from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_volume
 
@@ -261,10 +262,10 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
     if live:
         first = live[0].lease
         reason = f"in use on {first.holder.node} since {first.since}" + (" by a reader" * (first.mode is Mode.PR))
-        return Denied(Standing.ELSEWHERE, reason + _pod(first) + _others(blocking), blocking)
+        return Denied(Standing.ELSEWHERE, reason + _user(first) + _others(blocking), blocking)
     first = blocking[0].lease
     reason = (
-        f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but not proven silent{_pod(first)}"
+        f"stranded: {first.holder.node} (boot id {first.holder.boot_id}) is gone but not proven silent{_user(first)}"
     )
     reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
@@ -352,12 +353,15 @@ def _handed_over(held: HeldLease, me: Holder, claim: Claim, mine: Lease | None) 
     return handover.goes_to(me) and held.liveness is Liveness.LIVE
 
 
-def _pod(lease: Lease) -> str:
-    return f" (pod {lease.facts[POD]})" if lease.facts.get(POD) else ""
+def _user(lease: Lease) -> str:
+    """Name the pod or the pools that a lease is for."""
+    users = [f"pod {lease.facts[POD]}"] if lease.facts.get(POD) else []
+    users += map(str, pools_in(lease.facts))
+    return f" ({', '.join(users)})" if users else ""
 
 
 def _others(blocking: tuple[HeldLease, ...]) -> str:
-    count = len(blocking) - 1
+    count = max(0, sum(not is_pool(held.lease.resource.lun) for held in blocking) - 1)
     return f", and {count} more in the way" if count else ""
 
 
@@ -371,3 +375,15 @@ def exclusive_only(claims: Iterable[Claim], promised: Guarantee) -> Guarantee:
         return Guarantee.NONE
     shared = any(claim.mode is not Mode.EX for claim in claims)
     return Guarantee.NONE if shared and promised is Guarantee.RESERVATION else promised
+
+
+def weakest(promised: Guarantee, mine: Collection[Lease]) -> Guarantee:
+    """What a grant may promise that writes these leases anew. What is in use already never comes to promise more.
+
+    A pool may have some members that are cut, and others for which the machine is reset. A reset silences all.
+    """
+    before = {lease.guarantee for lease in mine if lease.mode is not Mode.PR}  # a reader wrote nothing
+    if before <= {promised}:
+        return promised
+    mixed = {promised, *before} == SELF_FENCING and any(is_pool(lease.resource.lun) for lease in mine)
+    return Guarantee.WATCHDOG if mixed else Guarantee.NONE

@@ -58,7 +58,7 @@ class LeaseStore(Protocol):
     async def acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], *, budget_s: float) -> Granted | Denied:
         """Take the whole set or nothing, with an answer within ``budget_s`` seconds. Raises no EnforcerError.
 
-        ``facts`` (fstype, target, comm ...) are kept for people and decide nothing.
+        ``facts`` (fstype, target, comm ...) are kept for people. Only those that name a pool decide anything.
         """
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:

@@ -38,6 +38,7 @@ from enforcer.daemon.lvm import wiring as lvm_wiring
 from enforcer.daemon.mounted import wiring as mounted_wiring
 from enforcer.daemon.named import wiring as named_wiring
 from enforcer.daemon.own_session import OwnSession
+from enforcer.daemon.pools import wiring as pools_wiring
 from enforcer.daemon.preparing import wiring as preparing_wiring
 from enforcer.daemon.queries import wiring as queries_wiring
 from enforcer.daemon.queries.verbs import Status
@@ -97,7 +98,8 @@ async def put_together(
     leasing = leasing_wiring.wire(base, kernel.tables, devices, view)
     core = leasing.core
     disks = stack.enter_context(disks_wiring.wired(base, core, naming))
-    stack.push_async_callback(give_back, core.leases, devices, core.uncounted.find)
+    pools = pools_wiring.wire(base, core)
+    stack.push_async_callback(give_back, core.leases, devices, core.uncounted.find, pools.watch.look)
 
     # The other features.
     in_the_way = InTheWay(fencing.fencings, fencing.fences)
@@ -120,14 +122,15 @@ async def put_together(
             preparation=preparing.preparation,
             look_soon=disks.hotplug.look_soon,
             pods=kubernetes.stages,
+            pools=pools.watch,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
-    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases)
+    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older)
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts))
     features: Feature = together(
-        queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes
+        queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
 
     # The parts that stand in front of all features.

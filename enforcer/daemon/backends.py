@@ -20,6 +20,7 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, NoCluster
 from enforcer.model.lease import Guarantee, Holder
 from enforcer.model.lease_names import is_name
+from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.settings import Settings, StoreKind, ViewKind
 from enforcer.storage.disk_access import DiskAccess
@@ -66,6 +67,7 @@ class Guarantees:
         if self._sources is None:
             return Guarantee.NONE
         promises, of_name = self._sources()
+        resources = frozenset(r for r in resources if not is_pool(r.lun))  # a pool promises what its members do
         for resource in resources:
             if is_name(resource.lun):  # names are leased one by one
                 return of_name(resource) if len(resources) == 1 else Guarantee.NONE

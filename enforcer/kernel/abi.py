@@ -15,6 +15,7 @@ ABI = 14
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
 UNLOCK_S = 86400
+REOPEN_MS = 1000
 DAEMON, KEEPER, REVOKER, ANCHOR = range(SELVES)  # places in the table selves
 ASK, PROBE = b"user.enforcer.ask", b"user.enforcer.probe"  # attributes of the anchor; the second is the keeper's
 UPCALL, SERVED = "upcall", "served"  # in the run directory: a directory for root alone, and the mount in there
@@ -31,6 +32,7 @@ class Op(IntEnum):
     LOOP = 6
     UMOUNT = 7
     WRITABLE = 8
+    POOL = 9
 
 
 class GuardState(IntEnum):
@@ -53,6 +55,7 @@ class GuardFlag(IntFlag):
     READER = 128
     WAIVER = 256
     WRITTEN = 512
+    POOL = 1024
 
 
 class ReplyFlag(IntFlag):
@@ -125,6 +128,7 @@ class EventFlag(IntFlag):
     HOLDER = 8
     JOINED = 16
     DENIED = 32
+    POOL = 64
 
 
 class Reply(C.Structure):
@@ -329,6 +333,8 @@ class DecideArguments(C.Structure):
         ("cluster", _u32),
         ("reader", _u32),
         ("pad", _u64),
+        ("pool", _u32),
+        ("reopen", _u32),
     )
 
 

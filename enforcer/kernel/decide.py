@@ -36,6 +36,8 @@ class GuardQuestion:
     early: bool = False  # of a type that may open its members before it can ask
     cluster: bool = False  # the open of a cluster filesystem that was permitted as such
     reader: bool = False  # the mount is read-only, and once it has asked, it was permitted as a reader
+    pool: bool = False  # md or ZFS opens it
+    reopen: bool = False  # ZFS does, and has it open still, or had a moment ago
 
 
 def live(state: GuardState, flags: GuardFlag, now_ns: int, deadline_ns: int) -> bool:
@@ -54,13 +56,21 @@ def covers(flags: GuardFlag, cluster: bool) -> bool:
     return GuardFlag.CLUSTER not in flags or cluster
 
 
+def _may_reopen(q: GuardQuestion) -> bool:
+    in_time = GuardFlag.WAIVER in q.guard_flags or GuardFlag.DEADLINE not in q.guard_flags or q.now_ns < q.deadline_ns
+    return q.state in (GuardState.LIVE, GuardState.FREE) and in_time
+
+
 def decide(q: GuardQuestion) -> GuardDecision:
     """Same inputs, same answer as the kernel."""
     if q.in_mount and q.refused:
         return GuardDecision.REFUSE
     if not q.claim or q.state is GuardState.UNGUARDED:
         return GuardDecision.PASS
-    if live(q.state, q.guard_flags, q.now_ns, q.deadline_ns) and covers(q.guard_flags, q.cluster):
+    if q.reopen and _may_reopen(q):
+        return GuardDecision.PASS
+    admitted = not q.pool or GuardFlag.POOL in q.guard_flags
+    if live(q.state, q.guard_flags, q.now_ns, q.deadline_ns) and covers(q.guard_flags, q.cluster) and admitted:
         return GuardDecision.PASS
     if q.in_mount and q.asked and q.reader and GuardFlag.READER in q.guard_flags:
         return GuardDecision.PASS

@@ -18,6 +18,8 @@ from enforcer.model.resource import DevNum
 AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no daemon runs
 RING_BYTES = 1 << 20  # bpf/maps.h
 
+_KNOWN_FLAGS = sum(abi.EventFlag)
+
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class KernelEvent:
@@ -64,7 +66,7 @@ def decode(data: bytes) -> KernelEvent | None:
         raw.mode,
         raw.error,
         raw.state,
-        abi.EventFlag(raw.flags & 63),
+        abi.EventFlag(raw.flags & _KNOWN_FLAGS),
         raw.syscall_nr,
         raw.mount_ns,
         abi.c_text(raw.comm),

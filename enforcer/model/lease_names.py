@@ -15,6 +15,7 @@ import unicodedata
 from urllib.parse import unquote
 
 from enforcer.model.errors import UsageError
+from enforcer.model.pools import is_pool
 from enforcer.model.resource import ResourceId
 
 PREFIX = "name:"
@@ -31,12 +32,12 @@ def resource_of(name: str) -> ResourceId:
 
 
 def name_of(resource: ResourceId) -> str | None:
-    """The name that a lease is for; None if it is for a disk."""
-    return unquote(resource.lun.removeprefix(PREFIX)) if is_name(resource.lun) else None
+    """The name that a lease is for; None if it is for a disk or a pool."""
+    return unquote(resource.lun.removeprefix(PREFIX)) if is_name(resource.lun) and not is_pool(resource.lun) else None
 
 
 def is_name(lun: str) -> bool:
-    """True if a lease on this is for a name, and for no disk."""
+    """True if a lease on this is for a name or a pool, and for no disk."""
     return lun.startswith(PREFIX)
 
 
@@ -49,5 +50,7 @@ def _trouble(name: str) -> str:
         return "it has characters that cannot be seen"
     if name != name.strip():
         return "it begins or ends with a blank"
+    if is_pool(PREFIX + name):
+        return "it is that of an md array or a pool"
     length = len(unicodedata.normalize("NFC", name).encode())
     return f"it is {length} bytes long, and {MOST_BYTES} is the most" if length > MOST_BYTES else ""

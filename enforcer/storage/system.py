@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,8 +30,10 @@ from enforcer.model.files import cached_stat
 from enforcer.model.places import SYSTEM_PATHS as SYSTEM_PATHS
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts, nodes
+from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
 from enforcer.storage.nodes import below_root, filesystem_of
+from enforcer.storage.pools.system import SystemPools
 from enforcer.storage.sysfs import Unreadable
 
 T = TypeVar("T")
@@ -65,7 +68,9 @@ def system_devices(
     ``device_of`` tells st_dev of a path (default: a look below the root). Paths that do not exist are passed
     over. Never raises: what cannot be told stands in ``unresolved``.
     """
-    return _Search(identities, device_of, guarded).run([*SYSTEM_PATHS, *map(str, keep)])
+    return _Search(identities, device_of, guarded, SystemPools(DiskAccess(root=identities.root))).run(
+        [*SYSTEM_PATHS, *map(str, keep)]
+    )
 
 
 class SystemSearch:
@@ -75,15 +80,18 @@ class SystemSearch:
     of the last search, and compares them.
     """
 
-    def __init__(self, identities: Identities, keep: Iterable[Path | str] = ()) -> None:
+    def __init__(
+        self, identities: Identities, keep: Iterable[Path | str] = (), disks: DiskAccess | None = None
+    ) -> None:
         self._identities, self._paths = identities, [*SYSTEM_PATHS, *map(str, keep)]
+        self._pools = SystemPools(disks or DiskAccess(root=identities.root))
         self._last: tuple[_Readings, SystemDevices] | None = None
 
     def __call__(self, *, guarded: Callable[[DevNum], bool]) -> SystemDevices:
         """Like a search, it asks ``guarded`` about all active swap, and about no other device."""
         if self._last is not None and not self._last[1].unresolved and self._last[0].still_true():
             return self._last[1]
-        search = _Search(self._identities, None, guarded)
+        search = _Search(self._identities, None, guarded, self._pools)
         self._last = search.read, search.run(self._paths)
         return self._last[1]
 
@@ -113,8 +121,10 @@ class _Search:
         identities: Identities,
         device_of: Callable[[bytes], DevNum] | None,
         guarded: Callable[[DevNum], bool],
+        pools: SystemPools,
     ) -> None:
         self._identities, self._guarded = identities, guarded
+        self._pools = pools
         self._root = identities.root
         self._device_of = device_of or self._stat_dev
         self.read = _Readings()
@@ -172,6 +182,8 @@ class _Search:
         if mount is not None:
             try:
                 devices += self.read(mounts.block_devices, self._root, mount)
+                if mount.fstype == "zfs":
+                    devices += self.read(self._pools.disks, re.split(rb"[/@]", mount.source)[0])
             except Unreadable as error:
                 self._unresolved.append(f"{reason}: {error}")
         if devices:

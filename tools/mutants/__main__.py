@@ -41,6 +41,7 @@ from tools.mutants import (
     modes,
     opens,
     paths,
+    pools,
     proofs,
     reserved,
     running,
@@ -53,7 +54,7 @@ from tools.mutants.row import Mutant, Suite
 from tools.packaging import bpf
 
 TABLES = (
-    *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running),
+    *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
     *(model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)

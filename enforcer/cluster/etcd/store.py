@@ -51,6 +51,7 @@ from enforcer.cluster.claims import (
     judge,
     refusal,
     under_token,
+    weakest,
 )
 from enforcer.cluster.etcd import cleans
 from enforcer.cluster.etcd.api import (
@@ -101,7 +102,7 @@ from enforcer.model.lease import (
     NodeRecord,
     Standing,
 )
-from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.resource import ResourceId
 
 BATCH = 50  # records per transaction; etcd's default limit is 128 operations and 128 compares
 CALL_S = 3.0  # budget of calls that bring none of their own
@@ -192,9 +193,8 @@ class EtcdStore:
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
             ruling = judge(claims, self.holder, now.held, preempts=self._preempts and promised is Guarantee.RESERVATION)
-            written = (lease for lease in ruling.mine.values() if lease.mode is not Mode.PR)  # a reader wrote nothing
-            if any(lease.guarantee is not promised for lease in written):
-                promised = Guarantee.NONE  # what is in use already never comes to promise more
+            if (lower := weakest(promised, ruling.mine.values())) is not promised:
+                promised = lower
                 ruling = judge(claims, self.holder, now.held)
             if ruling.blocking:
                 return refusal(ruling.blocking)

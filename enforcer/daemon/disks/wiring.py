@@ -45,7 +45,7 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
         kernel.tables,
         identities,
         policy=base.policy,
-        system=SystemSearch(identities, own),
+        system=SystemSearch(identities, own, base.disks),
         deadline=store.renews,
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,

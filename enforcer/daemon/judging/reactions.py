@@ -34,6 +34,8 @@ _WHY = {
     GuardState.ELSEWHERE: "another node holds it",
     GuardState.LIVE: "the lease's deadline has passed",
 }
+_NO_POOL = "md and ZFS need the lease of the array or pool too, and the disk has only its own"
+_POOL_REMEDY = "add the disk with mdadm or zpool, which take both leases"
 _DENIED_REMEDY = "see whether the upcall mount has its label, and let the caller's domain read it: enforcer doctor"
 _ALARMS = {
     Alarm.TASKS_FULL: "too many tasks at once: some of their mounts may be refused",
@@ -125,6 +127,9 @@ class Reactions:
         if known is not None and event.state in (GuardState.FREE, GuardState.ELSEWHERE):
             held = self._leases.held_by_others(known.device)
             blocking = tuple(other for other in held if not claims.may_take_over(other))
+        for_pool = EventFlag.POOL in event.flags
+        if for_pool and event.state == GuardState.LIVE:
+            reason = _NO_POOL
         if blocking:
             reason = self._leases.kept.explain(claims.refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
@@ -149,6 +154,8 @@ class Reactions:
                 judged=Judged("lease", "audit" if would else "enforce", seen, alone=self._devices.alone),
                 remedy=remedy if fail_mode else _remedy(event.state, blocking, intent),
             )
+        if for_pool and not fail_mode and not blocking:
+            verdict = replace(verdict, remedy=_POOL_REMEDY)
         self._recorder.verdict(intent, verdict)
 
     def _silence(self, event: KernelEvent) -> tuple[str, str]:

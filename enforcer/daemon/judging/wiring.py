@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from enforcer.daemon.core import Base, Core
@@ -14,9 +14,11 @@ from enforcer.daemon.gate import Gate
 from enforcer.daemon.judging.reactions import Reactions
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
+from enforcer.model.intent import Verdict
 from enforcer.model.resource import DevNum
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
@@ -28,8 +30,11 @@ from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.path_stage import PathStage
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.policy_stage import PolicyStage
+from enforcer.workflow.requests.pool_judge import PoolJudge
+from enforcer.workflow.requests.pool_stage import PoolStage
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.reader_stage import ReaderStage
+from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.reservation_tools import ReservationTools
 from enforcer.workflow.requests.resolver import Resolver
 
@@ -53,6 +58,7 @@ async def wired(
     preparation: Preparation,
     look_soon: Callable[[DevNum], None],
     pods: PodStages,
+    pools: PoolWatch | None = None,
 ) -> AsyncIterator[Judging]:
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -60,6 +66,7 @@ async def wired(
     agreement = Agreement(consent, LeaseStage(base.me.node, devices, leases, consent, fencings, fences))
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
+    pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)
     judge = Judge(
         resolver,
         PartitionStage(leases, disks),
@@ -71,8 +78,14 @@ async def wired(
         paths=PathStage(core.reservations, policy).admit,
         cut_maps=CutMaps(base.run_dir).refuse,
         pods=pods,
+        pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
     )
-    in_time = AnswerInTime(judge, preparation, policy, devices, base.store.name, core.leases.covered)
+
+    def record(request: Request, verdict: Verdict) -> None:
+        recorder.verdict(request.intent, replace(verdict, store=base.store.name), request.caller_began, request.noticed)
+
+    with_pools = PoolJudge(judge, devices, leases, pools, disks, record)
+    in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
     reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
     try:

@@ -20,7 +20,7 @@ from enforcer.model.disk_facts import read
 from enforcer.model.escape import for_terminal
 from enforcer.model.guarantee import Ready, offer
 from enforcer.model.lease import HeldLease, Lease, Liveness, NodeRecord
-from enforcer.model.lease_names import is_name
+from enforcer.model.lease_names import name_of
 from enforcer.model.resource import GIVE_A_NAME
 from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.disks.known import Known
@@ -123,7 +123,7 @@ def disagreements(
     """Where store, daemon and nodes tell different stories; ``layers.compare`` knows about each device."""
     said: list[str] = []
     mine_stored = (h.lease for h in stored if h.lease.holder.node == me and boot_id in ("", h.lease.holder.boot_id))
-    tokens = {lease.resource: lease.token for lease in mine_stored if not is_name(lease.resource.lun)}
+    tokens = {lease.resource: lease.token for lease in mine_stored if name_of(lease.resource) is None}
     mine = {kept.resource: kept.token for kept, _ in held}
     for resource, token in tokens.items():
         if mine.get(resource) != token:

@@ -15,6 +15,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.requests.consent import Consent
 
@@ -29,9 +30,11 @@ class CoveredUses:
         consent: Consent,
         conflicts: Conflicts,
         notice: Callable[[str, str, Mapping[str, object]], None],
+        pools: OlderPools | None = None,
     ) -> None:
         self._devices, self._leases = devices, leases
         self._consent, self._conflicts, self._notice = consent, conflicts, notice
+        self._pools = pools
         self._suspects: set[DevNum] = set()
 
     async def adopt(self) -> None:
@@ -67,6 +70,8 @@ class CoveredUses:
                     continue
                 covered &= await self._take(known)
         self._suspects = suspects
+        if self._pools is not None:
+            await self._pools.cover(self._conflicts)
         return covered
 
     async def settle(self, now: Telling) -> None:

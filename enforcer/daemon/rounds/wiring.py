@@ -20,6 +20,7 @@ from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.named_leases import NamedLeases
+from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.requests.consent import Consent
 
 
@@ -29,11 +30,13 @@ class Rounds(Feature):
     reconciler_for: Callable[[Feature], Reconciler]  # takes all features together, because they hear of each round
 
 
-def wire(base: Base, core: Core, consent: Consent, volumes: Volumes, names: NamedLeases) -> Rounds:
+def wire(
+    base: Base, core: Core, consent: Consent, volumes: Volumes, names: NamedLeases, pools: OlderPools | None = None
+) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
     conflicts = Conflicts(make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found)
-    covered = CoveredUses(devices, leases, consent, conflicts, notice)
+    covered = CoveredUses(devices, leases, consent, conflicts, notice, pools)
     neighbours = Neighbours(
         store,
         devices,

@@ -16,6 +16,7 @@ from enforcer.storage.usage import READ_ONLY
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.disks.pool_members import PoolMembers
 from enforcer.workflow.disks.scratch import ENTRIES, Scratch
 
 _NOTHING = Resources()
@@ -28,6 +29,7 @@ class GuardTable:
         self._tables, self._policy, self._deadline = tables, policy, deadline
         self.scratch = Scratch()
         self.grips: dict[ResourceId, Grip] = {}
+        self.pools = PoolMembers(self.grips)
         self.metadata: set[ResourceId] = set()  # of ``grips``, the metadata of groups
         self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
@@ -46,6 +48,7 @@ class GuardTable:
             else:
                 self.grips[resource] = grip
                 self.metadata.update([resource] if resource.path[-1:] == (METADATA,) else [])
+        changed |= self.pools.learn(changed)
         for lun, resources in others.items():
             if differ := self._others.get(lun, _NOTHING).all.symmetric_difference(resources):
                 changed |= differ
@@ -113,6 +116,7 @@ class GuardTable:
             entry.token = max(grip.token for grip in grips)
             entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
             entry.flags |= _waiver(known.device, grips) if self._deadline else 0
+            entry.flags |= GuardFlag.POOL if self.pools.admits(known.device) else 0
         return entry
 
     def covering(self, device: Device) -> list[Grip]:

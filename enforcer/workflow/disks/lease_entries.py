@@ -6,13 +6,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Protocol
 
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import around, is_change
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.classifier import Classifier
 from enforcer.workflow.disks.grips import Grip, most_specific
 from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.other_nodes import OtherNodes
+from enforcer.workflow.disks.pool_members import PoolMember
 
 
 class HeldDevices(Protocol):
@@ -58,6 +59,21 @@ class LeaseEntries:
                 else:
                     self._classifier.write(known)
             self._unwritten.discard(resource)
+
+    def put_member(self, member: PoolMember) -> None:
+        """Let md and ZFS open a device under the leases of its pools, if it is leased. Raises KernelError."""
+        if self._table.pools.is_leased(member.device):
+            self._table.pools.put(member)
+            self._write_again(member.device)
+
+    def drop_member(self, device: Device) -> None:
+        """Keep md and ZFS from a device again. Raises KernelError."""
+        self._table.pools.drop(device)
+        self._write_again(device)
+
+    def _write_again(self, device: Device) -> None:
+        self._unwritten.update(device.resources)
+        self.set_grips({})
 
     def set_double(self, double: Mapping[ResourceId, str]) -> None:
         """Let nothing new begin on resources that are in use on two nodes. Each comes with a sentence."""

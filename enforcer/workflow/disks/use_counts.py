@@ -18,7 +18,7 @@ import logging
 from collections.abc import Iterable
 from functools import partial
 
-from enforcer.kernel.abi import Reader, UseFlag
+from enforcer.kernel.abi import REOPEN_MS, Reader, UseFlag
 from enforcer.kernel.tables import Table, Tables
 from enforcer.linux import process
 from enforcer.model.clock import boot_ns
@@ -34,6 +34,7 @@ PROGRAM_NS = 5_000_000_000  # for so long after a close, the same program may op
 MOMENT_NS = 500_000_000  # within this, what it has started may do so: "btrfs replace" goes on in the background
 # mdadm --create writes to one member after the other, and hands them to the kernel only at its end (Create.c).
 _MDADM_NS = 600_000_000_000
+_REOPEN_NS = (REOPEN_MS + 100) * 1_000_000
 
 
 class Uses:
@@ -108,6 +109,11 @@ class Uses:
         """
         return any(self._may_be_opened_again(dev, moment_ns) for dev in devices)
 
+    def zfs_may_reopen(self, dev: DevNum) -> bool:
+        """True if ZFS has just closed the device. The guard would take its next open for the same use."""
+        closed = self._tables.closes.get(dev.to_kernel())
+        return closed is not None and not closed.tgid and boot_ns() - closed.at_ns < _REOPEN_NS
+
     def writers(self) -> dict[DevNum, set[int]]:
         """For each device in use, the processes that have opened it. 0 stands for the kernel itself."""
         found: dict[DevNum, set[int]] = {}
@@ -148,6 +154,8 @@ class Uses:
         closed = self._tables.closes.get(dev.to_kernel())
         if closed is None:
             return False
+        if not closed.tgid:
+            return self.zfs_may_reopen(dev)
         passed_ns = boot_ns() - closed.at_ns
         program = running(closed.tgid) if passed_ns < _MDADM_NS else None
         if passed_ns >= PROGRAM_NS:

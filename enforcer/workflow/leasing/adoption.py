@@ -6,6 +6,7 @@ from __future__ import annotations
 from enforcer.model import lifecycle
 from enforcer.model.lease import Lease
 from enforcer.model.lease_names import is_name
+from enforcer.model.pools import is_pool
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.disks.path_checks import PathChecks
@@ -40,12 +41,12 @@ def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[str]:
     for held in (holdings[lease.resource] for lease in leases):
         held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
     for resource in (lease.resource for lease in new):
-        if any(uses.seems_used(dev) for dev in ledger.devices.counted_for(resource)):
+        if is_pool(resource.lun) or any(uses.seems_used(dev) for dev in ledger.devices.counted_for(resource)):
             holdings.happened(resource, lifecycle.Freshened())  # it never was out of our hands
     ledger.publish()
     return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
 
 
 def is_disk(resource: ResourceId) -> bool:
-    """Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``."""
-    return not is_name(resource.lun) and resource.lun != WISHES
+    """Names belong to ``named_leases.py``, wishes to ``volumes/wishes.py``. A pool goes with its disks."""
+    return is_pool(resource.lun) or (not is_name(resource.lun) and resource.lun != WISHES)

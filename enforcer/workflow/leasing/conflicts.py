@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Mapping
 from enforcer.cluster.board import Board, DoubleUse, TellsUses
 from enforcer.cluster.store import Telling
 from enforcer.model.lease import Denied, Holder
+from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, ResourceId
 from enforcer.workflow.disks.lease_entries import HeldDevices
 
@@ -120,7 +121,12 @@ class Conflicts:
         if before in self.warnings:
             self.warnings.remove(before)
         self._told[use.node, use.boot_id, use.resource] = sentence
-        log.critical("%s; nothing new on it is permitted. End one of the two uses, then check the filesystem", sentence)
+        if is_pool(use.resource.lun):
+            log.critical("%s. Stop it on one node, or set pool_lease = false in the rule of a snapshot", sentence)
+        else:
+            log.critical(
+                "%s; nothing new on it is permitted. End one of the two uses, then check the filesystem", sentence
+            )
         self._warn(sentence)
 
     def _warn(self, sentence: str) -> None:

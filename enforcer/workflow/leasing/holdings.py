@@ -10,8 +10,9 @@ from dataclasses import dataclass, field, replace
 from enforcer.model.extents import union, within
 from enforcer.model.index import Index
 from enforcer.model.kept import Kept
-from enforcer.model.lease import Claim, Denied, Granted, Handover, Lease, Standing
+from enforcer.model.lease import SELF_FENCING, Claim, Denied, Granted, Handover, Lease, Standing
 from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, allows_waiver, step
+from enforcer.model.pools import Pool, is_pool, pools_in
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.workflow.disks.grips import Grip, Hold
@@ -68,6 +69,7 @@ class Holdings(dict[ResourceId, Held]):
         self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
         self.on_restated: Callable[[], None] = lambda: None
         self._by_lun = Index[str, ResourceId]()
+        self._by_pool = Index[ResourceId, ResourceId]()  # the members of each pool
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
 
     def happened(self, resource: ResourceId, event: Event, lease: Lease | None = None) -> tuple[Action, ...]:
@@ -93,7 +95,26 @@ class Holdings(dict[ResourceId, Held]):
         elif lease is not None:
             self[resource] = Held(lease, life)
             self._by_lun.put(resource, (resource.lun,))
+        facts = self[resource].lease.facts if resource in self and not is_pool(resource.lun) else {}
+        self._by_pool.put(resource, (pool.resource for pool in pools_in(facts)))
         return actions
+
+    def members_of(self, pool: ResourceId) -> tuple[ResourceId, ...]:
+        """List the leases that were granted together with that of a pool."""
+        return self._by_pool.of(pool)
+
+    def pools_of(self, resources: Iterable[ResourceId]) -> list[Pool]:
+        """List the held pools that these are members of. A new grant must name them again."""
+        named = (pool for r in resources if r in self for pool in pools_in(self[r].lease.facts))
+        return [pool for pool in named if pool.resource in self]
+
+    def is_member(self, resource: ResourceId, pool: Pool) -> bool:
+        """Tell whether the lease of a pool is live, and promises no silence that this member's does not."""
+        if pool not in self.pools_of([resource]):
+            return False
+        whole = self[pool.resource]
+        kept = whole.lease.guarantee not in SELF_FENCING or self[resource].lease.guarantee in SELF_FENCING
+        return whole.life.live and kept
 
     def outdated(self, told: Lease) -> bool:
         """True if a lease that the store told of has been given back since, whatever came after that."""

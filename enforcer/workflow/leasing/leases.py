@@ -17,8 +17,9 @@ from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import TAKEN_OVER, Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.lifecycle import Action, step
+from enforcer.model.pools import Pool, is_pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.model.volumes import CHANGE
 from enforcer.storage.disk_access import DiskAccess
@@ -31,23 +32,25 @@ from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
-from enforcer.workflow.leasing.adoption import adopt, is_disk
+from enforcer.workflow.leasing.adoption import adopt
 from enforcer.workflow.leasing.holdings import Held, forgetful, grows
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger, Tell
 from enforcer.workflow.leasing.lun_locks import Turns
-from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.leasing.releases import Releases
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, STALE_READER, UMOUNT_FIRST, Sharing, Want, covers, want_in_use
+from enforcer.workflow.leasing.store_comparison import StoreComparison
 from enforcer.workflow.leasing.waivers import Waivers
-from enforcer.workflow.portions import PORTION, in_portions
+from enforcer.workflow.reservations import pool_evictions
 from enforcer.workflow.reservations.lease_reservations import Reservations
 
 log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 RESTATE_S = 3.0
+_NOBODY = 0  # no request has this number
+_MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +63,12 @@ class _Need:
     want: Want
     vouched: bool  # the cluster manager has seen to it that no other node uses it
     others: tuple[DevNum, ...] = ()  # further devices that the same use opens
+    pools: frozenset[Pool] = frozenset()  # whose leases it needs too
+    ties: bool = False  # nobody asks: the device is leased and in use, and only its pools are new
+
+    @property
+    def resources(self) -> frozenset[ResourceId]:
+        return frozenset((*self.device.resources, *(pool.resource for pool in self.pools)))
 
     @property
     def in_use(self) -> bool:
@@ -96,6 +105,7 @@ class Leases:
         self._vacancy = Vacancy(devices, uses, disks)
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
+        self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)
         self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness)
 
     @property
@@ -172,6 +182,14 @@ class Leases:
         for held in filter(None, (self._held.get(lease.resource) for lease in leases)):
             held.readopted |= self._vacancy.lost_in_use()
 
+    def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
+        """Tell whether the leases of these pools are live here, and were granted together with the device's."""
+        return all(self._held.is_member(resource, pool) for resource in device.resources for pool in pools)
+
+    def look_soon(self, resources: Iterable[ResourceId]) -> None:
+        """Look soon whether these leases can go."""
+        self._releases.look_soon(resources)
+
     def use_ended(self, dev: DevNum) -> None:
         """Something may have let go of a device: look soon whether its lease can go."""
         known = self._devices.known.get(dev)
@@ -189,6 +207,7 @@ class Leases:
         want: Want = EXCLUSIVE,
         vouched: bool = False,
         others: tuple[DevNum, ...] = (),
+        pools: frozenset[Pool] = frozenset(),
     ) -> Granted | Denied:
         """Take all that a use of ``device`` touches, or nothing, within ``budget_s`` seconds.
 
@@ -197,9 +216,23 @@ class Leases:
         is silent, a request that has waited for as long as its budget is denied for the reason of the one before.
 
         ``vouched``: the cluster manager has seen to it that no other node uses the device. ``others``: further devices
-        that the same use opens.
+        that the same use opens. ``pools``: whose leases an exclusive use needs in the same grant.
         """
-        return await self._take(_Need(device, request, facts, want, vouched, others), budget_s)
+        pools = pools if want.mode is Mode.EX else frozenset()
+        return await self._take(_Need(device, request, facts, want, vouched, others, pools), budget_s)
+
+    async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
+        """Lease pools that run here already, together with a member that has its lease. It evicts nobody.
+
+        It is no :meth:`take_in_use`, because the member must keep its reservation.
+        """
+        held = (self._held[h] for r in device.resources if (h := most_specific(self._held, r)) is not None)
+        facts = next((each.lease.facts for each in held), {})
+        try:
+            need = _Need(device, _NOBODY, facts, self.as_held(device), vouched=True, pools=pools, ties=True)
+            return await self._take(need, budget_s)
+        finally:
+            self.permit_over(_NOBODY)
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
@@ -228,7 +261,7 @@ class Leases:
                 await self._releases.try_release(resource)
 
     async def _take(self, need: _Need, budget_s: float) -> Granted | Denied:
-        wanted, want, asked_ns = frozenset(need.device.resources), need.want, boot_ns()
+        wanted, want, asked_ns = need.resources, need.want, boot_ns()
         if not need.in_use and (denied := self._sharing.of_readers(need.device, want, itself=True)):
             return denied
         await self.release_left_over(need.device, want)
@@ -243,9 +276,9 @@ class Leases:
                 why = "an external store cannot tell whether another node has written since its reader began"
                 return Denied(Standing.UNKNOWN, why, remedy=UMOUNT_FIRST)
             left_s = budget_s - (boot_ns() - asked_ns) / 1e9
-            if not need.in_use and (denied := await self.paths.against(need.device, left_s)):
+            if not (need.in_use or need.ties) and (denied := await self.paths.against(need.device, left_s)):
                 return denied
-            outcome = await self._ask_and_evict(wanted, need, asked_ns, budget_s)
+            outcome = await self._ask_and_evict(frozenset(need.device.resources), need, asked_ns, budget_s)
             if isinstance(outcome, Denied):
                 self._learn(outcome)
             else:
@@ -263,7 +296,10 @@ class Leases:
     async def _ask_and_evict(
         self, wanted: frozenset[ResourceId], need: _Need, asked_ns: int, budget_s: float
     ) -> Granted | Denied:
-        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that."""
+        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that.
+
+        ``wanted``: the disks, without the pools.
+        """
 
         def left_s() -> float:
             return budget_s - (boot_ns() - asked_ns) / 1e9
@@ -272,9 +308,9 @@ class Leases:
         if writes and (denied := await reservations.look(wanted, in_use=need.in_use)):
             return denied
         outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
-        if isinstance(outcome, Granted) or need.in_use or not writes:
+        if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
             return outcome
-        if denied := await reservations.evict(outcome, wanted, left_s()):
+        if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
             return denied
         self._learn(outcome)  # the marks of these holders are excused when their leases have gone
         return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
@@ -284,8 +320,12 @@ class Leases:
     ) -> Granted | Denied:
         if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
             return denied
-        facts = {**self._client.facts, **need.facts}
+        named = list(dict.fromkeys((*need.pools, *self._held.pools_of(wanted))))[:_MOST_POOLS]
+        pools = {str(pool.resource): pool.name for pool in named}
+        others = {name: fact for name, fact in need.facts.items() if not is_pool(name)}
+        facts = {**pools, **self._client.facts, **others}
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
+        claims |= {Claim(pool.resource) for pool in need.pools}
         if need.in_use:
             claims = frozenset(replace(claim, in_use=True) for claim in claims)
         return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
@@ -314,7 +354,8 @@ class Leases:
             return denied
         self._permit(outcome.leases, need)
         granted = {lease.resource for lease in outcome.leases}
-        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(outcome.leases)
+        disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
+        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(disks)
         denied = denied or (await want.check() if want.check else None)
         denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
@@ -337,6 +378,8 @@ class Leases:
             return None
         if not self._reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
             return None
+        if not self.has_pools(need.device, need.pools):
+            return None  # only a common grant gives the pool the weakest guarantee of its members
         late = self.waivers.needed()
         asked = lifecycle.Asked(not late, waived=late and self.waivers.cover((need.device.dev, *need.others)))
         if any(Action.PERMIT not in step(h.life, asked)[1] for h in held):
@@ -402,49 +445,7 @@ class Leases:
 
         ``now``: a look at the store that has just been taken.
         """
-        now = now or self._store
-        everything = await now.leases()
-        stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
-        async for known in in_portions(everything):
-            if not is_disk(known.lease.resource):
-                continue
-            if self._client.is_mine(known):
-                stored[known.lease.resource] = known.lease.token, known.lease.guarantee
-                if known.liveness in TAKEN_OVER and known.lease.mode is Mode.EX:
-                    self._held.forfeit([known.lease.resource])
-            else:
-                theirs.append(known)
-        for resource in stored.keys() ^ self._held.keys() | {
-            r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
-        }:
-            await self._reconcile(resource)
-        turns = await now.last_grants()
-        async for lun, before in self._others.replace(theirs, self._held):
-            there = self._others.on(lun)
-            self._vetoes.heard(lun, before, there)
-            if _tokens(before) - _tokens(there):
-                self._freshness.outdated({lun})
-            if len(self._others.changed) >= PORTION:
-                self._ledger.publish()
-        self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
-        self._ledger.publish()
-        return everything
-
-    async def _reconcile(self, resource: ResourceId) -> None:
-        """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""
-        async with self._turns.of(frozenset({resource})):
-            found = [
-                k.lease
-                for k in await self._store.leases(resource.lun)
-                if self._client.is_mine(k) and k.lease.resource == resource
-            ]
-            held, lease = self._held.get(resource), found[0] if found else None
-            if lease is not None and held is None:
-                log.info("%s: a late grant is picked up, to be given back", resource)
-            elif lease is None and held is not None and held.life.live:
-                log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
-            self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
-            self._ledger.publish()
+        return await self._comparison.refresh(now or self._store)
 
     async def run(self) -> None:
         """Give back what is no longer used; runs until it is cancelled."""
@@ -457,7 +458,7 @@ class Leases:
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
         self._vetoes.granted(granted, self._others.on)
-        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # nothing is read or written under it
+        for resource in (r for r in granted if r.path[-1:] == (CHANGE,) or is_pool(r.lun)):  # it has no blocks
             self._held.happened(resource, lifecycle.Freshened())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}
@@ -483,7 +484,3 @@ class Leases:
         if denied.standing is Standing.ELSEWHERE:
             self._others.learn(denied.blocking)
             self._ledger.publish()
-
-
-def _tokens(held: OnLun) -> set[int]:
-    return {each.lease.token for each in held.values()}

@@ -28,7 +28,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, LeaseTaken, StoreUnavailable
 from enforcer.model.guarantee import Ready, offer
 from enforcer.model.lease import Claim, Granted, Guarantee, Liveness, Standing
-from enforcer.model.lease_names import is_name, name_of, resource_of
+from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.leasing.holdings import forgetful
 from enforcer.workflow.leasing.in_the_way import InTheWay
@@ -302,7 +302,7 @@ class NamedLeases:
         stored = {
             held.lease.resource: held.lease.token
             for held in await now.leases()
-            if is_name(held.lease.resource.lun) and self._client.is_mine(held)
+            if name_of(held.lease.resource) is not None and self._client.is_mine(held)
         }
         ours = {resource_of(name): entry.named.token for name, entry in self._book.items() if entry.named.token}
         for resource in (stored.keys() | ours.keys()) if stored != ours else ():

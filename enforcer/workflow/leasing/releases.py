@@ -18,6 +18,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
+from enforcer.model.pools import PoolKind, is_pool, pools_in
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.workflow.disks.clean_releases import CleanReleases
@@ -81,11 +82,22 @@ class Releases:
                     self._giving[resource] = asyncio.create_task(self._give_back(resource))
 
     def _has_files(self, resource: ResourceId) -> bool:
-        """True if it is held, and programs or filesystems plainly have it open."""
+        """True if it is held, and programs or filesystems plainly have it open, or a pool keeps it."""
         held, devices = self._held.get(resource), self._devices.counted_for(resource)
+        if held is not None and self._for_pool(held):
+            return True
         if held is not None and held.for_one_process:
             return any(map(self._uses.permitted, devices))
         return held is not None and any(self._uses.of(dev)[0] for dev in devices)
+
+    def _for_pool(self, held: Held) -> bool:
+        """True if a pool keeps the lease. Nobody watches btrfs and LVM: they keep theirs while a member is leased."""
+        resource = held.lease.resource
+        if self._held.members_of(resource):
+            pools = (pool for pool in pools_in(held.lease.facts) if pool.resource == resource)
+            if any(pool.kind in (PoolKind.BTRFS, PoolKind.LVM) for pool in pools):
+                return True
+        return self._devices.table.pools.keeps(held.lease)
 
     async def _give_back(self, resource: ResourceId) -> None:
         """A task for each: a disk that hangs delays no other."""
@@ -124,6 +136,8 @@ class Releases:
     async def try_release(self, resource: ResourceId) -> None:
         """Give one lease back if nothing uses it. Raises EnforcerError, OSError, TimeoutError."""
         held = self._held.get(resource)
+        if held is None and is_pool(resource.lun):
+            return
         if held is None:
             await self._ledger.reservations.end_earlier(resource.lun, self._ledger.turns.of({resource}), self._held)
             return
@@ -168,6 +182,7 @@ class Releases:
         finally:
             if released:
                 self._held.happened(resource, lifecycle.Released())
+                self.look_soon(pool.resource for pool in pools_in(held.lease.facts))
                 if not resource.path:  # partitions may have got other sizes under it
                     self._devices.catalogue.unsettle(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
             elif not looked:
@@ -180,7 +195,8 @@ class Releases:
         cause, what = Cause.RESERVATION, "its reservation has not ended"
         try:
             others = [self._held[r].lease for r in self._held.on(resource.lun) if r != resource]
-            await self._ledger.reservations.give_up(held.lease, others)
+            if not is_pool(resource.lun):
+                await self._ledger.reservations.give_up(held.lease, others)
             cause, what = Cause.STORE, "the lease store has not taken it back"
             if self._cleans is not None:
                 await self._cleans.release(held.lease, unused=held.stale)
@@ -194,7 +210,7 @@ class Releases:
 
     def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""
-        if held.permits or boot_ns() - held.left_over_ns < LEFT_OVER_NS:
+        if held.permits or self._for_pool(held) or boot_ns() - held.left_over_ns < LEFT_OVER_NS:
             return False
         if not self._uses.in_flight(self._devices.counted_for(resource)):
             return False
@@ -209,9 +225,10 @@ class Releases:
                 del held.permits[request]
         # Who waits for such a lease may wait for it to go, and then has a permit until its file counts as permitted.
         used = self._uses.seems_used if held.for_one_process else self._uses.busy
+        devices = self._devices.counted_for(resource)
         return lifecycle.is_idle(
-            permits=bool(held.permits),
-            counted=any(map(used, self._devices.counted_for(resource))),
+            permits=bool(held.permits) or self._for_pool(held),
+            counted=any(map(used, devices)) or any(map(self._uses.zfs_may_reopen, devices)),
             inherited=held.readopted,
             lun_unknown=held.readopted and self._vacancy.lost_in_use(),  # the look is not for free
         )

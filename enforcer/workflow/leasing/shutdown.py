@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -21,16 +22,30 @@ END_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grant
 POLL_S = 0.1
 
 
-async def give_back(leases: Leases, devices: Devices, find_uses: Callable[[], Awaitable[None]]) -> list[ResourceId]:
-    """What is still held in the end, for one reason or another. ``find_uses`` looks at /proc anew. Raises nothing."""
+async def give_back(
+    leases: Leases,
+    devices: Devices,
+    find_uses: Callable[[], Awaitable[None]],
+    find_pools: Callable[[], Awaitable[None]] | None = None,
+) -> list[ResourceId]:
+    """What is still held in the end, for one reason or another. Raises nothing.
+
+    ``find_uses`` looks at /proc anew, and ``find_pools`` at md and ZFS.
+    """
+
+    async def release() -> None:
+        if find_pools is not None:
+            await find_pools()
+        await leases.release_unused()
+
     try:
         async with asyncio.timeout(END_S):
-            await leases.release_unused()
+            await release()
             if _unused(leases, devices, counted=True):
                 await find_uses()
             while _unused(leases, devices):
                 await asyncio.sleep(POLL_S)
-                await leases.release_unused()
+                await release()
     except TimeoutError:
         names = ", ".join(str(resource) for resource in _unused(leases, devices))
         log.error("not given back within %g s, and so stranded once this node is off: %s", END_S, names)
@@ -42,7 +57,11 @@ async def give_back(leases: Leases, devices: Devices, find_uses: Callable[[], Aw
 def _unused(leases: Leases, devices: Devices, *, counted: bool = False) -> list[ResourceId]:
     """Held, and not in use; ``counted``: as the kernel counts, whatever was found in /proc before."""
     found = []
-    for lease, _ in leases.held():
+    held = [lease for lease, _ in leases.held()]
+    with_members = {pool.resource for x in held if not is_pool(x.resource.lun) for pool in pools_in(x.facts)}
+    for lease in held:
+        if lease.resource in with_members or devices.table.pools.runs_on(lease):
+            continue
         below = devices.counted_for(lease.resource)
         known = [devices.known[dev].device for dev in below if dev in devices.known]
         if not any(leases.uses.busy(dev) for dev in below) and (counted or not any(d.in_use for d in known)):

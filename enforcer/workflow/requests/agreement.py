@@ -36,7 +36,7 @@ class Agreement:
 
     async def reach(self, request: Request, goes_soon: Callable[[Verdict], Awaitable[bool]] | None = None) -> Verdict:
         """The verdict. A caller is tried again while its rule lets it wait, or ``goes_soon(refusal)`` says so."""
-        wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9))
+        wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9) * request.waits)
         while True:
             answer = await self.consent.ask(request) or await self._lease.take(request)
             if isinstance(answer, Verdict):

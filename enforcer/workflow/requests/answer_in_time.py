@@ -21,6 +21,7 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
 
@@ -34,7 +35,7 @@ class AnswerInTime:
 
     def __init__(
         self,
-        judge: Judge,
+        judge: Judge | PoolJudge,
         preparation: Preparation,
         policy: CurrentPolicy,
         devices: KnownDevices,

@@ -58,6 +58,7 @@ class Judge:
         paths: Stage = _go_on,
         cut_maps: Stage = _go_on,
         pods: PodStages | None = None,
+        pools: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
         # The first column is the name under which the audit record tells how long these stages took.
@@ -77,6 +78,7 @@ class Judge:
             ("store", volumes.load),  # is that table what the group says, and is the volume in use?
             ("store", volumes.change),  # is it LVM that changes a group?
             ("store", agreement.possible),  # does the store have a name for it, and is it in use on one node at most?
+            ("store", pools),  # does it need the lease of an md array or a pool too?
             ("store", lease_mode.choose),  # alone, or shared by a cluster filesystem?
             ("store", pods.share),  # does the pod's claim let nodes share it?
             ("store", readers.judge if readers else _go_on),  # is it a reader? Then it goes through the last two there

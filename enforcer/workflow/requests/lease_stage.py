@@ -11,6 +11,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import FOR_A_READER, Denied, Granted, Liveness, Standing
+from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Device, Mode, UseKind
 from enforcer.model.volumes import volume_name
 from enforcer.policy import message
@@ -116,6 +117,7 @@ class LeaseStage:
                 want=request.want,
                 vouched=request.opinion.stance is Stance.VOUCHES,
                 others=tuple(other.dev for other in request.found.others),
+                pools=request.pools,
             )
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
@@ -143,7 +145,7 @@ class LeaseStage:
         if not template or not denied.blocking or any(b.liveness is not Liveness.LIVE for b in denied.blocking):
             return denied.reason
         lease = denied.blocking[0].lease
-        return message.render(
+        said = message.render(
             template,
             {
                 "device": intent.device.name if intent.device else intent.source,
@@ -154,10 +156,15 @@ class LeaseStage:
                 "node": self._node,
             },
         )
+        pools = ", ".join(map(str, pools_in(lease.facts)))
+        return f"{said} ({pools})" if pools else said
 
 
 def _remedy(request: Request, denied: Denied) -> str:
     """What to type. A program that may only want to read is told how."""
+    if denied.blocking and all(is_pool(held.lease.resource.lun) for held in denied.blocking):
+        first = denied.remedy or f"end its use on {denied.blocking[0].lease.holder.node}"
+        return f"{first}; to reuse a disk that has left it: wipefs -a; for a snapshot: pool_lease = false in its rule"
     way = read_only_way(request.intent.caller.comm) if request.kind is UseKind.WRITE_OPEN else ""
     if request.kind is UseKind.MOUNT and request.intent.read_only:
         way = _reader_way(request, denied)

@@ -17,6 +17,7 @@ from enforcer.cluster.view import Opinion
 from enforcer.kernel import abi
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
+from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
@@ -138,6 +139,9 @@ class Request:
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
     decision: Decision = field(init=False)  # of the policy
     judged: Judged | None = field(default=None, init=False)  # the same, for the record
+    joins: Pool | None = field(default=None, init=False)  # ZFS is about to add the device to it
+    waits: bool = field(default=True, init=False)  # for a lease, if its rule says so
+    pools: frozenset[Pool] = field(default=frozenset(), init=False)  # whose leases it needs too
     want: Want = field(init=False)  # in which mode it needs its lease
     for_process: bool = field(default=False, init=False)  # its permit stays until a stage has seen its process finish
     opinion: Opinion = field(init=False)  # of the cluster manager
@@ -168,6 +172,7 @@ class Request:
         self.found, self.because, self.holder_fenced = self._told(), "", False
         self.judged, self.volume, self.for_process = None, None, False
         self.workload, self.claim_late = None, False
+        self.pools = frozenset()
 
     @property
     def permit_number(self) -> int:

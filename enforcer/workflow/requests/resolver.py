@@ -66,7 +66,7 @@ class Resolver:
     async def await_path(self, request: Request) -> Verdict | None:
         """Let a caller wait for a path where its own I/O would wait. No thread waits for it, and nothing is open."""
         device = request.found.device
-        uses = request.entry.op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC, abi.Op.FILE_OPEN)
+        uses = request.entry.op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC, abi.Op.FILE_OPEN, abi.Op.POOL)
         if not uses or device is None or (device.attached_by == LOCAL and not device.below and not device.carrier):
             return GO_ON
         waited = over = False

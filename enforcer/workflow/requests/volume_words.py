@@ -10,6 +10,7 @@ from dataclasses import replace
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Verdict
 from enforcer.model.lease import Handover, Lease, Liveness
+from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume, lies_on_volumes, volume_name
 from enforcer.storage.lvm.commands import is_command
@@ -29,7 +30,7 @@ def all_live(refusal: Verdict) -> bool:
 def reworded(request: Request, refusal: Verdict) -> Verdict:
     """The refusal of a use, if a volume is wanted or in the way."""
     device = request.found.device
-    if device is None or not all_live(refusal):
+    if device is None or not all_live(refusal) or is_pool(_lasting(refusal).resource.lun):
         return refusal
     lease, words = _lasting(refusal), None
     if lies_on_volumes(device):
@@ -111,8 +112,9 @@ def _of_whole_disk(group: str, lease: Lease) -> Words:
 
 
 def _lasting(refusal: Verdict) -> Lease:
-    """Of all that is in the way, what will be there longest."""
-    return min((held.lease for held in refusal.blocking), key=lambda lease: is_change(lease.resource))
+    """Of all that is in the way, what will be there longest. A pool says less than its member."""
+    leases = (held.lease for held in refusal.blocking)
+    return min(leases, key=lambda lease: (is_change(lease.resource), is_pool(lease.resource.lun)))
 
 
 def _being_changed(lease: Lease) -> str:

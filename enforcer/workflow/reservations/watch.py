@@ -14,6 +14,7 @@ from pathlib import Path
 from enforcer.lost import filesystems
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.pools import is_pool
 from enforcer.model.reservation import Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Member, Role
@@ -69,7 +70,7 @@ class Watch:
             self._told = await reservations.rosters.all()
         except EnforcerError:
             self._told = None
-        leases = list(self._held())
+        leases = [lease for lease in self._held() if not is_pool(lease.resource.lun)]
         promised = {lease.resource.lun for lease in leases if lease.guarantee is Guarantee.RESERVATION}
         listed = {lun for lun, members in (self._told or {}).items() if any(m.node == node for m in members)}
         own = {member.lun for member in reservations.members() if member.entry or member.left_keys}

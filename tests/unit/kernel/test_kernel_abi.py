@@ -17,7 +17,7 @@ from enforcer.kernel.tables import Tables
 from tools.packaging import bpf
 
 HEADER = (bpf.ROOT / "bpf/enforcer.h").read_text()
-KERNEL_ONLY = {"enf_frame_flag", "enf_permit_flag", "enf_use_flag"}  # never leave the programs
+KERNEL_ONLY = {"enf_frame_flag", "enf_permit_flag", "enf_use_flag", "enf_claim"}  # never leave the programs
 
 
 def witness(place: Path, header: str) -> str:
@@ -58,6 +58,7 @@ def test_constants() -> None:
         "SELVES": abi.SELVES,
         "PARAMS": abi.PARAMS,
         "UNLOCK_S": abi.UNLOCK_S,
+        "REOPEN_MS": abi.REOPEN_MS,
         "EARLY": abi.EARLY,
         "SHORT_TYPES": abi.SHORT_TYPES,
     }

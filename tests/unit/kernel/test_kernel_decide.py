@@ -29,6 +29,8 @@ int names_(int i) { int all[] = { ENF_PASS, ENF_REFUSE, ENF_WOULD_REFUSE, ENF_PA
 """
 NOW = 1 << 40
 BOOLEANS = ("claim", "in_mount", "asked", "refused", "unknown_allow", "early", "cluster", "reader")
+OF_POOLS = ("pool", "reopen")
+ALL = (*BOOLEANS, *OF_POOLS)
 FLAGS = [GuardFlag(number) | more for number in range(8) for more in (0, GuardFlag.BESIDE, GuardFlag.READER)]
 WAIVED = GuardFlag.WAIVER | GuardFlag.WRITTEN
 FLAGS += [GuardFlag.DEADLINE | more for more in (GuardFlag.WAIVER, GuardFlag.WRITTEN, WAIVED)]
@@ -45,7 +47,7 @@ def library(gcc: Gcc) -> C.CDLL:
 
 
 def in_c(library: Any, q: GuardQuestion) -> GuardDecision:
-    words = {name: int(getattr(q, name)) for name in ("state", "guard_flags", "now_ns", "deadline_ns", *BOOLEANS)}
+    words = {name: int(getattr(q, name)) for name in ("state", "guard_flags", "now_ns", "deadline_ns", *ALL)}
     return GuardDecision(library.decide_(C.byref(abi.DecideArguments(**words))))
 
 
@@ -57,6 +59,13 @@ def everything() -> Iterator[GuardQuestion]:
         yield GuardQuestion(state, flag, NOW, deadline, **dict(zip(BOOLEANS, words, strict=True)))
 
 
+def of_pools() -> Iterator[GuardQuestion]:
+    """The same for md and ZFS, which claim a disk outside any mount."""
+    flags = [flag | more for flag in FLAGS for more in (0, GuardFlag.POOL)]
+    for state, flag, deadline, reopen in itertools.product(GuardState, flags, (0, NOW, NOW + 1), (False, True)):
+        yield GuardQuestion(state, flag, NOW, deadline, True, False, False, False, False, pool=True, reopen=reopen)
+
+
 def test_layout(library: Any) -> None:
     assert library.size_() == C.sizeof(abi.DecideArguments)
     assert [library.names_(number) for number in range(4)] == list(GuardDecision)
@@ -65,7 +74,7 @@ def test_layout(library: Any) -> None:
 def test_same_answer_on_every_input(library: Any) -> None:
     questions = list(everything())
     assert len(questions) == 6 * 29 * 4 * 256
-    assert [q for q in questions if in_c(library, q) is not decide(q)] == []
+    assert [q for q in (*questions, *of_pools()) if in_c(library, q) is not decide(q)] == []
 
 
 @given(
@@ -87,6 +96,20 @@ def test_every_fact_changes_some_answer(library: Any, fact: str) -> None:
     """The inputs that both are compared on tell apart a decision that overlooks one of its facts."""
     questions = (q for q in everything() if not getattr(q, fact))
     assert any(in_c(library, q) is not in_c(library, replace(q, **{fact: True})) for q in questions)
+
+
+def test_md_and_zfs_need_the_lease_of_their_pool_unless_zfs_reopens_before_a_cut() -> None:
+    for q in of_pools():
+        if q.state is GuardState.UNGUARDED or GuardFlag.AUDIT in q.guard_flags:
+            continue
+        with_both = (
+            GuardFlag.POOL in q.guard_flags and decide(replace(q, pool=False, reopen=False)) is GuardDecision.PASS
+        )
+        late = (
+            GuardFlag.DEADLINE in q.guard_flags and q.now_ns >= q.deadline_ns and GuardFlag.WAIVER not in q.guard_flags
+        )
+        goes_on = q.reopen and q.state in (GuardState.LIVE, GuardState.FREE) and not late
+        assert (decide(q) is GuardDecision.PASS) == (with_both or goes_on), q
 
 
 def test_no_write_without_a_live_lease() -> None:

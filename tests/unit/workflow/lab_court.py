@@ -32,7 +32,7 @@ from enforcer.workflow.requests.partition_stage import PartitionStage
 from enforcer.workflow.requests.policy_stage import PolicyStage
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.reader_stage import ReaderStage
-from enforcer.workflow.requests.request import Entry, Request
+from enforcer.workflow.requests.request import Entry, Request, Stage
 from enforcer.workflow.requests.resolver import Resolver
 
 LOCAL = DevNum(8, 32)  # no rule speaks of it
@@ -53,14 +53,15 @@ class Court:
     clearing: Any = None
     volumes: Callable[[Agreement], VolumeStages] = lambda _: VolumeStages()
     pods: PodStages | None = None
+    pools: Stage | None = None
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
         return run(self.judging(entry))
 
-    async def judging(self, entry: Entry) -> tuple[Intent, Verdict]:
+    async def judging(self, entry: Entry, stages: Any = None) -> tuple[Intent, Verdict]:
         request = Request.of(replace(entry, asked_ns=boot_ns()))
-        verdict = await self.in_time().verdict(request)
+        verdict = await self.in_time(stages).verdict(request)
         return request.intent, verdict
 
     def in_time(self, stages: Any = None) -> AnswerInTime:
@@ -95,6 +96,7 @@ class Court:
             volumes,
             ReaderStage(node.leases, node.devices, node.disks, (volumes.use, agreement.reach)),
             pods=self.pods,
+            **({"pools": self.pools} if self.pools else {}),
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

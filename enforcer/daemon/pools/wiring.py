@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Wires the watch over md arrays and ZFS pools."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from enforcer.daemon.core import Base, Core
+from enforcer.daemon.feature import Feature
+from enforcer.kernel.abi import EventKind
+from enforcer.kernel.events import KernelEvent
+from enforcer.workflow.pools.older_pools import OlderPools
+from enforcer.workflow.pools.watch import PoolWatch
+
+
+@dataclass(frozen=True, kw_only=True)
+class Pools(Feature):
+    watch: PoolWatch
+    older: OlderPools
+
+
+def wire(base: Base, core: Core) -> Pools:
+    watch = PoolWatch(core.devices, core.leases, base.disks, base.policy, base.store_state)
+
+    def hear(event: KernelEvent) -> None:
+        if event.kind is EventKind.USE_END:
+            watch.use_ended(event.dev)
+
+    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice)
+    return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run,))

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Compares what the store says with what this node knows, of its own leases and of the others'."""
+
+from __future__ import annotations
+
+import logging
+
+from enforcer.cluster.store import Telling
+from enforcer.model import lifecycle
+from enforcer.model.lease import TAKEN_OVER, Guarantee, HeldLease
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.workflow.disks.freshness import Freshness
+from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing.adoption import is_disk
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.ledger import Ledger
+from enforcer.workflow.leasing.others_leases import OnLun
+from enforcer.workflow.portions import PORTION, in_portions
+
+log = logging.getLogger(__name__)
+
+
+class StoreComparison:
+    """All methods run on the daemon's loop, and raise StoreUnavailable."""
+
+    def __init__(self, client: LeaseClient, ledger: Ledger, vetoes: Vetoes, freshness: Freshness) -> None:
+        self._client = client
+        self._store = client.store
+        self._ledger = ledger
+        self._held = ledger.held
+        self._others = ledger.others
+        self._turns = ledger.turns
+        self._vetoes = vetoes
+        self._freshness = freshness
+
+    async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
+        """Learn from one look at the store, and return its leases."""
+        everything = await now.leases()
+        stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
+        async for known in in_portions(everything):
+            if not is_disk(known.lease.resource):
+                continue
+            if self._client.is_mine(known):
+                stored[known.lease.resource] = known.lease.token, known.lease.guarantee
+                if known.liveness in TAKEN_OVER and known.lease.mode is Mode.EX:
+                    self._held.forfeit([known.lease.resource])
+            else:
+                theirs.append(known)
+        for resource in stored.keys() ^ self._held.keys() | {
+            r for r, held in self._held.items() if stored.get(r) != (held.lease.token, held.lease.guarantee)
+        }:
+            await self._reconcile(resource)
+        turns = await now.last_grants()
+        async for lun, before in self._others.replace(theirs, self._held):
+            there = self._others.on(lun)
+            self._vetoes.heard(lun, before, there)
+            if _tokens(before) - _tokens(there):
+                self._freshness.outdated({lun})
+            if len(self._others.changed) >= PORTION:
+                self._ledger.publish()
+        self._freshness.outdated(self._freshness.had_by_others(turns, self._client.me.node))
+        self._ledger.publish()
+        return everything
+
+    async def _reconcile(self, resource: ResourceId) -> None:
+        """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""
+        async with self._turns.of(frozenset({resource})):
+            found = [
+                k.lease
+                for k in await self._store.leases(resource.lun)
+                if self._client.is_mine(k) and k.lease.resource == resource
+            ]
+            held, lease = self._held.get(resource), found[0] if found else None
+            if lease is not None and held is None:
+                log.info("%s: a late grant is picked up, to be given back", resource)
+            elif lease is None and held is not None and held.life.live:
+                log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
+            self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
+            self._ledger.publish()
+
+
+def _tokens(held: OnLun) -> set[int]:
+    return {each.lease.token for each in held.values()}

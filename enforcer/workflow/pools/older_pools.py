@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Takes the lease of a pool that runs here without one: it was just created, or it is older than its rule."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from enforcer.model.lease import Denied, Standing
+from enforcer.model.resource import DevNum
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.pool_members import PoolMember
+from enforcer.workflow.leasing.conflicts import Conflicts
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.pools.watch import PoolWatch
+
+log = logging.getLogger(__name__)
+_TAKE_S = 3.0
+
+
+class OlderPools:
+    """``notice(kind, sentence, facts)`` writes to the audit log."""
+
+    def __init__(
+        self,
+        devices: Devices,
+        leases: Leases,
+        watch: PoolWatch,
+        notice: Callable[[str, str, Mapping[str, object]], None],
+    ) -> None:
+        self._devices = devices
+        self._leases = leases
+        self._watch = watch
+        self._notice = notice
+        self._warned: dict[DevNum, str] = {}
+
+    async def cover(self, conflicts: Conflicts) -> None:
+        """Lease each member together with its pools. A pool that another node has is a conflict."""
+        members = self._devices.table.pools
+        if members.unseen:
+            await self._watch.look()
+        clock = asyncio.get_running_loop().time
+        for member in filter(self._is_untied, members.all()):
+            began = clock()
+            denied = await self._tie(member)
+            if denied is not None and denied.standing is Standing.ELSEWHERE:
+                resources = tuple(pool.resource for pool in member.pools)
+                conflicts.found(
+                    replace(member.device, resources=resources, in_use=f"in the {min(member.pools)}"), denied
+                )
+            elif denied is not None and clock() - began >= _TAKE_S / 2:
+                return  # a silent store would keep the round waiting for each member
+
+    def _is_untied(self, member: PoolMember) -> bool:
+        if member.labelled is None or not self._leases.covered(member.device):
+            return False
+        return not self._leases.has_pools(member.device, member.pools) and not any(
+            map(self._watch.is_outdated, member.pools)
+        )
+
+    async def _tie(self, member: PoolMember) -> Denied | None:
+        device = member.device
+        said = f"the {min(member.pools)}, in use here on {device.name},"
+        outcome = await self._leases.tie(device, member.pools, budget_s=_TAKE_S)
+        if isinstance(outcome, Denied):
+            if self._warned.get(device.dev) != outcome.reason:
+                log.warning("%s has no lease: %s", said, outcome.reason)
+            self._warned[device.dev] = outcome.reason
+            return outcome
+        self._warned.pop(device.dev, None)
+        facts = {"resources": [str(lease.resource) for lease in outcome.leases], "token": outcome.token}
+        self._notice("adopt", f"{said} is leased now, with the guarantee {outcome.leases[0].guarantee}", facts)
+        return None

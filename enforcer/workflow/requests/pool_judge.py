@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Judges the requests of md and ZFS, and enters the permitted devices as members of their pools.
+
+One ioctl of ZFS names many disks. Each goes through the stages as a request of its own, so the first one decides who
+has the pool, and no transaction grows with the number of disks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, replace
+from functools import partial
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.resource import DevNum
+from enforcer.storage import sources
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.pools.zfs import Command, Config, read_command
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.pool_members import Asker, PoolMember
+from enforcer.workflow.disks.use_counts import running
+from enforcer.workflow.leasing.leases import PERMIT_NS, Leases
+from enforcer.workflow.pools.watch import PoolWatch
+from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.pool_stage import TOOLS, driver_of
+from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.resolver import TABLES
+
+log = logging.getLogger(__name__)
+_TOOL_NS = 600_000_000_000  # the tools prepare one disk after the other, and hand all to the driver at their end
+_TRIES = 3
+_NEW_DISKS = (Command.CREATE, Command.ADD, Command.ATTACH)
+_IMPORTS = (Command.IMPORT, Command.TRYIMPORT)
+_LEFT_TO_GUARD = Verdict(Effect.PERMIT, 0, Source.POLICY, "the guard judges each disk", final=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _Disks:
+    """The guarded disks of one ioctl. It is refused with a required one, and goes on without an optional one."""
+
+    pool: Pool | None = None
+    required: Collection[DevNum] = ()
+    optional: Collection[DevNum] = ()
+
+
+class PoolJudge:
+    """Stands in front of ``judge``. ``record(request, verdict)`` writes to the audit log."""
+
+    def __init__(
+        self,
+        judge: Judge,
+        devices: Devices,
+        leases: Leases,
+        watch: PoolWatch,
+        disks: DiskAccess,
+        record: Callable[[Request, Verdict], None],
+    ) -> None:
+        self._judge = judge
+        self._devices = devices
+        self._leases = leases
+        self._readings = watch.readings
+        self._watch = watch
+        self._disks = disks
+        self._record = record
+
+    async def judge(self, request: Request) -> Verdict:
+        """Come to a verdict about any request. Raises what a stage raises."""
+        driver = driver_of(request)
+        if driver is None:
+            return await self._judge.judge(request)
+        if request.entry.dev is not None:
+            return await self._member(request, request.entry.dev, driver)
+        try:
+            disks = await self._handed_to_zfs(request)
+        except (OSError, ValueError) as error:
+            log.warning(
+                "request %d: the disks of a ZFS command cannot be told: %s", request.number, str(error) or "too late"
+            )
+            return _LEFT_TO_GUARD
+        for dev in (*disks.required, *disks.optional):
+            if refusal := await self._part(request, dev, disks.pool, required=dev in disks.required):
+                return refusal
+        return _LEFT_TO_GUARD
+
+    async def _member(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
+        """Judge one device. Its label may have changed before the grant, so that is read again under the lease."""
+        for _ in range(_TRIES):
+            verdict = await self._judge.judge(request)
+            device = request.found.device
+            if verdict.effect is not Effect.PERMIT or not verdict.token or device is None:
+                return verdict
+            if await self._label_fits(request, dev, driver):
+                within_ns = _TOOL_NS if request.caller.comm in TOOLS else PERMIT_NS
+                asker = Asker(request.entry.tgid, running(request.entry.tgid) or "", boot_ns() + within_ns)
+                self._devices.entries.put_member(PoolMember(device, driver, request.pools, asker))
+                self._leases.permit_over(request.number)
+                self._watch.alert()
+                return verdict
+            request.forget_found()
+        return request.refuse(Source.POLICY, "its label changes again and again", "try again")
+
+    async def _label_fits(self, request: Request, dev: DevNum, driver: PoolKind) -> bool:
+        with contextlib.suppress(OSError):  # the stage has decided what that means
+            return self._readings.needed(dev, (await self._readings.label(dev, driver)).pools) <= request.pools
+        return True
+
+    async def _part(self, request: Request, dev: DevNum, pool: Pool | None, *, required: bool) -> Verdict | None:
+        """Judge one disk of an ioctl. Returns the refusal of the whole ioctl, if this is one."""
+        part = replace(request, entry=replace(request.entry, dev=dev))
+        part.deadline_ns = request.deadline_ns
+        part.noticed = request.noticed
+        part.waits = required
+        # Without the store, only a disk that ZFS has open can pass, such as a spare. The next round ties it.
+        part.joins = None if self._leases.waivers.needed() else pool
+        known = self._devices.known.get(dev)
+        repeated = known is not None and self._devices.table.pools.admits(known.device)
+        try:
+            verdict = await self._member(part, dev, PoolKind.ZFS)
+        finally:
+            request.unfinished |= required and part.unfinished
+        if verdict.effect is Effect.REFUSE and required:
+            request.found = part.found
+            return verdict
+        if verdict.effect is not Effect.PERMIT or not repeated:
+            self._record(part, verdict)
+        return None
+
+    async def _handed_to_zfs(self, request: Request) -> _Disks:
+        """Raises OSError, ValueError."""
+        entry = request.entry
+        command = Command(entry.cmd)
+        name, config = await self._disks.ask(TABLES, entry.tid, partial(read_command, entry.tid, entry.arg))
+        if command in _IMPORTS:
+            disks = await self._labelled(entry.tid, config.disks, config.pool)
+            return _Disks(config.pool, disks, await self._labelled(entry.tid, config.auxiliary, None))
+        if command not in _NEW_DISKS:
+            return await self._returning(entry.tid, name)
+        disks = await self._guarded(entry.tid, (*config.disks, *config.auxiliary))
+        if command is Command.CREATE or not disks:
+            return _Disks(None, disks)  # a new pool has no GUID yet, and the watch finds it
+        return _Disks((await self._readings.imported()).get(name, Config()).pool, disks)
+
+    async def _returning(self, tid: int, name: bytes) -> _Disks:
+        """Find the closed disks that a running pool may take back."""
+        config = await self._readings.whole(name)
+        await self._watch.look()
+        if config.pool is None or self._watch.is_outdated(config.pool):
+            return _Disks()
+        closed = partial(self._labelled, tid, only_closed=True)
+        disks = [*await closed(config.disks, config.pool), *await closed(config.auxiliary, None)]
+        return _Disks(config.pool, optional=disks)
+
+    async def _labelled(
+        self, tid: int, paths: Iterable[bytes], pool: Pool | None, *, only_closed: bool = False
+    ) -> list[DevNum]:
+        """Find the disks whose label names the pool, or with None the auxiliary ones.
+
+        A path from an earlier boot may lead to any other disk.
+        """
+        found = []
+        for dev in await self._guarded(tid, paths):
+            if only_closed and self._leases.uses.seems_used(dev):
+                continue
+            with contextlib.suppress(OSError):
+                label = await self._readings.label(dev, PoolKind.ZFS)
+                if label.auxiliary if pool is None else pool in label.pools:
+                    found.append(dev)
+        return found
+
+    async def _guarded(self, tid: int, paths: Iterable[bytes]) -> list[DevNum]:
+        """Find the guarded devices behind these paths, in an order that is the same on all nodes."""
+        resolved = await self._disks.ask(TABLES, tid, lambda: {sources.resolve(tid, path) for path in paths})
+        devices = await self._devices.find([dev for dev in resolved if dev is not None])
+        return [each.dev for each in sorted(devices, key=lambda d: d.resources) if self._readings.is_guarded(each.dev)]
