@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer drain``: unmount what is guarded, deactivate its volumes, and wait until its leases are given back.
+"""``enforcer drain``: unmount what is guarded, stop its volumes and pools, and wait until its leases are given back.
 
 enforcer-drain.service runs it at shutdown, while network and keeper are still there: systemd itself unmounts what
 nobody wrote into fstab only after them, when the store cannot be told any more. Services that use the filesystems are
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import stat
 import subprocess
 import time
@@ -55,7 +56,7 @@ def run(options: Namespace, output: Output) -> int:
         if time.monotonic() >= end:
             break
         _end_leases_of_names(data, Client(options.socket, timeout=TRY_S))
-        for command in list(commands(data))[::-1] or deactivations(data):
+        for command in list(commands(data))[::-1] or [*deactivations(data), *_pool_stops(data)]:
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
@@ -117,6 +118,20 @@ def deactivations(data: Mapping[str, object]) -> list[Command]:
     names = (alias for device in live(data) if not text(device, "system") for alias in texts(device, "aliases"))
     volumes = {name.removeprefix("lv:") for name in names if name.startswith("lv:")} if which("lvchange") else set()
     return [("lvchange", "--activate", "n", "--", *sorted(volumes))] if volumes else []
+
+
+def _pool_stops(data: Mapping[str, object]) -> Iterator[Command]:
+    """Stop the md arrays, and export the ZFS pools. A pool goes by its GUID, because an import may rename it."""
+    from enforcer.storage.pools.zfs import ImportedPools
+
+    for device in live(data) if which("mdadm") else ():
+        if re.fullmatch(r"md\d+", text(device, "name")) and not text(device, "system"):
+            yield ("mdadm", "--stop", f"/dev/{text(device, 'name')}")
+    ours = held(data)
+    with contextlib.suppress(OSError, ValueError):  # the lease stays then, and is named
+        for name, config in ImportedPools().all().items() if which("zpool") else ():
+            if config.pool is not None and str(config.pool.resource) in ours:
+                yield ("zpool", "export", os.fsdecode(name))
 
 
 def _advance(command: Command, running: dict[Command, subprocess.Popen[bytes]], why: dict[Command, str]) -> None:
