@@ -18,6 +18,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.intent import Caller, Intent, Judged, Verdict
 from enforcer.model.lease import CLAIM, POD, HeldLease
+from enforcer.model.pools import pools_in
 
 SCHEMA: Final = 1
 GAP: Final = "gap"  # the kind of a record that says how many others were lost, and why
@@ -117,6 +118,7 @@ def _holder(blocking: tuple[HeldLease, ...]) -> dict[str, object] | None:
         return None
     first = blocking[0]
     lease = first.lease
+    pools = ", ".join(map(str, pools_in(lease.facts)))
     return {
         "node": for_terminal(lease.holder.node),
         "boot_id": for_terminal(lease.holder.boot_id),
@@ -128,6 +130,7 @@ def _holder(blocking: tuple[HeldLease, ...]) -> dict[str, object] | None:
         "token": lease.token,
         "others": len(blocking) - 1,
         **{name: for_terminal(lease.facts[name]) for name in (POD, CLAIM) if name in lease.facts},
+        **({"pools": for_terminal(pools)} if pools else {}),
     }
 
 

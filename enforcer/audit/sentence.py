@@ -40,7 +40,8 @@ def sentence(record: Record, zone: tzinfo | None = None) -> str:
         return for_terminal(in_zone(record.reason, zone), LIMIT)  # it names the volume, which says more than the disk
     cause = clause(record, zone)
     if record.device_name not in cause:
-        cause = f"{name} {cause}" if record.holder else f"{name}: {cause}"
+        pools = f" ({record.holder.pools})" if record.holder and record.holder.pools else ""
+        cause = f"{name}{pools} {cause}" if record.holder else f"{name}: {cause}"
     ending = f"not {done} ({record.errno_name})" if record.errno_name else f"not {done}"
     if record.effect == Effect.WOULD_REFUSE:
         ending = f"would not be {done} if its rule were enforced"

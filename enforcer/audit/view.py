@@ -30,6 +30,7 @@ class HolderView:
     resource: str
     token: int
     others: int
+    pools: str = ""  # in words, such as "ZFS pool tank"
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +171,7 @@ def _holder_view(raw: Mapping[str, object]) -> HolderView | None:
         resource=text(raw, "resource"),
         token=number(raw, "token"),
         others=number(raw, "others"),
+        pools=text(raw, "pools"),
     )
 
 

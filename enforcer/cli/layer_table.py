@@ -14,7 +14,7 @@ from rich.text import Text
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.cli.narrow import NarrowTable
-from enforcer.cli.render import cell, fencing, keys, nameless
+from enforcer.cli.render import cell, fencing, keys, nameless, pools
 
 Row = tuple[str, str, str]  # layer, whom it names, what it says
 SENTENCE: Final = 1024
@@ -37,7 +37,7 @@ def drawn(data: Mapping[str, object]) -> list[RenderableType]:
         told = (*_name(devices.get(text(layers, "dev"), {})), *rows(layers))
         cells = [(cell(f"  {layer}"), cell(names), cell(says, limit=SENTENCE)) for layer, names, says in told]
         found += [NarrowTable(("  layer", "names", "says"), cells, sentences=True), Text("")]
-    for table in keys(data):
+    for table in (*pools(data), *keys(data)):
         found += [table, Text("")]
     for lease in mappings(data, "leases"):
         found += fencing(lease)

@@ -187,7 +187,7 @@ def _store(chosen: Settings, client: Client) -> str:
     if store.kind is StoreKind.SANLOCK:
         return asyncio.run(_sanlock(store))
     if store.kind is StoreKind.SQLITE:
-        return "a file on this node, which knows no other node"
+        return "a file on this node, which knows no other node, and keeps none from an md array or a ZFS pool"
     if store.command and not shutil.which(store.command[0]):
         raise EnforcerError(f"{store.command[0]} is no program")
     if store.socket and not Path(store.socket).is_socket():

@@ -142,6 +142,8 @@ def who_tables(data: Mapping[str, object]) -> list[RenderableType]:
         drawn.append(_leases(leases))
     else:
         drawn.append(Text("no leases", style="dim"))
+    for table in pools(data):
+        drawn += [Text(""), table]
     devices = mappings(data, "devices")
     if devices:
         drawn += [Text(""), _devices(sorted(devices, key=_guarded_first))]
@@ -169,6 +171,21 @@ def fencing(lease: Mapping[str, object]) -> list[Table | Text]:
     said = f"! {text(lease, 'resource')} is stranded: make sure that {node} is off, and only then:"
     doubt = [cell(f"! {text(lease, 'doubt', 1024)}", "bold red")] if text(lease, "doubt") else []
     return [*doubt, cell(said, "bold yellow"), cell(f"  enforcer fence confirm {node} --boot-id {boot}", "bold")]
+
+
+def pools(data: Mapping[str, object]) -> list[NarrowTable]:
+    """The table of leased arrays and pools; nothing if there is none."""
+    rows = [
+        (
+            cell(text(pool, "name") or text(pool, "resource")),
+            cell(text(pool, "kind")),
+            cell(text(pool, "holder")),
+            cell(", ".join(texts(pool, "devices"))),
+            cell(", ".join(texts(pool, "disks"))),
+        )
+        for pool in mappings(data, "pools")
+    ]
+    return [NarrowTable(("pool", "kind", "holder", "devices here", "disks"), rows)] if rows else []
 
 
 def keys(data: Mapping[str, object]) -> list[NarrowTable]:

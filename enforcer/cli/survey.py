@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from enforcer.cli import proxmox_storage
 from enforcer.cli.find_device import find
+from enforcer.cli.pool_survey import find_pools
 from enforcer.cli.this_node import ThisNode
 from enforcer.linux import fstab
 from enforcer.model.errors import EnforcerError
@@ -50,7 +51,8 @@ class Survey:
         self._by_name: dict[str, Group] = {}  # by LUN, and by "vg:NAME"
         self.left_out: list[str] = []
         self._own = {resource.lun for device in node.devices if device.system for resource in device.resources}
-        self._proxmox(disks)  # first: it joins LUNs that would otherwise get a rule each
+        self._proxmox(disks)  # first: these two join LUNs that would otherwise get a rule each
+        self._pools(disks)
         self._disks()
         self._fstab()
         self._mounts()
@@ -66,6 +68,28 @@ class Survey:
                 self.left_out.append(f"{device.name}: {why}")
             elif luns and not why:
                 self._group([*filter(None, [_alias(device, "vg:")]), *luns]).notes += self._facts(device, luns)
+
+    def _pools(self, disks: DiskAccess | None) -> None:
+        from enforcer.storage.disk_access import DiskAccess
+
+        def unread(device: Device, error: OSError) -> None:
+            self.left_out.append(
+                f"an array or pool on {device.name}, if any: its label is unreadable: {_reason(error)}"
+            )
+
+        # A label inside a logical volume may be a guest's, and its group gets a rule anyway.
+        devices = (each for each in self._readable() if not self._why_no_rule(each) and not _alias(each, "vg:"))
+        for pool, members in find_pools(devices, disks or DiskAccess(root=self._root), unread).items():
+            group = self._group(sorted({resource.lun for each in members for resource in each.resources}))
+            group.notes.append(f"{pool} on {', '.join(each.name for each in members)}")
+            if group.name in self._by_name and not group.name.startswith("vg:"):
+                group.name = pool.name or f"{pool.kind}-{pool.id}"
+
+    def _readable(self) -> list[Device]:
+        """The devices with storage below. A standby path cannot be read, so its multipath map stands for it."""
+        devices = [each for each in self._node.devices if each.resources and each.size_bytes]
+        paths = {dev for each in devices if each.carrier and not _alias(each, "vg:") for dev in each.below}
+        return [each for each in devices if each.dev not in paths]
 
     def _why_no_rule(self, device: Device) -> str:
         if any(resource.lun in self._own for resource in device.resources):
@@ -203,13 +227,8 @@ class Survey:
         from enforcer.storage.in_time import InTime
 
         disks, in_time = disks or DiskAccess(root=self._root), InTime(_READ_WITHIN_S)
-        devices = [each for each in self._node.devices if each.resources and each.size_bytes]
-        # A standby path cannot be read, so its multipath map is read instead.
-        paths = {dev for each in devices if each.carrier and not _alias(each, "vg:") for dev in each.below}
         found: dict[str, list[Device]] = {}
-        for device in devices:
-            if device.dev in paths:
-                continue
+        for device in self._readable():
             try:
                 # A label inside a logical volume is a guest's, and is not read.
                 mask = _alias(device, "vg:") or in_time.ask(device.dev, partial(_group_in_label, disks, device))

@@ -25,7 +25,7 @@ _NOTES = 12  # lines before one rule
 
 @dataclass(slots=True)
 class Group:
-    """Disks that get one rule: a LUN, or all LUNs of a volume group."""
+    """Disks that get one rule: a LUN, or all LUNs of a volume group, an array or a pool."""
 
     name: str
     masks: set[str] = field(default_factory=set)

@@ -27,6 +27,9 @@ def run(options: Namespace, output: Output) -> int:
         return _cluster(options, output)
     data = dict(Client(options.socket).ask("who"))
     tells_keys = data.pop("tells_keys", False)
+    from enforcer.cli.leased_pools import leased_pools, pools_of
+
+    pools = leased_pools(data)
     if options.name:
         data = select(data, options.name)
         group = _group(options, known=bool(data["devices"]))
@@ -50,6 +53,8 @@ def run(options: Namespace, output: Output) -> int:
             more.append(f"{left_out} not looked at: name one of them")
         said = dict.fromkeys((*texts(data, "disagreements"), *more))
         data = {**data, "layers": list(mappings(told, "layers")), "disagreements": list(said)}
+    chosen = {str(pool.resource) for lease in mappings(data, "leases") for pool in pools_of(lease)}
+    data |= {"pools": found} if (found := [pool for pool in pools if pool["resource"] in chosen]) else {}
     data |= {"reservations": _reservations(options, data)} if tells_keys else {}
     if options.json:
         output.json({"schema": 1, **data})
@@ -100,7 +105,8 @@ def _cluster(options: Namespace, output: Output) -> int:
 
 
 def select(data: Mapping[str, object], name: str) -> dict[str, object]:
-    """The part of the answer that concerns a device, a LUN, or a node."""
+    """The part of the answer that concerns a device, a LUN, a pool, or a node."""
+    from enforcer.cli.leased_pools import pools_of
     from enforcer.model.lease_names import name_of
     from enforcer.model.resource import ResourceId
     from enforcer.policy import spellings
@@ -113,6 +119,7 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
         for lease in mappings(data, "leases")
         if name in (text(mapping(lease, "holder"), "node"), name_of(ResourceId.parse(text(lease, "resource"))))
         or text(mapping(lease, "facts"), "target") in {name, name.rstrip("/")} - {""}
+        or any(name in (pool.name, pool.id, str(pool.resource)) for pool in pools_of(lease))
         or any(ResourceId.parse(text(lease, "resource")).meets(resource) for resource in resources)
     ]
     luns = {resource.lun for resource in resources}

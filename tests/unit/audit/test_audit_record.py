@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 
 from audit_samples import AT, ORIGIN, OTHER_BOOT, REFUSED, hostile, hostile_record, intent, record, view
 from hypothesis import given
@@ -106,6 +107,12 @@ def test_a_notice_is_a_record_too() -> None:
     assert (seen.kind, seen.reason, seen.effect, seen.raw["digest"]) == (
         "reload", "generation 8 is in force", "", "a\\x0ab",
     )  # grouped by meaning  # fmt: skip
+
+
+def test_the_sentence_names_the_pool_of_a_refused_member() -> None:
+    (held,) = REFUSED.blocking
+    member = replace(held, lease=replace(held.lease, facts={"name:pool:zfs-7": "tank"}))
+    assert "/dev/sdb1 (ZFS pool tank) is in use on node-1" in sentence(view(replace(REFUSED, blocking=(member,))))
 
 
 def test_the_sentence_names_the_holder_and_the_time() -> None:

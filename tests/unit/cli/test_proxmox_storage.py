@@ -142,11 +142,10 @@ def test_a_group_on_the_system_disk_gets_no_rule(node):
     assert rules == [{A}, {B}] and "storage san is on sdc: the system itself" in text
 
 
-def test_without_a_shared_storage_no_disk_is_read(node):
+def test_a_disabled_storage_and_an_unreadable_file_get_no_rule_and_say_why(node):
     node.write(FILE, f"\n{SAN}\tdisable\n")
     assert f"No rule: /{FILE}:2: storage san is disabled" in node.generate()[1]
     (node.root / FILE).unlink()
     assert FILE not in node.generate()[1]
     (node.root / FILE).mkdir()
     assert f"No rule: /{FILE}: Is a directory" in node.generate()[1]
-    assert node.disks.done == []
