@@ -6,14 +6,17 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
+from tools.lab.cluster import Cluster
 from tools.lab.images import CHECKOUT
 from tools.lab.vm import Node
 from tools.packaging import bpf
 
 RELEASED = CHECKOUT / "tests/unit/released/samples/source.tar.xz"  # what "make install" of version 0.1.0 needs
+_DAEMON = f"{sys.executable} -m enforcer.daemon.main"
 
 
 def without(program: str) -> bytes:
@@ -58,6 +61,21 @@ def released_0_2(place: Path) -> Path:
 def released_0_2b(place: Path) -> Path:
     """The same for the second build of 0.2.0."""
     return _unpacked(place, *(RELEASED.parent / "0.2.0b").glob("source-*.tar.xz"))
+
+
+def detach(cluster: Cluster, node: Node) -> None:
+    """Stop the daemon and remove its gate, so that an older version can start. Raises CommandFailed."""
+    cluster.stop_daemon(node)
+    node.run("sed -i /^protect/d /etc/enforcer/enforcer.toml", check=True)  # 0.1.0 does not know this key
+    node.run(f"cd {CHECKOUT}; {_DAEMON} --detach", check=True)
+
+
+def start_released(cluster: Cluster, node: Node, source: Path) -> None:
+    """Start the daemon of these sources on a node without a gate. Raises CommandFailed."""
+    subprocess.run([sys.executable, "-m", "compileall", "-q", source / "enforcer"], check=True)
+    node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", source, "enforcer"]))
+    node.run("mkdir /run/old; tar -xf /run/old.tar -C /run/old", check=True)
+    cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {_DAEMON} >>/run/enforcerd.log 2>&1"))
 
 
 def _unpacked(place: Path, *archives: Path) -> Path:

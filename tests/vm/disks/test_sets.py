@@ -47,8 +47,8 @@ SETS = (
 )
 
 
-# The set whose cases run in make test, and that of CI: btrfs opens its members before it can be asked about.
-MARKS = {SETS[0]: pytest.mark.quick, SETS[1]: pytest.mark.ci}
+# The set whose cases run in make test and in CI: btrfs opens its members before it can be asked about.
+MARKS = {SETS[0]: pytest.mark.quick}
 
 
 def _disks(cluster: Cluster) -> tuple[SharedDisk, ...]:

@@ -28,16 +28,21 @@ KERNEL_OPEN = Difference(
     "LIO, nvmet, bcache or DRBD opens a disk that this node has not leased.",
     "The kernel opens the disk by itself, and cannot wait for a lease there.",
     "Type `exec 9<>/dev/sdb` before the command, and `exec 9>&-` after it.",
-    says="no lease is held here",
+    says="no lease is held here|^(in use on|stranded:) ",  # the guard may not have heard of a fencing yet
     steps={"lio": ("begin",), "nvmet": ("begin",), "bcache": ("begin", "add a disk"), "drbd": ("create", "begin")},
     racing=("drbd",),  # drbdadm first runs drbdmeta, whose lease stays for half a second after its end
 )
 NEW_DISK = Difference(
-    "While the store is away, a stack is made, is started, or gets a further disk.",
+    "While the store is away, a stack is made, is started, or gets a disk that it does not have open.",
     "Nobody can tell whether another node uses a disk that this node does not write to.",
     "Repeat the command when the store is back.",
     says=_NO_STORE,
-    steps={"btrfs": ("add a disk", "replace a disk"), "md": ("add a disk",), "bcache": ("make a cache", "add a disk")},
+    steps={
+        "btrfs": ("add a disk", "replace a disk"),
+        "md": ("add a disk",),
+        "zfs-mirror": ("bring it back", "add a disk"),
+        "bcache": ("make a cache", "add a disk"),
+    },
 )
 NEW_WRITER = Difference(
     "While the store is away, a device that is unused, or mounted read-only, is opened or mounted for writing.",

@@ -11,7 +11,10 @@ Commands are bash, and end at the first failure. They can use these names:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+
+from tools.lab.cluster import Cluster
 
 
 @dataclass(frozen=True)
@@ -35,6 +38,7 @@ class Life:
     mib: int = 64  # of each disk
     on: str = "A"  # the disks of the new stack
     modules: str = ""
+    needs: Callable[[Cluster], None] | None = None  # brings what the guests lack; it stays after the life
     guarded: str = ""  # a device of the stack that has a lease of its own, so that a rule must name it
     names: str = ""  # variables and functions for the commands
     prepare: str = ""  # runs on each node, and touches no disk

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import lab_zfs
 from lab_life import Life, Step
 
 # Without these options, ext4 would go on writing its tables in the background.
@@ -80,6 +81,49 @@ _MD = Life(
     stop="umount $M; mdadm --stop $MD",
     check="mdadm --examine $DISKS",
     destroy="mdadm --zero-superblock $DISKS",
+)
+
+# A node learns of partitions that the other has made only when it is told to look. ZFS makes none on a multipath map.
+_ZFS = {
+    "needs": lab_zfs.furnish,
+    "mib": 96,
+    "names": """vdevs() { for disk in $DISKS; do [ -e ${disk}1 ] && echo ${disk}1 || echo $disk; done; }
+        healthy() { zpool status life > $S/said; ! grep -E 'DEGRADED|UNAVAIL|FAULTED|SUSPENDED' $S/said; }""",
+    "begin": """for disk in $DISKS; do [ -L $disk ] || [ -e ${disk}1 ] || partx -a $disk || true; done
+        udevadm settle; zpool import -f $(printf -- '-d %s ' $(vdevs)) life; healthy""",
+    "stop": "zpool export life",
+    "check": "for vdev in $(vdevs); do zdb -lq $vdev; done",
+    "destroy": "for vdev in $(vdevs); do zpool labelclear -f $vdev; done",
+}
+_ZPOOL_CREATE = "zpool create -o cachefile=none -O mountpoint=$M -O compression=off life"
+_SCRUB = Step("scrub", "zpool scrub -w life; healthy")
+
+_ZFS_MIRROR = Life(
+    name="zfs-mirror",
+    disks=3,
+    on="AB",
+    create=f"{_ZPOOL_CREATE} mirror $A $B; zpool export life",
+    steps=(
+        _SCRUB,
+        Step("take a disk offline", "zpool offline life $B"),
+        Step("bring it back", "zpool online life $B; zpool wait -t resilver life; healthy"),
+        Step("add a disk", "zpool attach -w life $A $C; healthy", on="ABC"),
+        Step("remove a disk", "zpool detach life $A; healthy", on="BC"),
+    ),
+    **_ZFS,
+)
+
+_ZFS_RAIDZ = Life(
+    name="zfs-raidz",
+    disks=6,
+    on="ABCDEF",
+    create=f"{_ZPOOL_CREATE} raidz $A $B $C log $D cache $E spare $F; zpool export life",
+    steps=(
+        _SCRUB,
+        Step("use the spare", "zpool replace -w life $A $F; healthy"),
+        Step("put the spare back", "zpool detach life $F; healthy"),
+    ),
+    **_ZFS,
 )
 
 # The guests have no udev and no daemons of LVM.
@@ -284,7 +328,7 @@ _DATABASE = Life(
 LIVES = {
     life.name: life
     for life in (
-        *(_EXT4, _XFS, _BTRFS, _MD, _LVM_PLAIN, _LVM_RAID, _LVM_THIN),
+        *(_EXT4, _XFS, _BTRFS, _MD, _LVM_PLAIN, _LVM_RAID, _LVM_THIN, _ZFS_MIRROR, _ZFS_RAIDZ),
         *(_LUKS, _BCACHE, _DRBD, _LIO, _NVMET, _DATABASE),
     )
 }

@@ -75,6 +75,8 @@ class Run:
         self._marks: dict[str, int] = {}  # by the letter of each disk in use: where that use begins in its log
         self._since_ns = {node: cluster.now_ns(node) for node in cluster.nodes}
         self._began = time.monotonic()
+        if life.needs is not None:
+            life.needs(cluster)
         self._on_both(self._furnish)
 
     def _furnish(self, node: Node) -> None:

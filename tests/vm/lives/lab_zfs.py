@@ -88,3 +88,11 @@ def start_udev(node: Node, *, mdadm_rules: bool = False) -> None:
     active = _MDADM_RULES if mdadm_rules else ""
     masked = _SLOW_RULES if mdadm_rules else f"{_SLOW_RULES} {_MDADM_RULES}"
     node.run(f"ACTIVE='{active}' MASKED='{masked}'\n{_START_UDEV}", 180, check=True)
+
+
+def furnish(cluster: Cluster) -> None:
+    """Give the nodes that run all that zpool needs."""
+    nodes = [node for node in cluster.nodes if node.alive]
+    load(cluster, nodes)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(start_udev, nodes))

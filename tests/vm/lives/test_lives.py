@@ -12,15 +12,11 @@ USUAL = {
     "plain": tuple(LIVES),
     "first_start": ("lio", "nvmet", "bcache"),
     "restart": ("md", "lvm-thin", "nvmet"),
-    "store_away": ("ext4", "btrfs", "database"),
-    "both_begin": ("xfs", "luks", "lio"),
+    "store_away": ("ext4", "btrfs", "zfs-mirror", "database"),
+    "both_begin": ("xfs", "md", "luks", "lio"),
     "holder_dies": ("ext4", "lvm-raid", "drbd"),
 }
-SPLIT_MIRROR = "a known limit: each node can get one member of an md mirror, and run it as a degraded array"
-MARKS = {
-    ("database", "store_away"): [pytest.mark.ci],
-    ("md", "both_begin"): [pytest.mark.skip(reason=SPLIT_MIRROR)],
-}
+MARKS = {("database", "store_away"): [pytest.mark.ci]}
 # The kernel programs warn when they refuse a remount.
 ALARMS = {("ext4", "store_away"): {"node1": 1}}
 
@@ -34,7 +30,7 @@ def _crossing(life, condition):
 @pytest.mark.parametrize(("life", "condition"), [_crossing(life, each) for each in CONDITIONS for life in LIVES])
 def test_a_stack_lives_as_without_the_gate_and_has_one_writer(cluster, life, condition, request):
     expected = ALARMS.get((life, condition), {})
-    if expected or condition == "holder_dies":
+    if expected or condition == "holder_dies" or LIVES[life].needs:
         request.getfixturevalue("spoils")
     live(cluster, LIVES[life], CONDITIONS[condition])
     alarms = cluster.alarms()

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -61,22 +60,9 @@ def test_no_open_succeeds_during_upgrades_and_restarts(cluster: Cluster, node: N
     assert node.run("cat /run/enforcerd.log").out.count("have taken over") == times // 2
 
 
-def detach(cluster: Cluster, node: Node) -> None:
-    cluster.stop_daemon(node)
-    node.run(f"sed -i /^protect/d {SETTINGS}", check=True)  # 0.1.0 does not know this key
-    node.run(f"cd {CHECKOUT}; {DAEMON} --detach", check=True)
-
-
-def start_released(cluster: Cluster, node: Node, source: Path) -> None:
-    subprocess.run([sys.executable, "-m", "compileall", "-q", source / "enforcer"], check=True)
-    node.put("/run/old.tar", subprocess.check_output(["tar", "-cC", source, "enforcer"]))
-    node.run("mkdir /run/old; tar -xf /run/old.tar -C /run/old", check=True)
-    cluster.ready(node, daemon=node.spawn(f"cd /run/old; exec {DAEMON} >>/run/enforcerd.log 2>&1"))
-
-
 def run_released(cluster: Cluster, node: Node, tmp_path: Path) -> None:
-    detach(cluster, node)
-    start_released(cluster, node, variants.released(tmp_path))
+    variants.detach(cluster, node)
+    variants.start_released(cluster, node, variants.released(tmp_path))
 
 
 def test_during_an_upgrade_a_group_is_used_by_one_node_at_a_time(vg, cluster, one, two, tmp_path) -> None:
@@ -118,13 +104,13 @@ def test_an_upgrade_from_0_2_leases_an_older_export_and_gives_mounts_their_waive
     writable = f"{node.device(cluster.disk)}1"
     read_only = f"{node.device(cluster.disk)}2"
     exported = node.device(cluster.xfs)
-    detach(cluster, node)
+    variants.detach(cluster, node)
     node.run(
         "modprobe target_core_iblock && mount -t configfs none /sys/kernel/config && cd /sys/kernel/config/target/core"
         f" && mkdir -p iblock_0/a && echo udev_path={exported} > iblock_0/a/control && echo 1 > iblock_0/a/enable",
         check=True,
     )
-    start_released(cluster, node, variants.released_0_2b(tmp_path))
+    variants.start_released(cluster, node, variants.released_0_2b(tmp_path))
     node.run(f"mkdir /run/a /run/b && mount {writable} /run/a && mount -o ro {read_only} /run/b", check=True)
     assert cluster.state_of(node, exported)["state"] == "free"
     cluster.stop_daemon(node)

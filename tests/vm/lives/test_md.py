@@ -1,0 +1,261 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""An md array belongs to one node, whichever members each node comes upon first. The storage's log is the judge."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import tomllib
+
+import lab_zfs
+import pytest
+from lab_pools import scene
+
+from tools.lab import pace, variants
+from tools.lab.cluster import CHECKOUT
+from tools.lab.promise import promise
+
+CREATE = "mdadm -C /dev/md0 -R -l1 -n2 --assume-clean --homehost any --name books"
+MKFS = "mkfs.ext4 -qF -E lazy_itable_init=0 /dev/md0"
+WRITE = "mount /dev/md0 $M; touch $M/$(hostname); sync $M"
+STOP = "umount $M || true; mdadm --stop --scan"
+ALL = ("A", "B", "pool")
+IN_USE = "(md array books)"
+
+
+@contextlib.contextmanager
+def _made(cluster, count=2, options=""):
+    with scene(cluster, count, 16) as s:
+        s.on_both(lambda node: node.run("modprobe raid1", check=True))
+        s.works(s.one, f"{CREATE} {options} $A $B; {MKFS}; {STOP}")
+        s.wait_holders()
+        yield s
+        s.on_both(lambda node: node.alive and s.works(node, STOP))
+
+
+@pytest.fixture
+def s(cluster):
+    """A stopped mirror on A and B."""
+    with _made(cluster) as made:
+        yield made
+
+
+def _whole(s, node):
+    assert "[UU]" in s.works(node, "cat /proc/mdstat")
+
+
+@pytest.mark.ci
+def test_the_first_member_decides_who_gets_the_whole_mirror(s):
+    """The commands are those of udev's rule and of mdadm-last-resort, in the order that gave each node one half."""
+    marks = s.mark()
+    s.works(s.one, "mdadm --incremental $A")
+    for member in "BA":
+        assert "in use on node-1" in s.refused(s.two, f"mdadm --incremental ${member}")[0]
+    s.works(s.one, "mdadm --incremental $B; mount /dev/md127 $M; touch $M/one; sync $M")
+    _whole(s, s.one)
+    assert s.holders() == dict.fromkeys(ALL, s.one.name)
+    assert s.writers(marks) == {s.one}
+
+
+@pytest.mark.parametrize("version", ["0.90", "1.0", "1.1"])
+def test_every_version_of_the_superblock_names_its_array(cluster, version):
+    with scene(cluster, 2, 16) as s:
+        s.works(s.one, f"modprobe raid1; mdadm -C /dev/md0 -R -l1 -n2 --assume-clean -e {version} $A $B")
+        uuid = s.works(s.one, "mdadm --detail --export /dev/md0 | sed -n s/^MD_UUID=//p").strip().replace(":", "")
+        assert s.leases()["pool"]["resource"] == f"name:pool:md-{uuid}"
+        of_kernel = (
+            "from enforcer.storage.pools import md; from pathlib import Path; print(*md.members(Path('/')).values())"
+        )
+        assert s.works(s.one, f'cd {CHECKOUT}; python3 -c "{of_kernel}"').split().count(uuid) == 2
+        s.works(s.one, STOP)
+        s.wait_holders()
+
+
+def test_a_disks_own_lease_admits_md_in_no_way(s):
+    s.works(s.one, "mdadm --assemble --run /dev/md0 $A")
+    marks = s.mark()
+    hold = s.two.spawn(f"exec 9<>{s.names[s.two]['B']}; exec sleep 600")
+    pace.until(30, lambda: s.holders().get("B") == s.two.name, s.holders)
+    by_sysfs = """echo md1 > /sys/module/md_mod/parameters/new_array || true; cd /sys/block/md1/md
+        echo 1.2 > metadata_version; number=/sys/block/${B#/dev/}/dev"""
+    assert IN_USE in s.refused(s.two, "mdadm --assemble --run /dev/md0 $B")[0]
+    renamed = "cp /usr/sbin/mdadm /run/raidtool; /run/raidtool --assemble --run /dev/md0 $B"
+    assert IN_USE in s.refused(s.two, renamed)[0]
+    for write in ("cat $number > new_dev", "echo $(cat $number) > new_dev"):  # copy_file_range, and write
+        assert "the disk has only its own" in s.refused(s.two, f"{by_sysfs}; {write}")[0]
+    s.cluster.stop_daemon(s.two)
+    assert not s.run(s.two, "mdadm --assemble --run /dev/md0 $B").ok
+    s.cluster.ready(s.two, daemon=s.cluster.start_daemon(s.two))
+    assert s.two not in s.writers(marks)
+
+    s.works(s.one, STOP)
+    s.wait_holders(s.two, "B")
+    s.works(s.two, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+    hold.kill()
+
+
+def test_a_member_that_has_left_cannot_be_brought_up_elsewhere_but_can_be_wiped(s):
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}; mdadm /dev/md0 --fail $B")
+    s.refused(s.two, "mdadm --assemble --run /dev/md0 $B")
+    assert IN_USE in s.explained(s.two)
+    s.works(s.one, "mdadm /dev/md0 --remove $B; umount $M")
+    s.wait_holders(s.one, ("A", "pool"))
+    said = s.on_terminal(s.two, "mdadm --assemble --run /dev/md0 $B")
+    assert "in use on node-1" in said and IN_USE in said, said
+    s.works(s.two, "wipefs -qa $B; mdadm -C /dev/md0 -R -l1 -n2 -e1.2 $B missing")
+    assert len(s.cluster.leases(s.one)) == 4
+
+
+def test_the_array_goes_to_another_node_while_a_former_member_has_another_use(s):
+    s.works(s.one, "mdadm -A /dev/md0 $A $B; mdadm /dev/md0 --fail $B; until mdadm /dev/md0 --remove $B; do :; done")
+    s.works(s.one, "mdadm --zero-superblock $B; mkfs.ext4 -qF $B; mount $B $M; mdadm --stop /dev/md0")
+    s.wait_holders(s.one, "B")
+    s.works(s.two, f"mdadm --assemble --run /dev/md0 $A; {WRITE}")
+
+
+def test_drain_stops_the_array(s):
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}; {s.cluster.cli('drain')}")
+    assert s.holders() == {}
+
+
+def test_a_rule_lets_a_snapshot_run_beside_its_origin(cluster, spoils):
+    with _made(cluster, 3) as s:
+        s.works(s.two, "dd if=$A of=$C bs=1M iflag=direct oflag=direct")
+        s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+        s.refused(s.two, "mdadm --assemble --run /dev/md0 $C")
+        assert "pool_lease = false" in s.explained(s.two)
+        s.switch_off_pool_lease(s.two, "C")
+        s.works(s.two, f"mdadm --assemble --run /dev/md0 $C; {WRITE}")
+        assert s.holders() == dict.fromkeys(ALL, s.one.name) | {"C": s.two.name}
+
+
+def test_an_array_of_arrays_has_a_lease_too(cluster):
+    with _made(cluster, 4) as s:
+        s.works(s.one, "mdadm -A /dev/md1 $A $B; mdadm -C /dev/md2 -R -l1 -n2 -e1.2 --assume-clean $C $D")
+        s.works(s.one, "mdadm -C /dev/md3 -R -l1 -n2 -e1.2 --assume-clean --name top --homehost any /dev/md1 /dev/md2")
+        s.works(s.one, "mdadm /dev/md3 --fail /dev/md2; mdadm /dev/md3 --remove /dev/md2; mdadm --stop /dev/md2")
+        pace.until(30, lambda: len(cluster.leases(s.one)) == 4, s.holders)
+        s.works(s.two, "mdadm -A /dev/md2 $C $D")
+        assert "md array top" in s.refused(s.two, "mdadm -A --run /dev/md3 /dev/md2")[0]
+        s.works(s.one, "mdadm --stop /dev/md3")
+
+
+def test_a_container_of_ddf_belongs_to_one_node(cluster):
+    with scene(cluster, 2, 96) as s:
+        s.works(s.one, "modprobe raid1; wipefs -a $A $B; mdadm -C /dev/md0 -R -e ddf -n2 $A $B; mdadm --stop /dev/md0")
+        s.wait_holders()
+        s.works(s.one, "mdadm --incremental $A")
+        assert "in use on node-1" in s.refused(s.two, "mdadm --incremental $B")[0]
+        s.works(s.one, STOP)
+        s.wait_holders()
+
+
+def test_who_and_a_first_policy_name_the_array_with_its_disks(s):
+    s.works(s.one, "mdadm --assemble /dev/md0 $A $B")
+    luns = [f"wwn-0x{disk.wwn:016x}" for disk in s.disks.values()]
+    (pool,) = json.loads(s.works(s.two, s.cluster.cli("who books --json")))["pools"]
+    assert (pool["kind"], pool["name"], pool["holder"], pool["disks"]) == ("md", "books", "node-1", luns)
+    assert [f"/dev/{name}" for name in pool["devices"]] == list(s.names[s.two].values())
+    shown = s.works(s.two, s.cluster.cli("who books"))
+    print(shown)
+    assert any(line.split()[:3] == ["books", "md", "node-1"] for line in shown.splitlines()), shown
+    rules = tomllib.loads(s.works(s.two, s.cluster.cli("policy generate") + " 2>/dev/null"))["rule"]
+    assert [rule["match"]["device"] for rule in rules if rule["id"] == "books"] == [luns]
+
+
+def test_btrfs_is_not_split_between_nodes_that_see_one_member_each(cluster, spoils):
+    with scene(cluster, 2, 160) as s:
+        s.works(s.one, "modprobe btrfs; mkfs.btrfs -qKM -d raid1 -m raid1 $A $B; btrfs device scan --forget")
+        s.wait_holders()
+        _one_member_each(s)
+        s.works(s.one, "mount -t btrfs -o degraded $A $M")
+        assert "(btrfs " in s.refused(s.two, "mount -t btrfs -o degraded $B $M")[0]
+        s.works(s.one, "umount $M")
+        s.wait_holders()
+        s.works(s.two, "mount -t btrfs -o degraded $B $M; umount $M")
+
+
+def test_lvm_raid_is_not_split_between_nodes_that_see_one_member_each(cluster, spoils):
+    config = "--config 'devices/use_devicesfile=0 activation{udev_sync=0 udev_rules=0 monitoring=0} backup/backup=0'"
+    with scene(cluster, 2, 32) as s:
+        s.on_both(lambda node: node.run("modprobe -a dm_raid raid1", check=True))
+        s.works(s.one, f"vgcreate {config} life $A $B; lvcreate {config} -yZn -m1 --nosync -L8M -n books life")
+        s.works(s.one, f"vgchange {config} -an life")
+        s.wait_holders()
+        _one_member_each(s)
+        s.works(s.one, f"vgchange {config} -ay life")
+        assert "(LVM RAID life/books)" in " ".join(s.refused(s.two, f"vgchange {config} -ay life"))
+        s.works(s.one, f"vgchange {config} -an life")
+        s.wait_holders()
+        s.works(s.two, f"vgchange {config} -ay life; vgchange {config} -an life")
+
+
+def _one_member_each(s):
+    s.works(s.one, "echo 1 > /sys/block/${B#/dev/}/device/delete")
+    s.works(s.two, "echo 1 > /sys/block/${A#/dev/}/device/delete")
+
+
+def test_beside_the_release_before_pool_leases_the_array_moves_both_ways(s, spoils, tmp_path):
+    variants.detach(s.cluster, s.two)
+    variants.start_released(s.cluster, s.two, variants.released_0_2b(tmp_path))
+    for node, other in ((s.one, s.two), (s.two, s.one), (s.one, s.two)):
+        s.works(node, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+        assert "in use on" in s.refused(other, "mdadm --assemble /dev/md0 $A $B")[0]
+        for command in ("who", "lease list", "node list", "lease run job -- true"):
+            s.works(s.two, s.cluster.cli(command))
+        s.works(node, STOP)
+        s.wait_holders()
+    s.works(s.two, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+    s.cluster.stop_daemon(s.two)
+    s.cluster.ready(s.two, 300, daemon=s.cluster.start_daemon(s.two))
+    s.wait_holders(s.two, ALL)
+
+
+def test_a_mirror_is_taken_over_by_a_cut_with_nobody_typing(s, spoils):
+    promise(s.one, s.cluster)
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+    assert {lease["guarantee"] for lease in s.leases().values()} == {"cut"}
+    s.one.spawn("while :; do date > /run/pool/busy; sync /run/pool/busy; sleep 0.2; done")
+    s.one.link(False)
+    s.works(s.two, "until mdadm --assemble /dev/md0 $A $B; do sleep 1; done")
+    marks = s.mark()
+    s.works(s.two, f"{WRITE}; test -e $M/node1")
+    _whole(s, s.two)
+    assert s.holders() == dict.fromkeys(ALL, s.two.name)
+    assert s.writers(marks) == {s.two}
+    s.one.power_off()
+
+
+def test_a_member_that_promises_nothing_keeps_the_whole_from_being_taken_over(s, spoils):
+    """B has its lease from before the promise. So node-1 could go on with B alone, and node-2 must not run A."""
+    hold = s.one.spawn(f"exec 9<>{s.names[s.one]['B']}; exec sleep 600")
+    s.wait_holders(s.one, "B")
+    promise(s.one, s.cluster)
+    s.works(s.one, "mdadm --assemble --run /dev/md0 $A")
+    assert s.leases()["pool"]["guarantee"] == "cut"
+    s.works(s.one, "mdadm /dev/md0 --add $B")
+    assert {name: lease["guarantee"] for name, lease in s.leases().items()} == {"A": "cut", "B": "none", "pool": "none"}
+    hold.kill()
+    s.one.power_off()
+    pace.until(3 * s.cluster.ttl_s + 30, lambda: s.leases()["A"]["liveness"] == "silent", s.leases, every_s=1)
+    assert "stranded" in s.refused(s.two, "mdadm --assemble --run /dev/md0 $A")[0]
+
+
+@pytest.mark.parametrize("times", [3, pytest.param(20, marks=pytest.mark.soak)])
+def test_of_two_nodes_whose_udev_finds_the_members_at_once_one_gets_all(s, spoils, times):
+    s.on_both(lambda node: lab_zfs.start_udev(node, mdadm_rules=True))
+    order = {s.one: "$A $B", s.two: "$B $A"}
+    boot = """unset MDADM_NO_UDEV; for disk in {}; do echo add > /sys/block/${{disk#/dev/}}/uevent; done; udevadm settle
+        mdadm --run /dev/md127 || true; mount /dev/md127 $M; touch $M/$(hostname); sync $M"""
+    won = []
+    for _ in range(times):
+        marks = s.mark()
+        done = s.on_both(lambda node: s.run(node, boot.format(order[node])))
+        (winner,) = [node for node in done if done[node].ok]
+        _whole(s, winner)
+        assert s.holders() == dict.fromkeys(ALL, winner.name)
+        assert s.writers(marks) == {winner}
+        s.works(winner, STOP)
+        s.wait_holders()
+        won.append(winner.name)
+    print(won)
