@@ -55,6 +55,7 @@ class Witness:
     fenced: AbstractSet[tuple[str, str]] = frozenset()  # (node name, boot id) of each fencing fact
     gone: AbstractSet[tuple[str, str]] = frozenset()  # those whose session has been gone for m (Absences)
     silenced: AbstractSet[tuple[str, str]] = frozenset()  # fencing facts about what they promised to silence alone
+    watched: bool = True  # False: the reader was away itself, or has just started (``attendance.py``)
 
     @property
     def barred(self) -> AbstractSet[tuple[str, str]]:
@@ -79,7 +80,7 @@ class Witness:
             if guarantee in SELF_FENCING:
                 return Liveness.SILENT
             # A clone may have the holder's initiator name too, and then the storage cannot tell the two apart.
-            if guarantee is Guarantee.RESERVATION and present is None:
+            if guarantee is Guarantee.RESERVATION and present is None and self.watched:
                 return Liveness.PREEMPTIBLE
         return Liveness.STRANDED
 
@@ -282,6 +283,8 @@ def why_unproven(held: HeldLease) -> str:
             f"{held.lease.holder.node} runs under boot id {held.namesake} now, but nothing proves that it is the same "
             "machine: two machines may have one name"
         )
+    if held.liveness is Liveness.STRANDED and held.lease.guarantee is Guarantee.RESERVATION:
+        return "it can be evicted once this node has reached the lease store for a whole ttl"
     return ""
 
 

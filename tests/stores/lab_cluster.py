@@ -22,6 +22,7 @@ import pytest
 from lab_sanlock import Disk
 from lab_waiting import LONG_S
 
+from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.etcd.access import EtcdAccess
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdClient
 from enforcer.cluster.etcd.session import EtcdSession
@@ -171,6 +172,7 @@ class Cluster:
     kind: str
     where: str | Path
     ttl_s: int = 30
+    watches_s: float = 0  # before a node of etcd may evict: a crash takes no time here either
     nodes: list[Node] = field(default_factory=list)
     disk: Disk | None = None  # of sanlock
     access: Store | None = None  # [store], for an etcd that wants more than an URL, and for Kubernetes
@@ -215,6 +217,7 @@ class Cluster:
                 guarantee=self._offer,
                 preempts=False,
             )
+            store._snapshots.attendance = Attendance(self.watches_s)
             node = Node(holder, store, client, live)
         if self.disk is None:
             await node.store.open()

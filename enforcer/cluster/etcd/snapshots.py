@@ -11,11 +11,13 @@ the very same objects as long as nothing changes: to read a thousand records cos
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Generic, TypeVar
 
+from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import Absences, Witness
 from enforcer.cluster.etcd import cleans
@@ -35,11 +37,13 @@ from enforcer.cluster.etcd.records import (
 )
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
 from enforcer.model.lease_names import is_name
 
 T = TypeVar("T")
 MOST_LUNS = 4096  # whose holders are remembered
+_FAIR_S = 1.0  # a read with less time, such as a caller's last, says nothing of the store when it fails
 
 
 @dataclass(frozen=True)
@@ -104,7 +108,10 @@ class Overview:
 class Snapshots:
     """Reads the records of one cluster. Since when a node is away, it remembers from one read to the next."""
 
-    def __init__(self, etcd: Etcd, layout: Layout, copy: RecordCopy, *, ttl_s: float) -> None:
+    def __init__(self, etcd: Etcd, layout: Layout, copy: RecordCopy, *, ttl_s: float, node: str = "") -> None:
+        """``node``: this one's name."""
+        self._node = node
+        self.attendance = Attendance(ttl_s)
         self._etcd, self._layout, self._copy, self._deadlines = etcd, layout, copy, Deadlines(ttl_s)
         self._absences = Absences(lasts_ns=int(ttl_s * SECOND_NS))
         self._leases = _Kind(lambda pair: read_lease(layout, pair))
@@ -138,7 +145,8 @@ class Snapshots:
             ops += [get_prefix(layout.fences_of(name)) for name in names]
             ops += [get_prefix(layout.subtree(lun)) for lun in luns]
             asked_ns, left_s = boot_ns(), max(0.0, end - asyncio.get_running_loop().time())
-            answer = await self._etcd.read([*map(get, keys), *ops, *cleans.reads(layout, disks)], budget_s=left_s)
+            with self._attending(left_s):
+                answer = await self._etcd.read([*map(get, keys), *ops, *cleans.reads(layout, disks)], budget_s=left_s)
             asked, ranges = tuple(_flat(answer.ranges[: len(keys)])), answer.ranges[len(keys) :]
             sessions, fences, more = ranges[: len(names)], ranges[len(names) : 2 * len(names)], ranges[len(ops) :]
             stored = tuple(read_lease(layout, pair) for pair in _flat(ranges[2 * len(names) : len(ops)]))
@@ -163,10 +171,13 @@ class Snapshots:
     async def overview(self, *, budget_s: float) -> Overview:
         """All there is. Raises StoreUnavailable. ``budget_s`` is for each request."""
         asked_ns, layout = boot_ns(), self._layout
-        records = await self._copy.read(budget_s=budget_s)
+        with self._attending(budget_s):
+            records = await self._copy.read(budget_s=budget_s)
         if self._last is not None and self._last[0] is records:
             before, self._absences = self._last[1], self._absences.unchanged(asked_ns)
-            if before.now.witness.gone == self._absences.gone(boot_ns(), self._deadlines):
+            seen = before.now.witness
+            watched = self._watched(before.now.sessions.get(self._node))
+            if (seen.gone, seen.watched) == (self._absences.gone(boot_ns(), self._deadlines), watched):
                 return before
         sessions = records.below[layout.nodes]
         facts = self._fences.read(records.below[layout.fences])
@@ -205,7 +216,22 @@ class Snapshots:
         live = {holder.node: holder for holder in present.values()}
         self._absences = self._absences.noted(live, [s.lease.holder for s in stored], boot_ns(), asked_ns)
         gone = self._absences.gone(boot_ns(), self._deadlines)
-        return Witness(live, {f.boot for f in facts if not f.promised}, gone, {f.boot for f in facts if f.promised})
+        watched = self._watched(next((pair for pair, holder in present.items() if holder.node == self._node), None))
+        fenced = {f.boot for f in facts if not f.promised}
+        return Witness(live, fenced, gone, {f.boot for f in facts if f.promised}, watched)
+
+    def _watched(self, own_session: KeyValue | None) -> bool:
+        self.attendance.read(own_session.create_revision if own_session is not None else 0)
+        return self.attendance.watched
+
+    @contextlib.contextmanager
+    def _attending(self, budget_s: float) -> Iterator[None]:
+        try:
+            yield
+        except StoreUnavailable:
+            if budget_s >= _FAIR_S:
+                self.attendance.missed()
+            raise
 
 
 class _Kind(Generic[T]):

@@ -134,7 +134,7 @@ class EtcdStore:
         self._etcd = Etcd(client)
         self._layout = Layout(cluster)
         self._copy = RecordCopy(self._etcd, self._layout)
-        self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s)
+        self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s, node=holder.node)
         self._session, self._guarantee, self._preempts = session, guarantee, preempts
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
@@ -149,6 +149,10 @@ class EtcdStore:
     def rebuilder(self) -> EtcdRebuild | None:
         """See HasRebuilder."""
         return EtcdRebuild(self._same, self._layout, self.holder, self.gone_after_s) if self._same else None
+
+    def has_watched(self) -> bool:
+        """See Attended."""
+        return self._snapshots.attendance.watched
 
     async def open(self) -> None:
         """Nothing to prepare: a store that cannot be reached yet must not keep the daemon from starting."""

@@ -40,7 +40,7 @@ class Moment:
         stopped = held.liveness is Liveness.LIVE and entry is not None and entry.host_id in self.still
         # A clone may have the holder's initiator name too, and then the storage cannot tell the two apart.
         left = held.liveness is Liveness.STRANDED and not held.namesake
-        return HeldLease(lease, Liveness.PREEMPTIBLE) if stopped or left else held
+        return HeldLease(lease, Liveness.PREEMPTIBLE) if (stopped or left) and self.witness.watched else held
 
 
 def registered(now: Moment, me: Holder, host_id: int, *, joined: bool) -> Records:

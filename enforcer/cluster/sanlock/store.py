@@ -34,6 +34,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
@@ -44,7 +45,7 @@ from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaem
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
-from enforcer.cluster.sanlock.standstill import Standstill
+from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
@@ -84,6 +85,7 @@ class SanlockStore:
         self.trouble = "has not begun to join"  # why this host is not in the lock space; "": it is
         self._space, self._guarantee = space, guarantee
         self._standstill = Standstill(space.host_id, space.io_timeout_s)
+        self._attendance = Attendance(STILL_TIMEOUTS * space.io_timeout_s)
         self._area = Area(space.device, space.name)
         self._daemon = SanlockDaemon(socket)
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
@@ -335,7 +337,8 @@ class SanlockStore:
                 now = await self._moment(image, still, token)
                 here = registered(now, self.holder, self._space.host_id, joined=True)
                 present = {**now.witness.present, self.holder.node: self.holder}
-                answer, after = work(replace(now, records=here, witness=Witness(present, here.fenced.keys())))
+                witness = replace(now.witness, present=present, fenced=here.fenced.keys())
+                answer, after = work(replace(now, records=here, witness=witness))
                 if after != now.records or not image.whole:
                     await self._in_thread(lambda: self._area.write(lease, token, after.dump(), end_s=end))
                     await self._tokens.raise_to({"": token})
@@ -368,7 +371,15 @@ class SanlockStore:
 
     def _read(self) -> tuple[Image, frozenset[int]]:
         """Read the area, and tell which hosts have stopped renewing. Only the disk's thread calls it."""
-        began_ns, image = boot_ns(), self._area.read()
+        began_ns = boot_ns()
+        try:
+            image = self._area.read()
+        except (OSError, EnforcerError):
+            self._attendance.missed()
+            raise
+        if boot_ns() - began_ns > self._space.io_timeout_s * 1e9:  # the others' renewals may have timed out too
+            self._attendance.missed()
+        self._attendance.read()
         return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
 
     async def _moment(self, image: Image, still: frozenset[int], token: int = 0) -> Moment:
@@ -394,7 +405,8 @@ class SanlockStore:
         present = {name: e.holder for name, e in records.nodes.items() if not gone(e, image.deltas, states)}
         if not self.trouble:
             present[self.holder.node] = self.holder
-        return Moment(records, Witness(present, records.fenced.keys()), token, still, self.holder.boot_id)
+        witness = Witness(present, records.fenced.keys(), watched=self._attendance.watched)
+        return Moment(records, witness, token, still, self.holder.boot_id)
 
     async def _within(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         """Answer in time; what has begun goes on behind it, because a disk cannot be told to stop."""

@@ -29,6 +29,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
+from enforcer.cluster.attendance import Attended
 from enforcer.cluster.claims import fence_command, why_unproven
 from enforcer.cluster.fence_agent import WasOff
 from enforcer.cluster.store import LeaseStore
@@ -136,6 +137,9 @@ class Fences:
         if not self._agents.on_demand:
             commands = "; ".join(f"enforcer fence run {node}" for node in nodes)
             return replace(denied, remedy=f"{commands}; or, if it is off for certain, {denied.remedy}")
+        if isinstance(self._store, Attended) and not self._store.has_watched() and set(nodes) - self._demanded.keys():
+            watches = "it is switched off once this node has reached the lease store for a whole ttl"
+            return replace(denied, reason=f"{denied.reason}; {watches}")
         said, remedies = [], []
         for node in nodes:
             pause = self._pauses.get(node)

@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 from lab_asking import play
-from lab_cluster import Cluster, EtcdServer, Node, Proxy
+from lab_cluster import Cluster, EtcdServer, Node, Proxy, until
 
 from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.store import EtcdStore
@@ -137,4 +138,27 @@ def test_what_was_promised_for_one_disk_says_nothing_of_another(etcd_cluster: Cl
         await two.store.fence_confirm("node-1", one.holder.boot_id, "root")
         assert isinstance(await two.take("b"), Granted)
 
+    play(etcd_cluster, scenario)
+
+
+def test_a_node_that_was_away_watches_for_a_ttl_before_it_may_evict(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
+    async def scenario(c: Cluster) -> None:
+        one, two = await holds(c, Guarantee.RESERVATION), await c.boot("node-2")
+
+        async def preemptible() -> bool:
+            return [held.liveness for held in await two.store.leases()] == [Liveness.PREEMPTIBLE]
+
+        await one.crash()
+        await until(preemptible)
+        etcd.stop()
+        try:
+            assert (await two.store.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=1.1)).blocking == ()
+        finally:
+            etcd.go_on()
+        back = time.monotonic()
+        assert "for a whole ttl" in (await two.take("a")).reason and not two.store.has_watched()
+        await until(preemptible)
+        assert time.monotonic() - back >= c.watches_s and two.store.has_watched()
+
+    etcd_cluster.watches_s = 1
     play(etcd_cluster, scenario)
