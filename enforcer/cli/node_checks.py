@@ -57,7 +57,25 @@ def check(config: Path | None, client: Client) -> list[Check]:
         found += kubelet_checks(chosen)
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
-    return [*found, *_start_order(chosen), *fstab()]
+    return [*found, *storage_fencing(), *_start_order(chosen), *fstab()]
+
+
+def storage_fencing(configuration: Callable[[], bytes] | None = None) -> list[Check]:
+    """Warn of a Pacemaker that fences by keys of its own. Such a fencing frees no lease."""
+    from enforcer.cli.survey import cluster_configuration
+    from enforcer.cluster.manager.pacemaker_fencing import read_fence_devices
+    from enforcer.cluster.manager.pacemaker_xml import Unreadable
+
+    try:
+        said = (configuration or cluster_configuration)()
+        agents = read_fence_devices(said).by_keys_alone() if said else []
+    except (EnforcerError, Unreadable):
+        return []  # it is installed, and does not run
+    if not agents:
+        return []
+    sentence = f"Pacemaker fences by {' and '.join(agents)}, which frees no lease: a failover waits for a person"
+    remedy = "use fence_enforcer with [lost] reservation instead, or add a power agent to the same fencing level"
+    return [Check("fencing", True, sentence, remedy)]
 
 
 def fstab(root: Path = Path("/")) -> list[Check]:

@@ -42,6 +42,7 @@ AGENTS = frozenset(
 )
 #: The node resets itself. That is certain only with a watchdog, and then Pacemaker sets ``have-watchdog``.
 BY_WATCHDOG = frozenset({"fence_sbd", "external/sbd", "fence_watchdog"})
+_BY_KEYS = frozenset({"fence_scsi", "fence_mpath"})
 WATCHDOG = "watchdog"  # the device that Pacemaker has by itself if one of these is set:
 WATCHDOG_TIMEOUT = ("stonith-watchdog-timeout", "fencing-watchdog-timeout")
 NOT_OFF = ("network_fencing", "network-fencing")  # fence_azure_arm is content when the network is cut
@@ -86,6 +87,14 @@ class FenceDevices:
                 agents = sorted({known[name].agent if name in known else f"{name} (not configured)" for name in way})
                 return f"{' and '.join(agents)} may leave a node on"
         return "" if ways else "no fence device is configured for it"
+
+    def by_keys_alone(self) -> list[str]:
+        """Name the agents that remove reservation keys of their own, where no device beside them takes the power."""
+        known = {device.id: device for device in self.devices}
+        ways = [[known[name] for name in level.devices if name in known] for level in self.levels]
+        ways += [[each] for each in self.devices if not any(each.id in level.devices for level in self.levels)]
+        weak = (way for way in ways if not any(device.off for device in way))
+        return sorted({device.agent for way in weak for device in way} & _BY_KEYS)
 
     def _ways(self, node: str) -> Iterator[tuple[str, ...]]:
         levels = [level for level in self.levels if level.node in (None, node)]
