@@ -44,6 +44,7 @@ def written(members: Iterable[Member]) -> list[dict[str, object]]:
             "role": each.role.value,
             "initiators": list(each.initiators),
             "aborts": each.aborts,
+            **({"host": each.host} if each.host else {}),
         }
         for each in members
     ]
@@ -60,6 +61,7 @@ def read(told: Any) -> tuple[Member, ...]:
                 Role(each["role"]),
                 tuple(map(str, each["initiators"])),
                 int(each["aborts"]),
+                str(each.get("host", "")),
             )
             for each in told
         )

@@ -25,6 +25,7 @@ class Kind(StrEnum):
     DISK = "disk"  # host:channel:target:lun
     TABLE = "table"  # the uuid of the multipath map
     CONTROLLER = "controller"  # the options that connect it, or "" if that needs a key
+    WRITING = "writing"  # the number of a device that was made read-only
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,7 @@ class Removal:
     kind: Kind
     address: str
     luns: tuple[str, ...]
+    evicted: bool = False  # enforcerd has done it, after an eviction; the revoker would not do it again
 
 
 def note(run_dir: Path, removal: Removal) -> None:
@@ -57,7 +59,8 @@ def read_removals(run_dir: Path) -> list[Removal]:
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
             body = json.loads(file.read_bytes())
             luns = tuple(map(str, body["luns"]))
-            found.append(Removal(str(body["name"]), Kind(body["kind"]), str(body["address"]), luns))
+            evicted = body.get("evicted") is True
+            found.append(Removal(str(body["name"]), Kind(body["kind"]), str(body["address"]), luns, evicted))
     return found
 
 

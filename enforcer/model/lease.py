@@ -27,6 +27,7 @@ SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 
 FOR_A_READER = ", for a reader"  # in the reason of a permit: the views learn the mode of its lease from this
 POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
+HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (cluster/rebuilding.py)
 
 
@@ -135,6 +136,7 @@ class Denied:
     blocking: tuple[HeldLease, ...] = ()
     remedy: str = ""  # the command to type, where there is one
     veto: str = ""  # the store granted it, and this kind of mark on the disk objects
+    unread: bool = False  # nothing objects, but a disk could not be read
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 
 
@@ -25,6 +25,7 @@ class Report:
     type: int = 0
     holder: int = 0
     keys: frozenset[int] = frozenset()
+    listed: tuple[int, ...] = field(default=(), compare=False)  # on SCSI, a key once for each of its registrations
 
     @property
     def type_name(self) -> str:

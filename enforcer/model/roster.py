@@ -22,7 +22,7 @@ def boot_of(holder: Holder) -> Boot:
 
 
 class Role(StrEnum):
-    """A member's state. Only the member itself makes it a writer. A barred member never becomes one again."""
+    """A member's state. Only the member itself makes it a writer. A bar is for good once an abort may be on its way."""
 
     IDLE = "idle"  # it may be registered, and has no use of the LUN
     WRITER = "writer"
@@ -40,6 +40,7 @@ class Member:
     role: Role
     initiators: tuple[str, ...] = ()  # by which the storage knows it: iSCSI names, NVMe host identifiers
     aborts: int = 0  # how many may have been sent for its key since it was barred
+    host: str = ""  # of an evicted member, where that is not the node's name: its marks on the disk bear it
 
     @property
     def boot(self) -> Boot:

@@ -23,6 +23,7 @@ _HOLDS = frozenset({"blocked", "created-blocked", "new", "resetting", "connectin
 _FAILS = frozenset({"offline", "transport-offline", "cancel", "deleted", "deleting", "deleting (no IO)", "dead"})
 _NO_ACCESS = frozenset({"inaccessible", "persistent-loss", "change"})  # ana_state, drivers/nvme/host/multipath.c
 _ACTIVE = re.compile(rb"(\d+):(\d+) A ")  # multipath_status, drivers/md/dm-mpath.c
+_FAILED = re.compile(rb"(\d+):(\d+) F ")
 _NO_COPIES = frozenset({"linear", "striped"})
 _MOST_LAYERS = 16
 
@@ -83,6 +84,12 @@ def nvme_paths(disk: Path) -> list[Path]:
     controllers = (name for name in sysfs.children(f"{disk}/device") if re.fullmatch(r"nvme\d+", name))
     found = (disk / "device" / name / f"{head[1]}c{name.removeprefix('nvme')}{head[2]}" for name in controllers)
     return [path for path in found if path.exists()]
+
+
+def failed_paths(disks: DiskAccess, mapped: DevNum) -> set[DevNum]:
+    """List the paths that a multipath map has given up. Raises OSError."""
+    status = b"".join(target.params for target in dmtable.status_of(disks, mapped))
+    return {DevNum(*map(int, path)) for path in _FAILED.findall(status)}
 
 
 def _of_disk(disk: Path) -> NoPath | None:

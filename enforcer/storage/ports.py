@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import errno
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -29,11 +29,18 @@ _READ_KEYS, _READ_RESERVATION, _REPORT_CAPABILITIES = 0, 1, 2
 _REGISTER, _RESERVE, _PREEMPT, _PREEMPT_AND_ABORT, _REGISTER_AND_IGNORE = 0, 1, 4, 5, 6
 _SCSI_CONFLICT, _ILLEGAL_REQUEST, _UNIT_ATTENTION = 0x18, 5, 6
 _NVME_REGISTER, _NVME_ACQUIRE, _NVME_CONFLICT = 0x0D, 0x11, 0x83
+_NVME_UNKNOWN = (0x01, 0x02)  # Invalid Opcode, Invalid Field
+# SYNCHRONIZE CACHE(10) of one block, and WRITE(10) of none. In WRITE(6) and WRITE SAME, the length 0 writes data.
+_WITHOUT_DATA = (struct.pack(">B6xHx", 0x35, 1), struct.pack(">B9x", 0x2A))
 _NVME_TYPES = {spc: nvme for nvme, spc in SPC_TYPES.items()}
 
 
 def unsupported(what: str = "it knows no reservations") -> OSError:
     return OSError(errno.ENOTSUP, what)
+
+
+def _taken() -> FileExistsError:
+    return FileExistsError(errno.EEXIST, "a path has the key of another node or program")
 
 
 class Port(Protocol):
@@ -46,8 +53,8 @@ class Port(Protocol):
 
     def abilities(self) -> Abilities: ...
 
-    def register(self, key: int, *, persist: bool) -> None:
-        """Give the path this key, whichever it had."""
+    def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
+        """Give the path this key. With ``replacing``, raise FileExistsError if it has another key than these."""
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
         """Change the path's key, if it is ``old``. The new key 0 unregisters."""
@@ -59,6 +66,9 @@ class Port(Protocol):
 
     def reset(self) -> None:
         """End the commands of all hosts that are inside the storage."""
+
+    def refuses(self) -> bool:
+        """Tell whether the storage refuses a command that counts as a write, and changes no data."""
 
 
 class ScsiPort:
@@ -74,7 +84,8 @@ class ScsiPort:
                 continue  # the generation: a key has changed between the two
             try:
                 found = reservation.reservation(held) or reservation.Reservation(0, 0)
-                return Report(found.type, found.key, frozenset(reservation.keys(keys)))
+                listed = reservation.keys(keys)
+                return Report(found.type, found.key, frozenset(listed), listed)
             except Damaged as error:
                 raise OSError(errno.EPROTO, str(error)) from error
         raise OSError(errno.EAGAIN, "its keys change again and again")
@@ -85,8 +96,12 @@ class ScsiPort:
         kinds = frozenset(kind for kind in Kind if not told or data[4] >> kind & 1)
         return Abilities(kinds, bool(data[2] & 1), bool(data[3] & 1))
 
-    def register(self, key: int, *, persist: bool) -> None:
-        if not self._change(_REGISTER_AND_IGNORE, 0, 0, key, persist=persist):
+    def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
+        if replacing is not None:
+            # The key itself comes last: some arrays register all paths of one adapter at once.
+            if not any(self.rekey(old, key, persist=persist) for old in (0, *sorted({*replacing} - {key}), key)):
+                raise _taken()
+        elif not self._change(_REGISTER_AND_IGNORE, 0, 0, key, persist=persist):
             raise OSError(errno.EBUSY, "the key was not registered")
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
@@ -100,6 +115,16 @@ class ScsiPort:
 
     def reset(self) -> None:
         self._disk.ioctl(SG_SCSI_RESET, struct.pack("i", _LUN_ONLY))
+
+    def refuses(self) -> bool:
+        for cdb in _WITHOUT_DATA:
+            try:
+                if self._command(cdb, b"", sends=True) is None:
+                    return True
+            except OSError as error:
+                if error.errno != errno.ENOTSUP:
+                    raise
+        return False
 
     def _read(self, action: int) -> bytes:
         cdb = struct.pack(">BB5xHx", _RESERVE_IN, action, medium.ANSWER_BYTES)
@@ -146,9 +171,14 @@ class NvmePort:
         kinds = frozenset(kind for kind in Kind if bits >> _NVME_TYPES[kind] & 1)
         return Abilities(kinds, bool(bits & 1), self._status().persists)
 
-    def register(self, key: int, *, persist: bool) -> None:
+    def register(self, key: int, *, persist: bool, replacing: Collection[int] | None = None) -> None:
         new, replace_any = 0, 2 | 1 << 3
-        if not (self._register(new, 0, key, persist) or self._register(replace_any, 0, key, persist)):
+        if self._register(new, 0, key, persist):
+            return
+        if replacing is not None:
+            if not any(self.rekey(old, key, persist=persist) for old in sorted(replacing)):
+                raise _taken()
+        elif not self._register(replace_any, 0, key, persist):
             raise OSError(errno.EBUSY, "the key was not registered")
 
     def rekey(self, old: int, new: int, *, persist: bool) -> bool:
@@ -163,6 +193,9 @@ class NvmePort:
     def reset(self) -> None:
         raise unsupported("NVMe has no reset that waits for another host's commands")
 
+    def refuses(self) -> bool:
+        raise unsupported("all paths of an NVMe host have one registration")
+
     def _status(self) -> Status:
         if (found := self.namespace.status()) is None:
             raise unsupported()
@@ -173,6 +206,8 @@ class NvmePort:
 
     def _send(self, opcode: int, cdw10: int, key: int, other: int) -> bool:
         status = self.namespace.send(opcode, cdw10, struct.pack("<QQ", key, other))
+        if status in _NVME_UNKNOWN:
+            raise unsupported("it refuses a reservation command")
         if status not in (0, _NVME_CONFLICT):
             raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
         return not status

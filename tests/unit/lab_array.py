@@ -93,7 +93,7 @@ class Array:
 
     def register(self, who: str, old: int | None, new: int, persist: bool | None) -> bool:
         """``old`` is None to ignore the present key."""
-        with self.serving(who, "register" if old is None else "rekey"):
+        with self.serving(who, "ask" if old == new else "rekey" if old else "register"):
             if persist and not self.can_persist:
                 raise Unknown
             if old is not None and self.keys.get(who, 0) != old:
@@ -199,9 +199,13 @@ class ScsiPath(Link):
         if cdb[0] == 0x5E:
             with array.serving(who, "read"):
                 return self._read(cdb[1])
-        if cdb[0] == 0x2A:
+        if cdb[0] == 0x2A and any(cdb[7:9]):
             with array.serving(who, "write"):
-                return b"" if (self.write(data) if any(cdb[7:9]) else array.admits(who)) else None
+                return b"" if self.write(data) else None
+        if cdb[0] in (0x2A, 0x35):
+            command = "flush" if cdb[0] == 0x35 else "empty write"
+            with array.serving(who, command):
+                return b"" if command in array.ignored or array.admits(who) else None
         if cdb[0] != 0x5F:
             raise Unknown
         (key, other), action, kind = struct.unpack_from(">QQ", data), cdb[1], cdb[2]

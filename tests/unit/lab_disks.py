@@ -61,6 +61,7 @@ class LabDisks(DiskAccess):
         self.targets: dict[DevNum, Target] = {}
         self.linear: dict[DevNum, tuple[int, int]] = {}  # maps of one piece: where it begins, how long it is
         self.multipath: dict[DevNum, list[DevNum]] = {}  # maps, and their paths
+        self.failed: set[DevNum] = set()  # paths that their map has given up
         self.opens: dict[DevNum, int] = {}  # maps, and how many times they are open
         self._files: dict[DevNum, int] = {}
         weakref.finalize(self, _close, self._files)
@@ -141,7 +142,7 @@ class LabDisks(DiskAccess):
 
     @contextlib.contextmanager
     def device_mapper(self) -> Iterator[OpenDisk]:
-        yield _Mapper(self.linear, self.opens, self.multipath)
+        yield _Mapper(self.linear, self.opens, self.multipath, self.failed)
 
 
 class _LabDisk(OpenDisk):
@@ -177,10 +178,15 @@ class _Mapper(OpenDisk):
     """Device-mapper, which knows maps of one linear or multipath target (include/uapi/linux/dm-ioctl.h)."""
 
     def __init__(
-        self, linear: dict[DevNum, tuple[int, int]], opens: dict[DevNum, int], multipath: dict[DevNum, list[DevNum]]
+        self,
+        linear: dict[DevNum, tuple[int, int]],
+        opens: dict[DevNum, int],
+        multipath: dict[DevNum, list[DevNum]],
+        failed: set[DevNum],
     ) -> None:
         super().__init__(-1)
         self.linear, self.opens, self.multipath = linear, opens, multipath
+        self.failed = failed
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
         dev = decode_dev(struct.unpack_from("=Q", argument, 40)[0])
@@ -190,6 +196,8 @@ class _Mapper(OpenDisk):
         if request == dmtable.DM_TABLE_STATUS and dev in self.multipath:
             struct.pack_into("=I", argument, 20, 1)
             paths = " ".join(map(str, self.multipath[dev])).encode()
+            if not struct.unpack_from("=I", argument, 28)[0]:  # its status, and not its table
+                paths = "".join(f"{x} {'F' if x in self.failed else 'A'} 0 " for x in self.multipath[dev]).encode()
             struct.pack_into("=QQiI16s200s", argument, 312, 0, SIZE // SECTOR, 0, 0, b"multipath", paths)
             return 0
         if request != dmtable.DM_TABLE_STATUS or dev not in self.linear:

@@ -14,15 +14,16 @@ from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.leasing.lease_news import LeaseNews
 from enforcer.daemon.leasing.lease_records import LeaseRecords
+from enforcer.daemon.leasing.raw_users import RawUsers
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.reporting import status
 from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
+from enforcer.model.lease import HOST
 from enforcer.settings import StoreKind
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
-from enforcer.workflow.inspection.layers import HOST
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
@@ -59,7 +60,12 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths)
     watch = Watch(
-        reservations, lambda: (lease for lease, _ in leases.held()), notice, disks.root, evicted=leases.waivers.end
+        reservations,
+        lambda: (lease for lease, _ in leases.held()),
+        notice,
+        disks.root,
+        evicted=leases.waivers.end,
+        stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice).stop,
     )
     uncounted = UncountedUses(devices, uses, disks)
     every_s = base.settings.store.deadlines().renew_s

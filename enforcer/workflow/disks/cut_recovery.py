@@ -6,7 +6,8 @@ before the last use here is over: what an old use still has in memory must never
 open, the kernel has dropped its cached blocks (blkdev_flush_mapping(), block/bdev.c). Its leases are given back then.
 
 A deleted SCSI disk is scanned for, an NVMe controller is connected, and multipathd gives a map its table. An older
-revoker has only set its disks offline, and those are set running.
+revoker has only set its disks offline, and those are set running. What enforcerd has cut off after an eviction comes
+back in the same way, but needs no session.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from enforcer.lost.files import read_beat, read_deadline
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import Device, DevNum
-from enforcer.storage import caches
+from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.returns import ask_for
@@ -59,7 +60,6 @@ class WayBack:
         self._devices, self._disks, self._run_dir, self._busy, self._notice = devices, disks, run_dir, busy, notice
         self._reconfigure = reconfigure
         self._cut: frozenset[str] = frozenset()
-        self._noted = True  # there may be notes of removals
         self._missing: dict[Removal, tuple[int, int]] = {}  # -> tries so far, and the time of the next one
 
     async def run(self) -> None:
@@ -79,26 +79,34 @@ class WayBack:
             self._notice("cut", f"{', '.join(new)} cut off: this node's session was not renewed", {"disks": new})
         self._cut = cut
         by_luns: dict[tuple[str, ...], list[Removal]] = {}
-        for removal in removals.read_removals(self._run_dir) if cut or self._noted else ():
+        for removal in removals.read_removals(self._run_dir):
             by_luns.setdefault(removal.luns, []).append(removal)
-        self._noted = bool(by_luns)
         offline = cut - {removal.name for removed in by_luns.values() for removal in removed}
         due = [removal for removal, (_, at_ns) in self._missing.items() if at_ns <= boot_ns()]
-        if (offline or by_luns or due) and self._session_lives():
-            await asyncio.gather(
-                *map(self._put_online, sorted(offline)),
-                *(self._bring_back(luns, removed) for luns, removed in by_luns.items()),
-                *map(self._ask_for, due),
-            )
+        await asyncio.gather(
+            *map(self._put_online, sorted(offline) if offline and self._session_lives() else ()),
+            *(self._bring_back(luns, removed) for luns, removed in by_luns.items() if self._may_return(*removed)),
+            *map(self._ask_for, filter(self._may_return, due)),
+        )
+
+    def _may_return(self, *removed: Removal) -> bool:
+        return all(removal.evicted for removal in removed) or self._session_lives()
 
     async def _bring_back(self, luns: tuple[str, ...], removed: list[Removal]) -> None:
         over = self._on(luns)
         tables = [removal for removal in removed if removal.kind is Kind.TABLE]
-        if not await self._unused(over) or (tables and not await self._emptied(over)) or not self._session_lives():
+        flags = {removal.address for removal in removed if removal.kind is Kind.WRITING}
+        if not await self._unused(over) or ((tables or flags) and not await self._emptied(over)):
             return
+        if not self._may_return(*removed):
+            return
+        for device in (each for each in over if str(each.dev) in flags):  # another may have got the number
+            with contextlib.suppress(FileNotFoundError):
+                await asyncio.to_thread(read_only.set_read_only, self._disks, device.dev, read_only=False)
         for removal in tables:  # first, so that multipathd may take the paths as they come
             removals.forget(self._run_dir, removal)
-        await asyncio.gather(*(self._ask_for(each) for each in removed if each.kind is not Kind.TABLE and each.address))
+        deleted = (each for each in removed if each.kind in (Kind.DISK, Kind.CONTROLLER) and each.address)
+        await asyncio.gather(*map(self._ask_for, deleted))
         for removal in removed:
             removals.forget(self._run_dir, removal)
         if tables:

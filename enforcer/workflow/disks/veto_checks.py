@@ -7,7 +7,7 @@ granted, not instead of it: nothing here permits anything.
 
 What excuses the mark of another node is that its lease on the same storage went away: the store deletes one only for a
 clean release, or upon proof that its holder is silent. That is remembered here from what was last read of the store, as
-long as the daemon runs; the store's fencing facts are asked for beside it, only when something objects.
+long as the daemon runs; the store's fencing facts and evictions are asked for beside it, only when something objects.
 """
 
 from __future__ import annotations
@@ -23,10 +23,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
+from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
+from enforcer.model.roster import Role
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, marks, medium, ocfs2, reservation
@@ -40,6 +42,7 @@ from enforcer.workflow.disks.use_counts import Uses
 MARKS = Patience(4.0)  # each time that a disk is looked at
 WATCH_S = 2.0  # between two looks, where there are two
 UNREADABLE = "unreadable"  # stands in for the layer
+_EVICTED = "it was evicted"
 
 _NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
@@ -52,6 +55,10 @@ Looked = dict[Device, tuple[Mark, ...]]
 class _Refused(Exception):
     def __init__(self, device: Device, objection: Objection) -> None:
         self.device, self.objection = device, objection
+
+    def denied(self) -> Denied:
+        said = self.objection
+        return Denied(Standing.UNKNOWN, f"{self.device.name}: {said.sentence}", remedy=said.remedy, veto=said.layer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +89,8 @@ class Vetoes:
                 continue  # a group may have hundreds
             for known, silent in self._let_go.get(lun, {}).items():
                 if known.meets(resource):
-                    silent.pop(held.lease.holder.node, None)
+                    for name in _names(held):
+                        silent.pop(name, None)
 
     def granted(self, resources: Collection[ResourceId], others: Callable[[str], OnLun]) -> None:
         """We were granted these: what others held of them, when the store was last read, they hold no more."""
@@ -96,7 +104,7 @@ class Vetoes:
             return  # a reader leaves no mark, and its lease goes without any proof of silence
         how = "it gave its lease back" if held.liveness is Liveness.LIVE else "its lease was taken over"
         let_go = self._let_go.setdefault(resource.lun, {})
-        let_go.setdefault(resource, {})[held.lease.holder.node] = Silence(time.time(), how)
+        let_go.setdefault(resource, {}).update(dict.fromkeys(_names(held), Silence(time.time(), how)))
 
     def look(self, wanted: Collection[ResourceId]) -> Look:
         """How to look at the disks of ``wanted``."""
@@ -131,9 +139,7 @@ class Vetoes:
             before = _seen(look, answers, theirs)
             if not any(before.values()):
                 return None
-            facts = MarkOwners((await asyncio.to_thread(look.here)).names, _latest(self._released(wanted)))
-            if any(marks.objections(found, facts) for found in before.values()):
-                facts = MarkOwners(facts.own, _latest([*facts.silent.items(), *await self._fenced()]))
+            facts = await self._facts(wanted, look, before)
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
                 await asyncio.sleep(WATCH_S)
@@ -143,10 +149,52 @@ class Vetoes:
                     for objection in marks.moved(before.get(device, ()), found):
                         raise _Refused(device, objection)
         except _Refused as refused:
-            said = refused.objection
-            reason = f"{refused.device.name}: {said.sentence}"
-            return Denied(Standing.UNKNOWN, reason, remedy=said.remedy, veto=said.layer)
+            return refused.denied()
         return None
+
+    async def foresee(
+        self, wanted: Collection[ResourceId], holders: Iterable[HeldLease], *, shared: bool
+    ) -> Denied | None:
+        """Find a mark that would refuse the use even after these holders were evicted. Raises nothing.
+
+        A disk that does not answer shows nothing: a write of a holder may be in the way.
+        """
+        look = self.look(wanted)
+        theirs = {reservation.LAYER, ocfs2.LAYER} if shared else {reservation.LAYER}
+        try:
+            seen = _seen(look, await self._disks.ask_in_turn(look.questions), theirs)
+            if any(seen.values()):
+                evicted = [(name, Silence(time.time(), _EVICTED)) for held in holders for name in _names(held)]
+                self._judge(seen, await self._facts(wanted, look, seen, evicted))
+        except _Refused as refused:
+            return None if refused.objection.layer == UNREADABLE else refused.denied()
+        return None
+
+    async def _facts(
+        self, wanted: Collection[ResourceId], look: Look, seen: Looked, more: Iterable[tuple[str, Silence]] = ()
+    ) -> MarkOwners:
+        """The store is asked only if something objects without it."""
+        facts = MarkOwners((await asyncio.to_thread(look.here)).names, _latest([*self._released(wanted), *more]))
+        if not any(marks.objections(found, facts) for found in seen.values()):
+            return facts
+        told = [*await self._fenced(), *await self._evicted(wanted)]
+        return MarkOwners(facts.own, _latest([*facts.silent.items(), *told]))
+
+    async def _evicted(self, wanted: Collection[ResourceId]) -> list[tuple[str, Silence]]:
+        """The nodes that the storage refuses now. Without an answer there are none."""
+        if self._rosters is None:
+            return []
+        try:
+            rosters = await self._rosters.all()
+        except EnforcerError:
+            return []
+        members = [member for lun in {r.lun for r in wanted} for member in rosters.get(lun, ())]
+        names = {name for each in members if each.role is Role.EVICTED for name in (each.node, each.host) if name}
+        return [(name, Silence(time.time(), _EVICTED)) for name in names]
+
+    @functools.cached_property
+    def _rosters(self) -> Rosters | None:
+        return self._store.rosters() if isinstance(self._store, HasRosters) else None
 
     def _judge(self, looked: Looked, facts: MarkOwners) -> None:
         for device, found in looked.items():
@@ -211,6 +259,11 @@ def _seen(look: Look, answers: Sequence[Any], but: Collection[str]) -> Looked:
         device, marks_there = answer
         found[device] = tuple(mark for mark in marks_there if mark.layer not in but)
     return found
+
+
+def _names(held: HeldLease) -> set[str]:
+    """The names that a holder may have in a mark. ext4 writes the host name."""
+    return {held.lease.holder.node, held.lease.facts.get(HOST, held.lease.holder.node)}
 
 
 def _latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:

@@ -16,11 +16,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from enforcer.cluster.view import Quorum
-from enforcer.model.lease import HeldLease, Lease, Liveness
+from enforcer.model.lease import HOST, HeldLease, Lease, Liveness
 from enforcer.model.plural import counted
 from enforcer.model.resource import ResourceId
 
-HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 OWNERSHIP = "lvm-system-id"  # says whose it is, not that it is used
 
 

@@ -33,6 +33,7 @@ from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.adoption import adopt
+from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Held, forgetful, grows
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
@@ -310,6 +311,8 @@ class Leases:
         outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
         if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
             return outcome
+        if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
+            return denied
         if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
             return denied
         self._learn(outcome)  # the marks of these holders are excused when their leases have gone

@@ -28,6 +28,7 @@ class CutMaps:
             return GO_ON
         for removal in read_removals(self._run_dir):
             if removal.kind is Kind.TABLE and sysfs.escape(removal.address.encode()) == table.uuid:
-                why = f"{table.name or removal.name} is cut off, because this node's session was not renewed"
+                cause = "this node was evicted" if removal.evicted else "this node's session was not renewed"
+                why = f"{table.name or removal.name} is cut off, because {cause}"
                 return Verdict(Effect.REFUSE, errno.EBUSY, Source.STORE, why, remedy="enforcer status")
         return GO_ON

@@ -8,6 +8,7 @@ B. A path is registered only while it cannot carry a write. Under two of our thr
 C. Only a key that was read before the store's word is preempted, and by name. A late command finds that key gone.
 D. A lease is freed only when its holder's writes are known to have ended. A missing key does not prove that.
 E. The reservation stays while a deposed boot may still write (``leaving.py``).
+F. No key of another member is replaced, and nobody is evicted by a node that has one of its paths.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from enforcer.cluster.claims import fence_command, may_take_over
-from enforcer.model.lease import Guarantee, Holder, Liveness
+from enforcer.model.lease import HOST, Guarantee, Holder, Liveness
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.roster import Boot, Member, Role, Roster, boot_of
@@ -41,6 +42,7 @@ class Goal:
     force: bool = False  # evict them even if they live
     nvme: bool = False
     in_use: bool = False
+    on_paths: frozenset[int] = frozenset()  # the keys that this node's paths had when the run began
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,14 @@ def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Pr
         progress.reset | step.reset,
         progress.patience - 1 if step.wait else 0,
     )
+
+
+def unbarred(roster: Roster, step: Step) -> Roster:
+    """The roster after a step that has failed before it sent an abort. Whom only that step has counted writes on."""
+    for member in roster.members:
+        if member.role is Role.BARRED and member.aborts == 1 and member.key in step.preempt:
+            roster = roster.entering(replace(member, role=Role.WRITER, aborts=0))
+    return roster
 
 
 def foreign(report: Report) -> str:
@@ -178,6 +188,8 @@ def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
         if same and (other.role is not Role.IDLE or other.node != me.node):
             why = f"the storage cannot tell this node from {other.node} (boot id {other.boot_id}): both are {same[0]}"
             return Step(End.REFUSED, f"{why}; if that boot is over: {fence_command(Holder(*other.boot, ''))}")
+    if refusal := _against_sharing(roster, report, goal):
+        return refusal
     for victim in sorted(goal.victims):
         leases, member = roster.leases_of(victim), roster.member(victim)
         barred = member is not None and member.role is Role.BARRED
@@ -191,6 +203,24 @@ def _against(roster: Roster, report: Report, goal: Goal) -> Step | None:
         elif leases and not barred and not any(h.liveness is Liveness.PREEMPTIBLE for h in leases):
             return Step(End.REFUSED, f"{victim[0]} is back")
     return None
+
+
+def _against_sharing(roster: Roster, report: Report, goal: Goal) -> Step | None:
+    """Find a node whose key lies on a path of this one. Whichever key that path gets, both can write by it."""
+    me = goal.me
+    others = [m for m in roster.without(me.boot).members if m.role is not Role.IDLE or roster.leases_of(m.boot)]
+    sharing = [member.boot for member in others if member.key in goal.on_paths]
+    for held in roster.leases:  # an older version has no roster, and a restored store may have lost an entry
+        boot = boot_of(held.lease.holder)
+        unlisted = roster.member(boot) is None and held.lease.guarantee is Guarantee.RESERVATION
+        has_key = any(same_node(key, key_of_node(boot[0])) for key in goal.on_paths)
+        if unlisted and has_key and boot[0] != me.node and not may_take_over(held):
+            sharing.append(boot)
+    if not sharing:
+        return None
+    why = f"the storage cannot tell this node from {sharing[0][0]}: both have one path, as guests of one hypervisor do"
+    off = fence_command(Holder(*sharing[0], ""))
+    return Step(End.REFUSED if report.type else End.UNFIT, f"{why}; if that node is off: {off}")
 
 
 def _barring(roster: Roster, report: Report, goal: Goal) -> Roster:
@@ -245,9 +275,10 @@ def _against_reserving(
 
 
 def _displacing(roster: Roster, report: Report, goal: Goal) -> Roster:
-    """Remove the idle members whose keys a new writer has to preempt."""
-    idle = (m for m in roster.without(goal.me.boot).members if m.role is Role.IDLE)
-    return roster.without(*(m.boot for m in idle if goal.leases and (goal.alone or m.key == report.holder)))
+    """Remove the idle members whose keys a new writer has to preempt, or lie on this node's paths."""
+    idle = [m for m in roster.without(goal.me.boot).members if m.role is Role.IDLE]
+    preempted = (m.boot for m in idle if goal.leases and (goal.alone or m.key == report.holder))
+    return roster.without(*preempted, *(m.boot for m in idle if m.key in goal.on_paths))
 
 
 def _to_preempt(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[int, ...]:
@@ -277,7 +308,9 @@ def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due
     for member in due:
         aborted = member.key in progress.aborted and (goal.nvme or member.aborts == 1)
         if member.key not in report.keys and (aborted or member.key in progress.reset):
-            roster = roster.entering(replace(member, role=Role.EVICTED)).freeing(roster.leases_of(member.boot))
+            leases = roster.leases_of(member.boot)
+            host = next((held.lease.facts[HOST] for held in leases if HOST in held.lease.facts), member.host)
+            roster = roster.entering(replace(member, role=Role.EVICTED, host=host)).freeing(leases)
         else:
             unproven.append(member)
     if not unproven:

@@ -37,11 +37,17 @@ from enforcer.workflow.reservations.lun_ports import LOOK_S, MOVE_S, UNANSWERED,
 from enforcer.workflow.reservations.map_paths import MapPaths
 from enforcer.workflow.reservations.membership import TRIES, Membership
 
-__all__ = ["IN_USE", "LAYER", "LOOK_S", "MOVE_S", "TRIES", "UNANSWERED", "Reservations"]
+__all__ = ["IN_USE", "LAYER", "LOOK_S", "MOVE_S", "TRIES", "UNANSWERED", "Reservations", "not_evicted"]
 
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"
 SHOWS = "enforcer who DEVICE shows its keys"
+_UNNAMED = "[lost] reservation does not name it on this node"
+
+
+def not_evicted(denied: Denied, trouble: str) -> Denied:
+    """Add to a refusal why its holder keeps the lease."""
+    return replace(denied, reason=f"{denied.reason}; it was not evicted: {trouble}")
 
 
 class Reservations:
@@ -63,7 +69,7 @@ class Reservations:
         self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
         multipathd = multipathd or MultipathdSocket()
         self.fitness = Fitness(devices, disks, multipathd)
-        self.paths = MapPaths(disks, multipathd, luns.place, self._used)
+        self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
         self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[Step]] = {}
@@ -163,22 +169,27 @@ class Reservations:
         if not blocking or any(held.liveness is not Liveness.PREEMPTIBLE for held in blocking):
             return denied
         end = asyncio.get_running_loop().time() + budget_s
-        for lun in sorted({held.lease.resource.lun for held in blocking}):
-            trouble = self.trouble.get(lun, "[lost] reservation does not name it on this node")
-            if not trouble:
-                eviction = self._eviction(lun, blocking, shared=any(r.path for r in wanted if r.lun == lun))
-                await asyncio.wait({eviction}, timeout=max(0.0, end - asyncio.get_running_loop().time()))
-                trouble = eviction.result().why if eviction.done() else "the storage has not ended its writes yet"
-            if trouble:
-                return replace(denied, reason=f"{denied.reason}; it was not evicted: {trouble}")
+        luns = sorted({held.lease.resource.lun for held in blocking})
+        # All LUNs come first: the holder must not lose one for a use that another will refuse.
+        for trouble in filter(None, (self.trouble.get(lun, _UNNAMED) for lun in luns)):
+            return not_evicted(denied, trouble)
+        shared = {r.lun for r in wanted if r.path}
+        for lun in luns[1:]:
+            goal = self._evicting(lun, _holders(blocking, lun), shared=lun in shared)
+            if trouble := await self.member(lun).objection(goal):
+                return not_evicted(denied, trouble)
+        for lun in luns:
+            eviction = self._eviction(lun, blocking, shared=lun in shared)
+            await asyncio.wait({eviction}, timeout=max(0.0, end - asyncio.get_running_loop().time()))
+            if trouble := eviction.result().why if eviction.done() else "the storage has not ended its writes yet":
+                return not_evicted(denied, trouble)
         return None
 
     async def evict_now(self, lun: str, victims: Collection[Boot], *, shared: bool, force: bool = False) -> Step:
         """Evict these boots from a LUN that :meth:`look` has found fit. Raises nothing."""
         member = self.member(lun)
-        goal = Goal(member.newcomer(), member.ports.kind(shared=shared), nvme=member.ports.nvme)
         async with member.lock:
-            step = await member.pursue(replace(goal, victims=frozenset(victims), force=force))
+            step = await member.pursue(replace(self._evicting(lun, victims, shared=shared), force=force))
         if step.end is End.DONE:
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
         return step
@@ -300,9 +311,13 @@ class Reservations:
 
     def _eviction(self, lun: str, blocking: Iterable[HeldLease], *, shared: bool) -> asyncio.Task[Step]:
         if lun not in self._evictions or self._evictions[lun].done():
-            victims = {boot_of(held.lease.holder) for held in blocking if held.lease.resource.lun == lun}
-            self._evictions[lun] = asyncio.create_task(self.evict_now(lun, victims, shared=shared))
+            self._evictions[lun] = asyncio.create_task(self.evict_now(lun, _holders(blocking, lun), shared=shared))
         return self._evictions[lun]
+
+    def _evicting(self, lun: str, victims: Collection[Boot], *, shared: bool) -> Goal:
+        member = self.member(lun)
+        kind = member.ports.kind(shared=shared)
+        return Goal(member.newcomer(), kind, victims=frozenset(victims), nvme=member.ports.nvme)
 
     def _troubled(self, lun: str, trouble: str) -> None:
         if trouble and trouble != self.trouble.get(lun):
@@ -326,6 +341,10 @@ class Reservations:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
         disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
         return {lun, *(r.lun for disk in disks for r in (*disk.resources, *disk.former))}
+
+
+def _holders(blocking: Iterable[HeldLease], lun: str) -> set[Boot]:
+    return {boot_of(held.lease.holder) for held in blocking if held.lease.resource.lun == lun}
 
 
 def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:

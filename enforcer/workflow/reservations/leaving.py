@@ -56,7 +56,9 @@ def examine(roster: Roster, report: Report, me: Member) -> tuple[Roster, Standin
     """
     mine = roster.member(me.boot)
     if mine is not None and mine.deposed:
-        return roster, Standing.DEPOSED
+        # An eviction may fail. Until it is proven, nobody has its leases, and only the storage can shut it out.
+        spared = mine.role is Role.BARRED and roster.leases_of(me.boot)
+        return roster, standing(report, mine.key) if spared else Standing.DEPOSED
     promised = any(h.lease.guarantee is Guarantee.RESERVATION for h in roster.leases_of(me.boot))
     if me.role is Role.IDLE and (mine.role is Role.IDLE if mine is not None else not promised):
         return roster, Standing.SOUND  # its uses promise no reservation

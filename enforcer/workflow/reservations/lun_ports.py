@@ -74,19 +74,51 @@ class LunPorts:
             self._abilities = await self.by_any(lambda port: port.abilities())
         return self._abilities
 
-    async def register(self, key: int) -> set[DevNum]:
-        """Register every live path, and return those."""
-        persist, paths = (await self.abilities()).can_persist, self.paths()
+    async def keys_on_paths(self, keys: Collection[int]) -> frozenset[int]:
+        """Find out which of these keys the live paths have. Guests of one hypervisor have the same paths."""
+        persist = (await self.abilities()).can_persist
+        # A path can change its key to the same one only if it has that. On SCSI, 0 stands for none.
+        asked = sorted(keys) if self.nvme else [0, *sorted(keys)]
+
+        def key_of(port: Port) -> int:
+            return next((key for key in asked if port.rekey(key, key, persist=persist)), 0)
+
+        return frozenset((await self._by_all(key_of)).values()) - {0}
+
+    async def register(
+        self, key: int, *, replacing: Collection[int] | None = None, in_turn: bool = False
+    ) -> set[DevNum]:
+        """Register every live path, and return those. ``replacing``: see ``Port.register``."""
+        persist = (await self.abilities()).can_persist
+
+        def command(port: Port) -> None:
+            port.register(key, persist=persist, replacing=replacing)
+
+        return set(await self._by_all(command, in_turn=in_turn))
+
+    async def _by_all(self, command: Callable[[Port], T], *, in_turn: bool = False) -> dict[DevNum, T]:
+        """Send a command by each SCSI path, or once for an NVMe host. At least one path must answer."""
+        paths = [path.dev for path in self.paths()]
         if self.nvme:
-            await self.by_any(lambda port: port.register(key, persist=persist))
-            return {path.dev for path in paths}
-        asked = (self.by(path.dev, lambda port: port.register(key, persist=persist)) for path in paths)
-        answers = dict(zip(paths, await asyncio.gather(*asked, return_exceptions=True), strict=True))
-        registered = {path.dev for path, error in answers.items() if error is None}
-        if not registered:
-            raise next(filter(None, answers.values()), _no_path())
-        self._good = self._good if self._good in registered else min(registered)
-        return registered
+            return dict.fromkeys(paths, await self.by_any(command))
+        answers: dict[DevNum, T] = {}
+        errors: list[OSError] = []
+
+        async def send(*devs: DevNum) -> None:
+            for dev in devs:
+                try:
+                    answers[dev] = await self.by(dev, command)
+                except OSError as error:
+                    errors.append(error)
+
+        await (send(*paths) if in_turn else asyncio.gather(*map(send, paths)))
+        for error in errors:
+            if isinstance(error, FileExistsError) or not answers:
+                raise error
+        if not answers:
+            raise _no_path()
+        self._good = self._good if self._good in answers else min(answers)
+        return answers
 
     async def rekey(self, path: DevNum, old: int, new: int) -> bool:
         persist = (await self.abilities()).can_persist
@@ -109,7 +141,7 @@ class LunPorts:
         def command(port: Port) -> None:
             if nvme and any(port.rekey(key, 0, persist=persist) for key in keys):
                 return
-            port.register(spare, persist=persist)
+            port.register(spare, persist=persist, replacing=keys)
             for key in keys:
                 port.preempt(spare, key, kind, abort=False)
             port.rekey(spare, 0, persist=persist)
@@ -129,9 +161,10 @@ class LunPorts:
             try:
                 return await self.by(path.dev, command)
             except OSError as error:
-                if error.errno == errno.ENOTSUP:
+                if error.errno == errno.EEXIST:
                     raise
-                failed = error
+                # A path whose port is being mapped anew knows no command, and the others may.
+                failed = failed if failed.errno == errno.ENOTSUP else error
         raise failed
 
     async def by(self, path: DevNum, command: Callable[[Port], T], within_s: float = LOOK_S) -> T:

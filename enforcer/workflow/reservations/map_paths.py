@@ -2,54 +2,71 @@
 """Keeps unregistered paths out of a writer's multipath map.
 
 multipathd uses a path as soon as it is back. If the path is not registered, its first write aborts the filesystem. So a
-path that is dead at the grant leaves the map. Each way back is a table load, which the gate holds while the path is
-registered. In no table the path cannot write, so it does no harm if this node has been evicted meanwhile.
+path leaves the map if it is dead at the grant, fails later, or loses its key. Each way back is a table load, which the
+gate holds while the path is registered. In no table the path cannot write, so it does no harm if this node has been
+evicted meanwhile.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from pathlib import Path
 
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError
-from enforcer.model.reservation import Kind
+from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
 from enforcer.storage import dmtable
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
-from enforcer.storage.paths import is_down
-from enforcer.storage.reservations import key_of_node, same_node
-from enforcer.workflow.reservations.joining import DEPOSED, foreign
+from enforcer.storage.paths import failed_paths, is_down
+from enforcer.workflow.reservations.joining import DEPOSED
 from enforcer.workflow.reservations.lun_ports import MOVE_S, LunPorts, why
 from enforcer.workflow.reservations.membership import Membership
 
+log = logging.getLogger(__name__)
+WRITING = (Role.WRITER, Role.BARRED)  # a barred node writes on until the storage refuses it
 FILE = "withheld-paths"  # in the run directory, a line each: LUN, disk. multipathd has forgotten them.
+_KEYS = "withheld-keys"  # the same, with the key that the path had when it failed
 LOADED_S = 0.5  # from the verdict on a table until the kernel has it
 
 
 class MapPaths:
-    """``used(dev)``: something here may write through this very device."""
+    """``used(dev)``: something here may write through this very device. ``notice`` writes to the audit log."""
 
     def __init__(
-        self, disks: DiskAccess, multipathd: MultipathdSocket, run_dir: Path, used: Callable[[DevNum], bool]
+        self,
+        disks: DiskAccess,
+        multipathd: MultipathdSocket,
+        run_dir: Path,
+        used: Callable[[DevNum], bool],
+        *,
+        notice: Callable[[str, str], None] = lambda *_: None,
     ) -> None:
+        self._notice = notice
+        self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by LUN: no path is offered while it is taken out
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
         self.withheld: set[tuple[str, str]] = set()
         self._soon: set[asyncio.Task[None]] = set()
         with contextlib.suppress(OSError, ValueError):
             self.withheld = {line.partition(" ")[::2] for line in self._file.read_text().splitlines()}
+        self._keys: dict[tuple[str, str], int] = {}
+        with contextlib.suppress(OSError, ValueError):
+            rows = map(str.split, (run_dir / _KEYS).read_text().splitlines())
+            self._keys = {(lun, disk): int(key, 16) for lun, disk, key in rows if (lun, disk) in self.withheld}
 
     async def withhold(self, member: Membership) -> str:
-        """Take the unregistered paths out of a writer's map. Says why one is still there, or "".
+        """Take the unregistered and the dead paths out of a writer's map. Says why an unregistered one stays, or "".
 
         The caller must not hold the member's lock: multipathd loads a table for this, and the gate asks about that.
         """
         entry, ports = member.entry, member.ports
-        if entry is None or entry.role is not Role.WRITER or ports.nvme or not ports.maps():
+        if entry is None or entry.role not in WRITING or ports.nvme or not ports.maps():
             return ""
         try:
             mapped = await self._mapped(ports)
@@ -59,13 +76,88 @@ class MapPaths:
             if unregistered and mapped.isdisjoint(member.registered):
                 return "no path of its map is registered"
             for path in unregistered:
-                self._note(self.withheld | {(ports.lun, path.name)})
-                await self._multipathd.ask(f"del path {path.name}", MOVE_S)
-                if path.dev in await self._mapped(ports):
+                if not await self._take_out(member, path):
                     return f"multipathd keeps {path.name} in the map, and that path cannot be registered"
         except OSError as error:
             return f"a path that cannot be registered is still in its map: {why(error)}"
+        with contextlib.suppress(OSError):  # they had their keys, so they refuse no use
+            await self._withhold_dead(member)
         return ""
+
+    async def find_lost_keys(self, member: Membership, report: Report) -> None:
+        """Ask a writer's paths for their key, if the storage lists it more or less often than before. Raises OSError.
+
+        ``report`` shows that its reservation stands.
+        """
+        entry = member.entry
+        paths = [path for path in member.ports.paths() if path.dev in member.registered]
+        member.registered &= {path.dev for path in paths}  # the disk of a new login may get the same number
+        if entry is None or member.ports.nvme or not member.ports.maps():
+            return
+        listed = report.listed.count(entry.key)
+        if listed == (len(paths) if member.registrations is None else member.registrations):
+            return
+        asked = (member.ports.rekey(path.dev, entry.key, entry.key) for path in paths)
+        answers = await asyncio.gather(*asked, return_exceptions=True)
+        lost = [path for path, answer in zip(paths, answers, strict=True) if answer is False]
+        if lost and not (await member.ports.report()).held_by(entry.key):
+            return  # all keys have gone meanwhile, and the watch raises another alarm
+        for path in (path for path in lost if path.dev in member.registered):
+            member.registered.remove(path.dev)
+            self._lost(member.lun, path)
+        # A path that does not answer may be the one, and its map may not know yet that it is down.
+        silent = [path for path, answer in zip(paths, answers, strict=True) if not isinstance(answer, bool)]
+        if not silent or (True in answers and all([await self._take_out(member, path) for path in silent])):
+            member.registrations = listed
+
+    async def with_failed_paths(self, members: Collection[Membership]) -> list[Membership]:
+        """Pick the members whose map has given a path up. No command goes to the storage."""
+        maps = [(member, mapped) for member in members if (mapped := member.ports.maps())]
+        return await asyncio.to_thread(lambda: [member for member, mapped in maps if self._failed(mapped)])
+
+    async def _withhold_dead(self, member: Membership) -> None:
+        """A path that still answers stays: it would be offered and taken out again and again. Raises OSError."""
+        ports = member.ports
+        failed = await asyncio.to_thread(self._failed, ports.maps())
+        for path in (path for path in ports.paths() if path.dev in failed):
+            with contextlib.suppress(OSError):
+                await ports.by(path.dev, lambda port: port.report())
+                continue
+            failed = await asyncio.to_thread(self._failed, ports.maps())
+            if path.dev in failed and (await self._mapped(ports) & member.registered) - failed:
+                await self._take_out(member, path)
+
+    async def _take_out(self, member: Membership, path: Device) -> bool:
+        """Tell whether it has left the map. The last path never does. Raises OSError."""
+        ports = member.ports
+        async with self._turns[ports.lun]:
+            mapped = await self._mapped(ports)
+            if path.dev in mapped and len(mapped) > 1:
+                if member.entry is not None and path.dev in member.registered:
+                    self._keys[ports.lun, path.name] = member.entry.key
+                self._note(self.withheld | {(ports.lun, path.name)})
+                await self._multipathd.ask(f"del path {path.name}", MOVE_S)
+            if path.dev in await self._mapped(ports):
+                return False
+            member.registered.discard(path.dev)
+            return True
+
+    async def _has_kept_key(self, ports: LunPorts, path: Device) -> bool:
+        """Such a path comes back as if it had never left, so the store is not needed. An eviction removes that key."""
+        key = self._keys.get((ports.lun, path.name))
+        with contextlib.suppress(OSError):
+            return key is not None and await ports.rekey(path.dev, key, key)
+        return False
+
+    def _failed(self, maps: Collection[Device]) -> set[DevNum]:
+        with contextlib.suppress(OSError):
+            return {path for each in maps for path in failed_paths(self._disks, each.dev)}
+        return set()
+
+    def _lost(self, lun: str, path: Device) -> None:
+        sentence = f"{lun}: the path {path.name} has lost its key, and carries no write until it is registered again"
+        log.critical("%s", sentence)
+        self._notice("alarm", sentence)
 
     async def offer(self, ports: LunPorts) -> None:
         """Give multipathd the withheld paths that answer again. Raises nothing."""
@@ -74,16 +166,18 @@ class MapPaths:
             with contextlib.suppress(OSError):
                 if path := paths.get(withheld[1]):
                     await ports.by(path.dev, lambda port: port.report())
-                    await self._multipathd.ask(f"add path {path.name}", MOVE_S)
-                if path is None or not ports.maps() or path.dev in await self._mapped(ports):
-                    self._note(self.withheld - {withheld})
+                async with self._turns[ports.lun]:
+                    if path is not None and withheld in self.withheld:
+                        await self._multipathd.ask(f"add path {path.name}", MOVE_S)
+                    if path is None or not ports.maps() or path.dev in await self._mapped(ports):
+                        self._note(self.withheld - {withheld})
 
     async def admit(self, member: Membership, mapped: DevNum | None, paths: Collection[Device]) -> str:
         """Register the paths that a table brings into a map. Says why the table must be refused, or ""."""
         ports = member.ports
         try:
             live = await asyncio.to_thread(self._paths_of, mapped, dmtable.targets_of) if mapped else set()
-            new = [path for path in paths if path.dev not in live]
+            new = [path for path in paths if path.dev not in live and not await self._has_kept_key(ports, path)]
             if ports.nvme or not new:
                 return ""
             if member.joining:
@@ -122,16 +216,18 @@ class MapPaths:
         if older and (admitted or before.type != Kind.WEAR):
             member.registered.add(path.dev)
             return ""
+        if not older and self._keys.pop((ports.lun, path.name), None) == key:
+            self._lost(ports.lun, path)
         if not older and (before.type == Kind.WE or self._used(path.dev)):
             return "it cannot be registered while the LUN is in use without a map"
-        if (ports.lun, path.name) in self.withheld:  # it may get a key now, so it must not pass as dead again
-            self._note(self.withheld - {(ports.lun, path.name)})
+        if withheld := self.withheld & {(ports.lun, path.name)}:  # it may get a key now, so it must not pass as dead
+            self._note(self.withheld - withheld)
         persist, undo = (await ports.abilities()).can_persist, not older
         try:
-            if not older and not foreign(before):
-                await ports.by(path.dev, lambda port: port.register(key, persist=persist))
-            elif not older and not await ports.rekey(path.dev, 0, key):
-                return "it has a key that may be another program's"
+            if not older:
+                own = member.own_keys(before)
+                await ports.by(path.dev, lambda port: port.register(key, persist=persist, replacing=own))
+                member.registrations = 0  # so the next look asks all paths: this one may hide the loss of another
             # If nobody has preempted the key until now, a later preemption removes this registration too.
             after = await ports.by(path.dev, lambda port: port.report())
             undo = not after.held_by(key) or (
@@ -140,10 +236,14 @@ class MapPaths:
             if not undo:
                 member.registered.add(path.dev)
             return DEPOSED if undo else ""
+        except FileExistsError:
+            return "it has a key that may be another program's, or another node's"
         finally:
             if undo and path.dev not in member.registered:  # a join may have registered it meanwhile
                 with contextlib.suppress(OSError):  # the key goes when this node leaves the LUN
                     await ports.rekey(path.dev, key, 0)
+                    if withheld:  # nobody else would offer it again
+                        self._note(self.withheld | withheld)
 
     async def _withhold_soon(self, member: Membership) -> None:
         """If this fails, the watch tries again."""
@@ -162,6 +262,9 @@ class MapPaths:
 
     def _note(self, withheld: set[tuple[str, str]]) -> None:
         """Raises OSError."""
+        self._keys = {path: key for path, key in self._keys.items() if path in withheld}
+        keys = "".join(f"{lun} {disk} {key:x}\n" for (lun, disk), key in self._keys.items())
+        atomic_file.write(self._file.with_name(_KEYS), keys)
         atomic_file.write(self._file, "".join(f"{lun} {disk}\n" for lun, disk in sorted(withheld)))
         self.withheld = withheld
 
@@ -170,9 +273,8 @@ async def _entry(member: Membership) -> Member | None:
     """This boot's entry. The store is not asked if the storage has no key of this node. Raises StoreUnavailable."""
     if member.known or member.role is Role.WRITER or not member.in_use():
         return member.entry
-    node = key_of_node(member.me[0])
     with contextlib.suppress(OSError):
-        if not any(same_node(key, node) for key in (await member.ports.report()).keys):
+        if not member.own_keys(await member.ports.report()):
             return None
     return (await member.read()).member(member.me)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
@@ -41,6 +41,7 @@ class Membership:
         self.entry: Member | None = None  # this boot's, as the store has told it last
         self.known = False  # whether the store has told this process
         self.registered: set[DevNum] = set()  # paths that are known to have the entry's key
+        self.registrations: int | None = None  # how many the storage listed when these paths were last asked
         self.initiators: tuple[str, ...] = ()
         self.unable = ""  # a lack that only a registered node can find
         self.left_keys = False  # keys of this node may be at the storage although it has no use of the LUN
@@ -58,6 +59,10 @@ class Membership:
     def newcomer(self, *, kept: bool = False) -> Member:
         """An idle entry with a new key."""
         return Member(*self.me, new_key(self.me[0], kept=kept), Role.IDLE, self.initiators)
+
+    def own_keys(self, report: Report) -> set[int]:
+        """The keys of this node, of whichever boot."""
+        return {key for key in report.keys if same_node(key, key_of_node(self.me[0]))}
 
     def note(self) -> None:
         """Write down, before the first registration, that this boot may have keys there. Raises OSError."""
@@ -82,6 +87,7 @@ class Membership:
         before, self.entry, self.known = self.entry, roster.member(self.me), True
         if before is None or self.entry is None or before.key != self.entry.key:
             self.registered = set()
+            self.registrations = None
         return roster, decided[0]
 
     async def pursue(self, goal: Goal) -> Step:
@@ -91,18 +97,29 @@ class Membership:
         progress, self.joining = Progress(), bool(goal.leases)
         try:
             self.note()
-            for _ in range(TRIES + joining.PATIENCE):
+            for attempt in range(TRIES + joining.PATIENCE):
                 report = await self.ports.report()
+                if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
+                    goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
                 _, step = await self.change(partial(joining.advance, report=report, goal=now, progress=progress))
                 if step.end is not None:
                     return step
-                progress = await self._do(step, progress)
+                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report))
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
         finally:
             self.joining = False
         return Step(End.REFUSED, "it changes hands again and again")
+
+    async def objection(self, goal: Goal) -> str:
+        """Say why :meth:`pursue` would refuse at once, or "". It changes nothing, and raises nothing."""
+        try:
+            report = await self.ports.report()
+            goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys), in_use=self.in_use())
+            return joining.advance(await self.read(), report, goal, Progress())[1].why
+        except (OSError, EnforcerError) as error:
+            return why(error)
 
     async def leave(self) -> tuple[Roster, Report | None]:
         """Leave the LUN, which nothing uses here. Returns what was read. Raises StoreUnavailable.
@@ -123,18 +140,22 @@ class Membership:
                 await self.ports.unregister(keys, kind, self.newcomer().key)
             except OSError:
                 return roster, None
-        node = key_of_node(self.me[0])
-        self.left_keys = report is None or any(same_node(key, node) for key in report.keys.difference(keys))
+        self.left_keys = report is None or bool(self.own_keys(report).difference(keys))
         return roster, report
 
-    async def _do(self, step: Step, progress: Progress) -> Progress:
-        """Raises OSError."""
+    async def _do(self, step: Step, progress: Progress, replacing: Collection[int]) -> Progress:
+        """``replacing``: the keys that a registration may replace. Raises OSError, StoreUnavailable."""
         key, kind, aborted = self.entry.key if self.entry is not None else 0, step.kind, []
         if step.wait:
             await asyncio.sleep(WAIT_S)
         if step.register:
-            self.registered = await self.ports.register(key)
-            await self._try_once(key, kind)
+            try:
+                self.registered = await self.ports.register(key, replacing=replacing)
+                await self._try_once(key, kind)
+            except OSError:
+                if step.preempt:
+                    await self.change(lambda roster: (joining.unbarred(roster, step), None))
+                raise
         # After a restart, the paths of a writer's map are all registered, and only those.
         paths = self.registered or {dev for each in self.ports.maps() for dev in each.below}
         paths = paths or {path.dev for path in self.ports.paths()}
@@ -155,7 +176,7 @@ class Membership:
             return
         if not self._luns.volatile and not (await self.ports.abilities(anew=True)).persists:
             self.unable = VOLATILE
-        elif not self.ports.nvme:  # NVMe must know it
+        else:
             try:  # nobody has this key
                 await self.ports.move(partial(_abort, key, key_of_node(self.me[0]), kind), self.registered)
             except OSError as error:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -22,12 +22,15 @@ from enforcer.storage.reservations import is_kept
 from enforcer.workflow.reservations import leaving
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.leaving import Standing
+from enforcer.workflow.reservations.map_paths import WRITING
 from enforcer.workflow.reservations.membership import Membership
 from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
+_PATHS_S = 1.0  # a path that has failed must leave its map before it can come back
+_SHUTDOWN_S = 5.0  # a filesystem that hangs must not keep the raw users going
 _ALARMS = {
-    Standing.DEPOSED: "this node was evicted, and its filesystems there are shut down; umount them",
+    Standing.DEPOSED: "this node was evicted, so its uses there are stopped; umount them, or end them",
     Standing.VANISHED: "the storage has lost this node's reservation; its leases promise nothing until their uses end",
 }
 
@@ -35,7 +38,8 @@ _ALARMS = {
 class Watch:
     """``held()``: this node's leases. ``notice(kind, sentence)`` writes to the audit log.
 
-    ``evicted(lun)`` hears of an eviction, also while the store is away.
+    ``evicted(lun)`` hears of an eviction, also while the store is away. ``stop_others(lun, used, shut_down)`` follows,
+    with the devices that are in use, and those whose filesystems have been shut down.
     """
 
     def __init__(
@@ -46,8 +50,10 @@ class Watch:
         root: Path = Path("/"),
         *,
         evicted: Callable[[str], None] = lambda _: None,
+        stop_others: Callable[[str, list[DevNum], set[DevNum]], Awaitable[None]] | None = None,
     ) -> None:
         self._evicted = evicted
+        self._stop_others = stop_others
         self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
         self._alarms: dict[str, Standing] = {}
         self._looks: dict[str, asyncio.Task[None]] = {}
@@ -59,9 +65,37 @@ class Watch:
 
     async def run(self, every_s: float) -> None:
         """For ever, unless this node reserves nothing. A LUN that hangs delays no other."""
+        await asyncio.gather(self._follow_reservations(every_s), self._follow_paths())
+
+    async def _follow_reservations(self, every_s: float) -> None:
         while self._reservations.wanted:
             await self.begin()
             await tick(every_s)
+
+    async def _follow_paths(self) -> None:
+        """It never waits for the store."""
+        running: dict[str, asyncio.Task[None]] = {}
+        while self._reservations.wanted:
+            await tick(_PATHS_S)
+            running = {lun: task for lun, task in running.items() if not task.done()}
+            writers = [m for m in self._reservations.members() if m.role in WRITING and m.lun not in running]
+            for member in await self._reservations.paths.with_failed_paths(writers) if writers else ():
+                running[member.lun] = asyncio.create_task(self._look_at_paths(member))
+
+    async def _look_at_paths(self, member: Membership) -> None:
+        await self._reservations.paths.offer(member.ports)
+        with contextlib.suppress(OSError):
+            await self._keep_paths(member, await member.ports.report())
+
+    async def _keep_paths(self, member: Membership, report: Report | None) -> None:
+        """Take out the paths that could fail a write, while this node's reservation stands."""
+        entry = member.entry
+        if report is None or entry is None or entry.role not in WRITING or not report.held_by(entry.key):
+            return
+        with contextlib.suppress(OSError):
+            await self._reservations.paths.find_lost_keys(member, report)
+        if trouble := await self._reservations.paths.withhold(member):
+            log.warning("%s: %s", member.lun, trouble)
 
     async def begin(self) -> list[asyncio.Task[None]]:
         """Begin one look at each LUN that concerns this node."""
@@ -82,30 +116,29 @@ class Watch:
         return list(self._looks.values())
 
     async def _look(self, member: Membership, *, leased: bool) -> None:
-        paths = self._reservations.paths
         try:
             if not member.lock.locked():
+                report: Report | None = None
                 async with member.lock:
-                    standing = await self._standing(member, leased=leased)
-                if standing is Standing.SOUND and (trouble := await paths.withhold(member)):
-                    log.warning("%s: %s", member.lun, trouble)
+                    with contextlib.suppress(OSError):
+                        report = await member.ports.report()
+                    standing = await self._standing(member, report, leased=leased)
+                if standing is Standing.SOUND:
+                    await self._keep_paths(member, report)
                 await self._react(member, standing, leased=leased)
-            if not member.deposed:
-                await paths.offer(member.ports)
+            if not member.deposed or self._alarms.get(member.lun) is not Standing.DEPOSED:
+                await self._reservations.paths.offer(member.ports)
         except Exception:
             log.exception("%s: the look at its reservation failed; it is tried again", member.lun)
 
-    async def _standing(self, member: Membership, *, leased: bool) -> Standing | None:
+    async def _standing(self, member: Membership, report: Report | None, *, leased: bool) -> Standing | None:
         """None if nothing can be told, or nothing is at stake."""
-        report: Report | None = None
-        with contextlib.suppress(OSError):
-            report = await member.ports.report()
         entry, told = member.entry, self._told.get(member.lun, ()) if self._told is not None else None
         if not (member.in_use() or (leased and member.role is Role.WRITER)):
             if not (leased or _has_to_stay(entry, told, report)):
                 self._reservations.tidy_soon(member.lun)
             return None
-        if entry is not None and (told is None or entry in told):
+        if entry is not None and entry.role is not Role.BARRED and (told is None or entry in told):
             if entry.deposed:
                 return Standing.DEPOSED
             if entry.role is Role.IDLE or report is None:
@@ -116,11 +149,13 @@ class Watch:
         try:
             if report is not None:
                 return (await member.change(partial(leaving.examine, report=report, me=remembered)))[1]
-            await member.change(lambda roster: (roster, None))
+            roster, _ = await member.change(lambda roster: (roster, None))
+            return Standing.DEPOSED if member.deposed and not roster.leases_of(member.me) else None
         except EnforcerError:
-            if report is not None and entry is not None and entry.role is Role.WRITER:
-                return leaving.standing(report, entry.key)
-        return Standing.DEPOSED if member.deposed else None
+            if report is None or entry is None or entry.role not in WRITING:
+                return Standing.DEPOSED if member.role is Role.EVICTED else None
+            stopped = self._alarms.get(member.lun) is Standing.DEPOSED
+            return Standing.DEPOSED if stopped else leaving.standing(report, entry.key)
 
     async def _react(self, member: Membership, standing: Standing | None, *, leased: bool) -> None:
         lun = member.lun
@@ -135,13 +170,24 @@ class Watch:
                 try:
                     self._evicted(lun)  # first, because a shutdown may hang
                 finally:
-                    await asyncio.to_thread(self._shut_down, self._reservations.used_on(lun))
+                    await self._stop_uses(lun)
 
-    def _shut_down(self, devices: list[DevNum]) -> None:
+    async def _stop_uses(self, lun: str) -> None:
+        used = self._reservations.used_on(lun)
+        shut_down: set[DevNum] = set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_SHUTDOWN_S):
+                await asyncio.to_thread(self._shut_down, used, shut_down.add)
+        if self._stop_others is not None:
+            await self._stop_others(lun, used, set(shut_down))
+
+    def _shut_down(self, devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
         """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""
-        for dev, path in filesystems.reachable(map(str, devices), self._root):
+        by_number = {str(dev): dev for dev in devices}
+        for dev, path in filesystems.reachable(by_number, self._root):
             with contextlib.suppress(OSError):
-                filesystems.shut_down(dev, path)
+                if filesystems.shut_down(dev, path):
+                    done(by_number[dev])
 
 
 def _has_to_stay(entry: Member | None, told: tuple[Member, ...] | None, report: Report | None) -> bool:

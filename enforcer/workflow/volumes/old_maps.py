@@ -78,7 +78,8 @@ class OldMaps:
             self._last = command, boot_ns(), seen
         except (OSError, EnforcerError) as error:
             why = f"the map of {_name(table)} cannot be compared with its group: {error}"
-            return Denied(Standing.UNKNOWN, why, remedy="vgck; see the kernel's log for its disks", veto=MARK)
+            remedy = "vgck; see the kernel's log for its disks"
+            return Denied(Standing.UNKNOWN, why, remedy=remedy, veto=MARK, unread=True)
         if _fits(table, seen):
             return None
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None

@@ -199,7 +199,7 @@ def after_the_trial(world: World) -> None:
 @story
 async def test_on_nvme_an_abort_without_an_answer_needs_a_fencing(world: World) -> None:
     holder, taker = await paused_holder(world, "nvme")
-    world.array.loses.add("abort")
+    world.array.first["abort"] = lambda: after_the_trial(world)
     assert "not evicted" in await taker.mount()
     assert "enforcer fence confirm node-1 --boot-id boot-of-node-1" in await taker.mount()
     world.fenced.add(boot_of(holder.me))
