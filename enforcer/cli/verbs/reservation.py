@@ -17,6 +17,9 @@ TRIAL_S = 300.0  # an abort alone may take 40 s
 _VOLATILE = """\
 With reservation_volatile you accept a risk on all reserved LUNs. If the array restarts,
 a node that was evicted and still runs can write beside its successor. enforcerd then raises an alarm."""
+_UNSHOWN = """\
+The test has not shown that the storage refuses a write. If it does not, two nodes can write after a takeover.
+Before you rely on it, try that with a spare LUN: see "Reservations" in disks.md of the manual."""
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -55,6 +58,8 @@ def _show(data: Mapping[str, object], output: Output) -> None:
         return
     output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}.")
     output.line("No write, reset or loss of power was tried: for those, only the storage's own word stands.")
+    if data.get("refuses") is not True:
+        output.line(_UNSHOWN)
     if data.get("shared") is not True:
         output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
     if data.get("persists") is not True:

@@ -56,6 +56,7 @@ class TrialVerb:
             "fit": found.fit,
             "shared": found.shared,
             "persists": found.persists,
+            "refuses": found.refuses,
             "checks": [asdict(check) for check in found.checks],
             "setting": setting if found.fit else "",
         }

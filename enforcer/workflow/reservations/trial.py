@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Tries on an idle LUN what the promise ``reservation`` needs. It changes only its own two keys, and writes no data.
 
-Each command is judged by what the storage reports afterwards, and not by its answer. No trial shows that a write
-is refused: LIO, for one, lets a write of no blocks pass.
+Each command is judged by what the storage reports afterwards, and not by its answer. A refusal can only be shown
+by a command without data, and some arrays that refuse writes let those pass, LIO for one. So a LUN is fit without it.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from functools import partial
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Lease
 from enforcer.model.reservation import Kind, Report
-from enforcer.model.resource import Device, DevNum
+from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
 from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lease_reservations import SHOWS, Reservations
-from enforcer.workflow.reservations.lun_ports import ABORT_S, why
+from enforcer.workflow.reservations.lun_ports import ABORT_S, MOVE_S, why
 
 AGAIN_S = 2.0  # until a path is asked again that may still have a key of the trial
 
@@ -44,6 +44,7 @@ class Findings:
     fit: bool = False
     persists: bool = False
     shared: bool = False  # it is fit for partitions, volumes and cluster filesystems too
+    refuses: bool = False  # it has refused a path without a key
 
 
 class _Failed(Exception):
@@ -59,6 +60,7 @@ class Trial:
         self._ports, self._paths = member.ports, member.ports.paths()
         self._me, self._second_key = member.newcomer(), member.newcomer().key
         self._found = Findings(member.ports.kind(shared=False))
+        self._preempted: Device | None = None  # a path that has no key, while the reservation stands
         self._unsure: list[Device] = []  # paths that may have one of the two keys
 
     async def run(self) -> Findings:
@@ -94,6 +96,9 @@ class Trial:
         with contextlib.suppress(_Failed):
             await self._check("persistence", self._persistence)
         await self._check("abort", partial(self._abort, found.kind))
+        if self._preempted is not None:  # it takes two paths that the storage registers apart
+            with contextlib.suppress(_Failed):
+                await self._check("refusal", partial(self._refusal, self._preempted))
         await self._check("release", self._release)
         found.fit = True
         await self._check("shared", self._shared)
@@ -132,7 +137,8 @@ class Trial:
     async def _register(self) -> str:
         await self._enter()
         self._unsure = list(self._paths)
-        registered = await self._ports.register(self._me.key)
+        # Some arrays delay a registration for seconds if it comes while they work on another.
+        registered = await self._ports.register(self._me.key, replacing=(), in_turn=True)
         lacking = [path for path in self._paths if path.dev not in registered]
         _demand(not lacking, f"{_names(lacking)} took no key")
         await self._expect(Report(keys=frozenset({self._me.key})))
@@ -140,7 +146,7 @@ class Trial:
 
     async def _reserve(self, kind: Kind) -> str:
         await self._enter()
-        await self._ports.move(lambda port: port.reserve(self._me.key, kind), self._by(-1))
+        await self._ports.move(lambda port: port.reserve(self._me.key, kind), [self._paths[-1].dev])
         await self._expect(self._held(kind))
         return f"every path reports the reservation of type {kind.name}"
 
@@ -155,17 +161,25 @@ class Trial:
         key, victim, holding = self._me.key, self._second_key, self._paths[-1]
         if len(self._paths) > 1 and not self._ports.nvme:
             _demand(await self._ports.rekey(holding.dev, key, victim), f"{holding.name} cannot change its key")
-            if (await self._ports.report()).keys == {key, victim}:
-                await self._preempt(victim, kind)
-                return f"PREEMPT AND ABORT by {self._paths[0].name} has removed the key of {holding.name}"
+            for path in self._paths[:-1]:  # some arrays have one registration for all paths of an adapter
+                if await self._ports.rekey(path.dev, key, key):
+                    await self._preempt(path, victim, kind)
+                    self._preempted = holding
+                    return f"PREEMPT AND ABORT by {path.name} has removed the key of {holding.name}"
             await self._ports.rekey(holding.dev, victim, key)  # the storage registers hosts, and not paths
         if kind is not Kind.WEAR:
-            await self._preempt(key, Kind.WERO if kind is Kind.WE else Kind.WE)
+            await self._preempt(self._paths[0], key, Kind.WERO if kind is Kind.WE else Kind.WE)
         return "PREEMPT AND ABORT has changed the type; one registrant cannot try it on another's key"
 
-    async def _preempt(self, victim: int, kind: Kind) -> None:
+    async def _refusal(self, path: Device) -> str:
+        self._found.refuses = await self._ports.by(path.dev, lambda port: port.refuses(), MOVE_S)
+        passed = f"{path.name} has no key, and its flush and its write of no blocks have passed"
+        _demand(self._found.refuses, f"a refusal was not shown: {passed}")
+        return f"it refuses {path.name}, which has no key"
+
+    async def _preempt(self, by: Device, victim: int, kind: Kind) -> None:
         _demand(kind in (await self._ports.abilities()).kinds, f"this test needs the type {kind.name}, which it lacks")
-        await self._ports.move(lambda port: port.preempt(self._me.key, victim, kind, abort=True), self._by(0), ABORT_S)
+        await self._ports.move(lambda port: port.preempt(self._me.key, victim, kind, abort=True), [by.dev], ABORT_S)
         await self._expect(self._held(kind))
 
     async def _release(self) -> str:
@@ -236,9 +250,6 @@ class Trial:
 
     def _held(self, kind: Kind) -> Report:
         return Report(kind, 0 if kind is Kind.WEAR else self._me.key, frozenset({self._me.key}))
-
-    def _by(self, index: int) -> list[DevNum]:
-        return [self._paths[index].dev]
 
 
 def _demand(holds: bool, otherwise: str) -> None:

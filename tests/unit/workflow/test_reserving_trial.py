@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -282,3 +283,50 @@ async def test_a_request_that_cannot_be_met_says_why(node):
         with pytest.raises(error) as raised:
             await verb(node, store).answer(request)
         assert raised.value.hint
+
+
+@pytest.mark.parametrize("adapters", ["0011", "0101", "0110", "0000"])
+@story
+async def test_an_array_that_registers_by_adapter_passes_in_any_order_of_the_paths(world, adapters):
+    node = world.node("node-1", "map", paths=4)
+    for link, adapter in zip(node.links, adapters, strict=True):
+        link.who = f"node-1,i,0x{adapter}"
+    for _ in range(3):
+        found = await trial_of(node).run()
+        assert (found.shared, found.refuses, failed(found)) == (True, "1" in adapters, {})
+        assert left(world) == (0, {}, {}, [])
+
+
+@story
+async def test_no_registration_comes_while_the_array_works_on_another(world):
+    plain, busy, second = world.array.register, threading.Lock(), threading.Event()
+
+    def register(*arguments):
+        if busy.locked():
+            second.set()
+        with busy:
+            second.wait(0.02)
+            return plain(*arguments)
+
+    world.array.register = register
+    assert (await trial_of(world.node("node-1", "map", paths=3)).run()).shared
+    assert not second.is_set()
+
+
+@pytest.mark.parametrize(
+    ("fault", "shown"),
+    [
+        ({}, True),
+        ({"ignored": {"flush"}}, True),
+        ({"unknown": {"flush"}}, True),
+        ({"ignored": {"empty write"}}, True),
+        ({"ignored": {"flush", "empty write"}}, False),
+        ({"enforces": False}, False),
+    ],
+)
+@story
+async def test_a_refusal_is_shown_without_data_or_the_test_says_that_it_was_not(world, fault, shown):
+    world.array = Array(**fault)
+    found = await trial_of(world.node("node-1", "map")).run()
+    assert found.refuses is shown and ("was not shown" in failed(found).get("refusal", "")) is not shown
+    assert left(world) == (0, {}, {}, [])

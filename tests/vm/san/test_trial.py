@@ -9,7 +9,7 @@ import tomllib
 
 import pytest
 from lab_paths import one_plain_disk, refusal, works
-from lab_reserved import can_stop, end, fails, go_on, nothing_left, opens, stop_at, writer, writes_on
+from lab_reserved import can_stop, end, fails, go_on, nothing_left, opens, stop_at, taken_over, writer, writes_on
 
 from tools.lab.images import CHECKOUT
 
@@ -44,7 +44,8 @@ def fence(node, action, victim):
 def test_a_trial_tells_what_the_array_can_do_and_leaves_nothing_behind(reserved):
     san, one, mark = reserved, reserved.nodes[0], reserved.array.mark()
     assert enforcer(san, one, f"reservation test {san.initiators[one].device(san.lun)}").out.endswith('"]\n')
-    for volume, kind, lacks in ((san.lun, "WERO", []), (san.namespace, "WE", ["persistence"])):
+    # LIO refuses only commands that carry data.
+    for volume, kind, lacks in ((san.lun, "WERO", ["refusal"]), (san.namespace, "WE", ["persistence"])):
         told, failed = tried(san, one, volume)
         assert (told["type"], told["shared"], failed) == (kind, True, lacks)
         volatile = {"reservation_volatile": True} if lacks else {}
@@ -76,7 +77,7 @@ def test_a_lun_in_use_is_not_tried_and_the_agent_evicts_its_live_writer(reserved
     assert keys(who) == (kind, [("node-1", "evicted", False), ("node-2", "idle", True)])
     end(running)
     nothing_left(san, volume, two)
-    works(san, one, opens(device))
+    taken_over(san, one, opens(device))  # its cut ends a moment after its use
 
 
 def test_a_foreign_key_is_shown_as_such_and_fails_the_trial_untouched(reserved):
