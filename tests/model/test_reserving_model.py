@@ -8,7 +8,7 @@ from functools import cache
 import pytest
 
 from tools.model import __main__ as model
-from tools.model.reserving.plans import BREAKS, QUICK
+from tools.model.reserving.plans import BREAKS, QUICK, SPARING
 from tools.model.reserving.search import explore as explored
 from tools.model.reserving.state import Scenario
 
@@ -23,6 +23,14 @@ def test_no_write_of_an_old_holder_lands_after_its_successor_was_permitted(scena
     assert any(event.startswith("is permitted") for event in seen.phases)
 
 
+@pytest.mark.parametrize("scenario", SPARING, ids=[scenario.name for scenario in SPARING])
+def test_a_shared_path_or_a_common_outage_costs_no_holder_its_disk(scenario: Scenario) -> None:
+    seen = explore(scenario)
+    assert seen.found is None, f"\n{model.timeline(seen)}"
+    met = "refuses: the storage cannot tell" if scenario.start.array.guests else "has watched for a ttl"
+    assert any(event.startswith(met) for event in seen.phases)
+
+
 @pytest.mark.parametrize(
     "event",
     [
@@ -30,6 +38,7 @@ def test_no_write_of_an_old_holder_lands_after_its_successor_was_permitted(scena
         "waits no longer for its keys to go",
         "resets by path 1",
         "path 2 is dead",
+        "lifts its bar",
         "admits the new path",
         "refuses the new path",
         "refuses: the lease was taken over meanwhile",

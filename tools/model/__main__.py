@@ -57,7 +57,7 @@ def explored(pool: Executor, *, more: int, quick: bool) -> list[Explored]:
 def reserved(pool: Executor, *, quick: bool) -> list[Explored]:
     """Run and print the searches with reservations. Returns those that found a violation."""
     print(f"\n{'with reservations; transport: node | node | failures':<{WIDE}}{COLUMNS}")
-    scenarios, violated = reserving.QUICK + (() if quick else reserving.DEEP), []
+    scenarios, violated = reserving.QUICK + reserving.SPARING + (() if quick else reserving.DEEP), []
     for scenario, seen in zip(scenarios, pool.map(explore_reserving, scenarios), strict=True):
         print(_row(scenario.name, seen, WIDE), flush=True)
         violated += [seen] if seen.found else []

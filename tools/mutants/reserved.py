@@ -7,6 +7,7 @@ from tools.mutants.row import Mutant
 
 JOINING = "enforcer/workflow/reservations/joining.py"
 MODEL = "tests/model/test_reserving_model.py::test_no_write_of_an_old_holder_lands_after_its_successor_was_permitted"
+SPARING = "tests/model/test_reserving_model.py::test_a_shared_path_or_a_common_outage_costs_no_holder_its_disk"
 UNIT = "tests/unit/workflow/test_reserving"
 
 MUTANTS = (
@@ -81,6 +82,38 @@ MUTANTS = (
         "    return (staying, ()) if needed and holds else (others, tuple(sorted(own)))\n",
         "    return others, tuple(sorted(own))\n",
         MODEL,
+    ),
+    Mutant(
+        "evicted-by-its-own-path",
+        "F: nobody is evicted by a node that has one of its paths.",
+        JOINING,
+        "    if refusal := _against_sharing(roster, report, goal):\n",
+        "    if refusal := None:\n",
+        SPARING,
+    ),
+    Mutant(
+        "any-key-is-replaced",
+        "F: a registration replaces no key that has come since the paths were asked.",
+        "enforcer/workflow/reservations/membership.py",
+        "self.ports.register(key, replacing=replacing)",
+        "self.ports.register(key)",
+        f"{UNIT}_guests.py::test_a_key_that_comes_after_the_question_is_not_replaced",
+    ),
+    Mutant(
+        "evicted-unwatched",
+        "A node that was away itself evicts nobody before it has watched for a ttl.",
+        "enforcer/cluster/claims.py",
+        " and present is None and self.watched:",
+        " and present is None:",
+        SPARING,
+    ),
+    Mutant(
+        "outage-unnoticed",
+        "A read without an answer begins the time of watching anew.",
+        "enforcer/cluster/etcd/snapshots.py",
+        "                self.attendance.missed()\n",
+        "                pass\n",
+        "tests/stores/etcd/test_etcd_takeover.py::test_a_node_that_was_away_watches_for_a_ttl_before_it_may_evict",
     ),
     Mutant(
         "forgetting-unnoticed",

@@ -3,6 +3,7 @@
 
 1. No write of an old holder lands after its successor was permitted.
 2. The array refuses no writer that nobody has barred, unless it has forgotten.
+3. No node is barred that has only lost the store together with all others.
 
 The first has two exceptions, both for an array that forgets:
 
@@ -102,6 +103,8 @@ def check(world: World, scenario: Scenario) -> None:
     for n, node in enumerate(world.nodes):
         if node.fate and any(write.port // 2 == n for write in world.inside):
             _check_old_holder(world, n, scenario)
+        if n in world.store.returning and (barred := entry_of(world.store, n)) and barred.deposed:
+            raise Violation(f"{NAMES[n]} is barred, although it is only slower to return than the others")
         entry = entry_of(world.store, n) if node.uses and not world.forgot else None
         if entry is not None and entry.role is Role.WRITER:
             if leaving.standing(report(world.array), entry.key) is not Standing.SOUND:

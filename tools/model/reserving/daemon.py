@@ -7,6 +7,7 @@ A step is one command to the array, or one transaction of the store. ``joining.p
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import cache
 
 from enforcer.cluster.claims import judge
@@ -84,7 +85,7 @@ def _idle(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 
 def _ask(world: World, n: int, _scenario: Scenario) -> Iterator[Next]:
     store, run = world.store, world.nodes[n].run
-    blocking = judge([Claim(RESOURCES[run.resource])], holder(n), roster(store).leases).blocking
+    blocking = judge([Claim(RESOURCES[run.resource])], holder(n), roster(store, n).leases).blocking
     if not blocking and n not in store.away:
         others = frozenset(row for row in store.leases if row[:2] != (n, run.resource))
         granted = world._replace(store=store._replace(leases=others | {Row(n, run.resource)}))
@@ -103,8 +104,16 @@ def _read(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     elif run.progress is not None and len(run.progress.preempted) > _PREEMPTIONS:
         yield "refuses: it changes hands again and again", world.running(n, Run())
     else:
-        run = run._replace(doing="advance", report=report(world.array), outdated=False)
+        asks = world.array.guests and run.on_paths is None  # other paths have no key of another node
+        run = run._replace(doing="ask the paths" if asks else "advance", report=report(world.array), outdated=False)
         yield "reads the array", world.running(n, run)
+
+
+def _ask_paths(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
+    run = world.nodes[n].run
+    assert run.report is not None
+    found = run.report.keys.intersection(world.array.keys[port] for port in scenario.ports(n))
+    yield "asks its paths for their keys", world.running(n, run._replace(doing="advance", on_paths=found))
 
 
 @cache
@@ -113,7 +122,8 @@ def _advanced(store: Store, run: Run, me: Member, in_use: bool, scenario: Scenar
     kind, victims = scenario.kind(run.resource), frozenset(map(boot, run.victims))
     leases = frozenset(() if victims else {(RESOURCES[run.resource], TOKEN)})
     goal = Goal(me, kind, leases, bool(leases) and kind is not Kind.WEAR, victims, nvme=scenario.nvme, in_use=in_use)
-    after, step = joining.advance(roster(store), run.report, goal, run.progress)
+    goal = replace(goal, on_paths=run.on_paths or frozenset())
+    after, step = joining.advance(roster(store, NAMES.index(me.node)), run.report, goal, run.progress)
     return written(store, after), step
 
 
@@ -127,7 +137,8 @@ def _advance(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     if step.end is None:
         assert entry is not None
         run = run._replace(doing="send", then="read", report=None, step=step)
-        yield "decides", world.running(n, run._replace(queue=_commands(step, entry.key, scenario.ports(n))))
+        queue = _commands(step, entry.key, scenario.ports(n), run.on_paths or frozenset())
+        yield "decides", world.running(n, run._replace(queue=queue))
     elif step.end is End.REFUSED or (step.end is End.UNFIT and run.victims):
         yield f"refuses: {step.why}", world
     elif run.victims:
@@ -138,10 +149,10 @@ def _advance(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield f"does without a reservation: {step.why}", world.running(n, Run("lower", run.resource))
 
 
-def _commands(step: Step, key: int, ports: tuple[int, ...]) -> tuple[Command, ...]:
+def _commands(step: Step, key: int, ports: tuple[int, ...], replacing: frozenset[int]) -> tuple[Command, ...]:
     """``Membership._do``. The port of a command that is sent once is chosen when its turn comes."""
     return (
-        *(Command("register", port, key) for port in ports if step.register),
+        *(Command("register", port, key, replacing=replacing) for port in ports if step.register),
         *([Command("reserve", -1, key, 0, step.kind)] if step.reserve else ()),
         *(Command("abort", -1, key, victim, step.kind) for victim in step.preempt),
         *([Command("preempt", -1, key, key, step.kind)] if step.convert else ()),
@@ -164,6 +175,9 @@ def _send(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield "finds a path silent", answered(world, n, scenario, good=False) if registers else world.running(n, Run())
         return
     array, good, drained = carry_out(world.array, command, nvme=scenario.nvme)
+    if not good and command.what == "register" and world.nodes[n].run.step is not None:
+        yield "refuses: a path has the key of another node", world.running(n, _unbarring(world.nodes[n].run))
+        return
     if good and command.what == "reserve" and world.nodes[n].run.outdated:
         world = world._replace(raced=True)
     if drained and "abort-does-not-wait" not in scenario.breaks:
@@ -194,14 +208,25 @@ def answered(world: World, n: int, scenario: Scenario, *, good: bool) -> World:
         before = frozenset() if command.port == 2 * n else node.registered
         node = node._replace(registered=before | {command.port} if good else before)
         if command.port == scenario.ports(n)[-1] and not node.registered:
-            return world.having(n, node._replace(run=Run()))
+            return world.having(n, node._replace(run=_unbarring(run)))
     if command.what == "abort" and good:
         run = run._replace(aborted=(*run.aborted, command.victim))
     if not run.queue:
         assert run.progress is not None and run.step is not None
         progress = joining.done(run.progress, run.step, command.key, run.aborted)
-        run = Run(run.then, run.resource, run.victims, progress=progress)
+        run = Run(run.then, run.resource, run.victims, progress=progress, on_paths=run.on_paths)
     return world.having(n, node._replace(run=run))
+
+
+def _unbarring(run: Run) -> Run:
+    """The run after a registration that has failed."""
+    return Run("unbar", step=run.step) if run.step is not None and run.step.preempt else Run()
+
+
+def _unbar(world: World, n: int, _scenario: Scenario) -> Iterator[Next]:
+    step = world.nodes[n].run.step
+    assert step is not None
+    yield "lifts its bar", _stored(world, n, written(world.store, joining.unbarred(roster(world.store), step)), Run())
 
 
 def _permit(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
@@ -296,8 +321,10 @@ _STEPS: dict[str, Callable[[World, int, Scenario], Iterator[Next]]] = {
     "": _idle,
     "ask": _ask,
     "read": _read,
+    "ask the paths": _ask_paths,
     "advance": _advance,
     "send": _send,
+    "unbar": _unbar,
     "permit": _permit,
     "lower": _lower,
     "read to leave": _read_to_leave,

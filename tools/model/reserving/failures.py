@@ -2,6 +2,7 @@
 """Everything that goes wrong. Each failure uses up one entry of ``World.left``.
 
 - expiry: a session ends, whatever its node does meanwhile. return: that node gets a new one.
+- outage: all sessions end. Each node returns by itself, and all are back within a ttl of the first.
 - fault: a path is dead, or a command or its answer is lost or late, or the daemon dies.
 - reboot: a machine is reset, and proves that to the store. A confirmed fencing has the same effect.
 - forget: the array loses all keys and the reservation. The writes inside it stay.
@@ -15,12 +16,16 @@ from enforcer.model.roster import Role
 from tools.model.reserving.array import Array, carry_out
 from tools.model.reserving.claims import forgotten
 from tools.model.reserving.daemon import answered, next_command, told
-from tools.model.reserving.state import NAMES, Next, Node, Run, Scenario, Store, World, Write
+from tools.model.reserving.state import NAMES, Next, Node, Run, Scenario, World, Write
 
 
 def of_array(world: World) -> Iterator[Next]:
     if "forget" in world.left and any(world.array.keys):
-        yield "the array forgets", forgotten(world.spending("forget")._replace(array=Array()))
+        yield "the array forgets", forgotten(world.spending("forget")._replace(array=Array(guests=world.array.guests)))
+    if "outage" in world.left:
+        everybody = frozenset(range(len(world.nodes)))
+        store = world.store._replace(away=everybody, returning=everybody - world.store.away)
+        yield "all nodes lose the store", world.spending("outage")._replace(store=store)
 
 
 def of_node(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
@@ -33,6 +38,11 @@ def of_node(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         yield "its session ends", world.spending("expiry")._replace(store=store._replace(away=store.away | {n}))
     if "return" in world.left and n in store.away:
         yield "gets a new session", world.spending("return")._replace(store=store._replace(away=store.away - {n}))
+    if n in store.returning:
+        back = store._replace(away=store.away - {n}, returning=store.returning - {n}, watching=store.watching | {n})
+        yield "reaches the store again", world._replace(store=back)
+    if n in store.watching and not store.returning:
+        yield "has watched for a ttl", world._replace(store=store._replace(watching=store.watching - {n}))
     if "reboot" in world.left and any(member.node == NAMES[n] for member in store.members):
         yield "is reset", _rebooted(world.spending("reboot"), n)
     if "fault" in world.left and not node.late and (node.run.doing or node.uses):
@@ -43,7 +53,8 @@ def of_node(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
 
 def _rebooted(world: World, n: int) -> World:
     members = tuple(member for member in world.store.members if member.node != NAMES[n])
-    store = Store(members, frozenset(row for row in world.store.leases if row.node != n), world.store.away - {n})
+    leases = frozenset(row for row in world.store.leases if row.node != n)
+    store = world.store._replace(members=members, leases=leases, away=world.store.away - {n})
     inside = frozenset(write for write in _unheard(world, n).inside if write.port // 2 != n)
     return world._replace(store=store, inside=inside).having(n, Node(world.nodes[n].tries))
 

@@ -13,16 +13,17 @@ from tools.model.reserving.state import Node, Row, Scenario, Store, World, boot,
 LUN = "the LUN"
 
 
-def plan(by: str, *nodes: str, failures: str = "") -> Scenario:
+def plan(by: str, *nodes: str, failures: str = "", guests: bool = False) -> Scenario:
     """A search. Each node is told by words such as "has:p1 away wants:p2 tries:2".
 
     has: it has this mounted. keeps: it never unmounts. away: its session has ended.
     old: its second path has an older key, and is in its table. dead: the same, but the path is withheld.
+    ``guests``: the first two nodes have the same paths.
     """
     told = [[word.partition(":")[::2] for word in node.split()] for node in nodes]
     wants = tuple(tuple(_named(value) for word, value in words if word == "wants") for words in told)
     scenario = Scenario("", by, wants, World((Node(),) * len(nodes), tuple(sorted(failures.split()))))
-    world = scenario.start
+    world = scenario.start._replace(array=Array(guests=guests))
     for n, words in enumerate(map(dict, told)):
         world = world.having(n, Node(int(words.get("tries", "wants" in words))))
         if "has" in words:
@@ -34,7 +35,8 @@ def plan(by: str, *nodes: str, failures: str = "") -> Scenario:
             node = world.nodes[n]._replace(withheld=withheld, registered=frozenset({2 * n}))
             world = world.having(n, node)._replace(array=world.array.keyed(key(n, 2), 2 * n + 1))
     keeping = frozenset(n for n, node in enumerate(nodes) if "keeps" in node.split())
-    return replace(scenario, keeping=keeping, name=f"{by}: {' | '.join(filter(None, (*nodes, failures)))}", start=world)
+    name = f"{by}{' of guests' * guests}: {' | '.join(filter(None, (*nodes, failures)))}"
+    return replace(scenario, keeping=keeping, name=name, start=world)
 
 
 def _named(word: str) -> str:
@@ -45,12 +47,12 @@ def _mounted(world: World, n: int, resource: str, scenario: Scenario) -> World:
     entry, ports, kind = Member(*boot(n), key(n, 1), Role.WRITER), scenario.ports(n), scenario.kind(resource)
     node = world.nodes[n]._replace(uses=frozenset({resource}), entry=entry, registered=frozenset(ports))
     store = Store((*world.store.members, entry), world.store.leases | {Row(n, resource)}, world.store.away)
-    array = Array(world.array.keyed(entry.key, *ports).keys, kind, None if kind is Kind.WEAR else ports[0])
+    array = world.array.keyed(entry.key, *ports)._replace(type=kind, holder=None if kind is Kind.WEAR else ports[0])
     return world.having(n, node)._replace(store=store, array=array)
 
 
-def _each(ways: str, *nodes: str, failures: str = "") -> tuple[Scenario, ...]:
-    return tuple(plan(by, *nodes, failures=failures) for by in ways.split())
+def _each(ways: str, *nodes: str, failures: str = "", guests: bool = False) -> tuple[Scenario, ...]:
+    return tuple(plan(by, *nodes, failures=failures, guests=guests) for by in ways.split())
 
 
 _ALL, _PAUSED, _PAUSED_ON_P1 = "disk map nvme", "has:lun away keeps", "has:p1 away keeps"
@@ -67,7 +69,16 @@ QUICK = (
     *_each("map", f"{_PAUSED} dead", "wants:lun tries:2 keeps", failures="fault"),
     *_each("map", f"{_PAUSED_ON_P1} dead", "wants:p1 tries:2 keeps", failures="fault"),
 )
+#: In these, a holder that writes must never be evicted.
+SPARING = (
+    *_each(_ALL, _PAUSED, "wants:lun tries:2", failures="fault", guests=True),
+    *_each("disk", "has:p1 keeps", "wants:p2 wants:p1 tries:2", failures="expiry", guests=True),
+    *_each("disk", "wants:lun keeps", "wants:lun keeps", failures="expiry", guests=True),
+    *_each("disk", "wants:p1 keeps", "wants:p2 keeps", guests=True),
+    *_each(_ALL, "has:lun keeps", "wants:lun tries:2", failures="outage"),
+)
 DEEP = (
+    *_each("disk", _PAUSED, "wants:lun", failures="outage reboot", guests=True),
     *_each("nvme", "has:lun away", "wants:lun tries:2", failures="fault"),
     *_each("nvme", "has:lun away wants:lun", "wants:lun", failures="return expiry"),
     *_each("disk", "has:lun away", "wants:lun", failures="forget"),

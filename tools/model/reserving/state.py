@@ -39,6 +39,8 @@ class Store(NamedTuple):
     members: tuple[Member, ...] = ()
     leases: frozenset[Row] = frozenset()
     away: frozenset[int] = frozenset()  # nodes whose session has ended
+    returning: frozenset[int] = frozenset()  # healthy nodes that have only lost the store together with all others
+    watching: frozenset[int] = frozenset()  # nodes that have been back for less than a ttl
 
 
 class Fate(IntEnum):
@@ -61,6 +63,7 @@ class Run(NamedTuple):
     step: Step | None = None
     queue: tuple[Command, ...] = ()
     aborted: tuple[int, ...] = ()
+    on_paths: frozenset[int] | None = None  # None: the paths have not been asked for their keys
     outdated: bool = False  # the array has forgotten since the last read; only the model knows that
 
 
@@ -160,6 +163,7 @@ def newcomer(world: World, n: int) -> Member:
     for node in world.nodes:
         run = node.run
         known.update(run.report.keys if run.report else (), run.aborted, run.step.reset if run.step else ())
+        known.update(run.on_paths or ())
         known.update(each.key for each in (node.entry, node.admission and node.admission.entry) if each)
         known.update(each for command in (*run.queue, *node.late) for each in (command.key, command.victim))
         known.update(run.step.preempt if run.step else ())
@@ -169,10 +173,10 @@ def newcomer(world: World, n: int) -> Member:
 
 
 @cache
-def roster(store: Store) -> Roster:
-    """The store as the product reads it."""
+def roster(store: Store, reader: int | None = None) -> Roster:
+    """The store as the product reads it. Only a decision to evict depends on who reads."""
     present = {name: holder(n) for n, name in enumerate(NAMES) if n not in store.away}
-    witness = Witness(present, gone={boot(n) for n in store.away})
+    witness = Witness(present, gone={boot(n) for n in store.away}, watched=reader not in store.watching)
     leases = (
         Lease(RESOURCES[r.resource], Mode.EX, holder(r.node), TOKEN, "", r.guarantee) for r in sorted(store.leases)
     )
@@ -184,7 +188,7 @@ def written(store: Store, after: Roster) -> Store:
     members = (Member(m.node, m.boot_id, m.key, m.role, aborts=min(m.aborts, 2)) for m in after.members)
     names = {resource: name for name, resource in RESOURCES.items()}
     leases = (Row(NAMES.index(h.lease.holder.node), names[h.lease.resource], h.lease.guarantee) for h in after.leases)
-    return Store(tuple(members), frozenset(leases), store.away)
+    return store._replace(members=tuple(members), leases=frozenset(leases))
 
 
 def entry_of(store: Store, n: int) -> Member | None:
