@@ -16,6 +16,7 @@ COROSYNC = """totem {{
 }}
 quorum {{
   provider: corosync_votequorum
+  two_node: {pair}
 }}
 nodelist {{
 {nodes}}}
@@ -42,7 +43,7 @@ def start(nodes: Sequence[Node]) -> None:
     """Returns when all nodes are online. Raises TooLate."""
     members = "".join(NODE.format(number) for number in range(1, len(nodes) + 1))
     for node in nodes:
-        node.put("/etc/corosync/corosync.conf", COROSYNC.format(nodes=members))
+        node.put("/etc/corosync/corosync.conf", COROSYNC.format(nodes=members, pair=int(len(nodes) == 2)))
         node.put("/var/lib/pacemaker/cib/cib.xml", CIB, 0o600)
         node.spawn(START)
 

@@ -107,6 +107,11 @@ class Array:
             self._luns[place] = volume
         self._set(*calls)
 
+    def spare_portal(self, volume: Volume) -> int:
+        """Name a portal of iSCSI whose path does not hold the volume's reservation. Raises CommandFailed."""
+        file = f"/sys/kernel/config/target/core/iblock_0/{volume.name}/pr/res_pr_holder_tg_port"
+        return 2 if "Group Tag: 1" in self.machine.run(f"cat {file}", check=True).out else 1
+
     def mib(self, volume: Volume) -> int:
         return self._mib[volume]
 
