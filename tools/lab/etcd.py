@@ -185,6 +185,12 @@ class EtcdServer:
                 }
         raise EtcdError(f"no member answers a read: {trouble}")
 
+    def lease_age_s(self, lease: int) -> int | None:
+        """Tell how long ago a lease was renewed, rounded up; None if it has ended. Raises OSError."""
+        said = _post(self.members[0], "/lease/timetolive", {"ID": str(lease)})
+        left_s = int(said.get("TTL", 0))
+        return int(said["grantedTTL"]) - left_s if left_s > 0 else None
+
     def put(self, key: str, value: str) -> None:
         """Write one key. Raises OSError."""
         _post(self.members[0], "/kv/put", {"key": _b64(key), "value": _b64(value)})

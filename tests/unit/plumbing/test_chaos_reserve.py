@@ -71,3 +71,31 @@ def test_an_eviction_counts_once():
     members = [("0x1", "barred"), ("0x1", "evicted"), ("0x1", "evicted"), ("0x2", "writer"), ("0x2", "evicted")]
     rosters = [*({"members": [{"key": key, "role": role}]} for key, role in members), None]
     assert judge.evictions(Change(n, 0.0, judge.ROSTERS + "lun", value) for n, value in enumerate(rosters)) == 2
+
+
+def _history(*, session_ends=True, taker_comes_s=0):
+    """Each revision is made in the second of its number. node-1 is barred at 40."""
+
+    def roster(role):
+        return {"members": [{"node": "node-1", "role": role}]}
+
+    events = [(taker_comes_s, f"{judge.SESSIONS}node-2", {}), (1, f"{judge.SESSIONS}node-1", {})]
+    events += [(2, f"{judge.ROSTERS}a", roster("writer")), (40, f"{judge.ROSTERS}a", roster("barred"))]
+    events += [(39, f"{judge.SESSIONS}node-1", None)] * session_ends
+    changes = sorted((Change(at, at, key, value) for at, key, value in events), key=lambda each: each.revision)
+    return changes, Clock(changes, [(at - 0.5, at - 0.5) for at in range(50)])
+
+
+@pytest.mark.parametrize(
+    ("history", "renewals", "returns", "after"),
+    [
+        ({}, [("node-1", 29), ("node-2", 38), ("node-1", 45)], [("node-2", 29), ("node-1", 35), ("node-2", 41)], None),
+        ({}, [("node-1", 31)], [], "its last renewal"),
+        ({"session_ends": False}, [], [], "its last renewal"),
+        ({}, [], [("node-2", 31)], "its taker's return"),
+        ({"taker_comes_s": 35}, [], [], "its taker's return"),
+    ],
+)
+def test_the_second_judge_names_each_bar_that_came_too_soon(history, renewals, returns, after):
+    found = judge.hasty_bars(*_history(**history), 10, renewals, returns)
+    assert [each.partition("a ttl after ")[2] for each in found] == [after] * bool(after)

@@ -19,6 +19,7 @@ from tools.lab.vm import Node, Spawned
 
 BOTH_WRITE_S = 1.0  # a deposed node that goes on has so long to write beside its successor
 HELD_S = 3.0  # an abort has reached the array by then, and a grant that does not wait for it has been made
+_BUSY = 8  # processes
 _RESET_NVME = "for each in /sys/class/nvme/*; do echo 1 >$each/reset_controller & done; wait"
 
 
@@ -35,6 +36,7 @@ def _lose_a_path(scene: Scene) -> None:
 
 def _restart_daemon(scene: Scene, node: Node) -> None:
     scene.san.stop_daemon(node, "KILL")
+    scene.returns(node)
     scene.san.ready(node, daemon=scene.san.start_daemon(node))
 
 
@@ -285,6 +287,51 @@ def _store_away(scene: Scene) -> None:
     scene.only_keys_of_users()
 
 
+def _uneven_return(scene: Scene) -> None:
+    """Both nodes lose their sessions. The rival is back first, and asks for the LUN until the node is back too."""
+    scene.begin()
+    for node in scene.san.nodes:
+        node.link(False)
+    scene.wait_silent()
+    scene.wait_silent(scene.rival)
+    scene.rival.link(True)
+    scene.returns(scene.rival)
+    scene.wait_for_session(scene.rival)
+    asking = scene.rival.spawn(f"until [ -e /run/enough ] || {{ {scene.stack.mount}; }}; do sleep 0.3; done")
+    time.sleep(scene.san.ttl_s / 2)
+    scene.node.link(True)
+    scene.recover()
+    scene.rival.run("touch /run/enough", check=True)
+    _succeeds(asking)
+    scene.rival.run("rm /run/enough", check=True)
+    scene.refused(scene.rival, "the holder was only slower to return")
+    scene.only_keys_of_users()
+
+
+def _busy_holder(scene: Scene) -> None:
+    """The node computes for longer than a session lasts, and the rival asks all the time."""
+    scene.begin()
+    busy = scene.node.spawn(f"for _ in $(seq {_BUSY}); do timeout {2 * scene.san.ttl_s} yes >/dev/null & done; wait")
+    while busy.wait(0.5) is None:
+        if scene.rival.run(scene.stack.mount, 120).ok:
+            raise NotLive("the rival has taken the LUN of a holder that was only busy")
+    scene.only_keys_of_users()
+
+
+def _path_loses_key(scene: Scene) -> None:
+    """The array maps the LUN anew on a portal that is down."""
+    scene.begin()
+    alarms, array = scene.alarms(scene.node), scene.san.array
+    portal = array.spare_portal(scene.volume)
+    _portals(scene, portal, on=False)
+    table = f"dmsetup deps {scene.san.initiators[scene.node].device(scene.volume)}"
+    pace.until(LIMIT_S, lambda: scene.node.run(table).out.startswith(f"{len(PORTALS) - 1} dep"), "a dead path stays")
+    array.map(scene.volume, scene.step.stack + 1, portals=(portal,))
+    _portals(scene, portal, on=True)
+    scene.wait_for_alarm(scene.node, alarms)
+    _paths_are_admitted(scene)
+
+
 # -- the array
 
 
@@ -332,6 +379,9 @@ ACTS: dict[str, Callable[[Scene], None]] = {
     "new-login": _new_login,
     "kill-enforcerd": _kill_enforcerd,
     "store-away": _store_away,
+    "uneven-return": _uneven_return,
+    "busy-holder": _busy_holder,
+    "path-loses-key": _path_loses_key,
     "hand-over": _hand_over,
     "array-restores": _array_restores,
     "array-forgets": _array_forgets,

@@ -34,8 +34,8 @@ class Fault:
 
 
 FAULTS = {
-    "pause-node": Fault(7),
-    "cut-link": Fault(7),
+    "pause-node": Fault(6),
+    "cut-link": Fault(6),
     "stop-keeper": Fault(3),
     "power-off": Fault(1),
     "queued-writes": Fault(2),
@@ -48,7 +48,10 @@ FAULTS = {
     "new-login": Fault(5),
     "kill-enforcerd": Fault(3),
     "store-away": Fault(2),
-    "hand-over": Fault(10),
+    "uneven-return": Fault(2),
+    "busy-holder": Fault(2),
+    "path-loses-key": Fault(2, (ISCSI,), (Layer.BARE,)),  # on the others, the rival's path would lose its key too
+    "hand-over": Fault(6),
     "array-restores": Fault(2, (ISCSI,)),
     "array-forgets": Fault(5),
     "forgets-and-dies": Fault(1),

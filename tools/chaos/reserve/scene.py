@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tools.chaos import faults
-from tools.chaos.reserve.judge import ROSTERS
+from tools.chaos.reserve.judge import ROSTERS, SESSIONS
 from tools.chaos.reserve.machines import ReservedChaosSan
 from tools.chaos.reserve.plan import Step
 from tools.chaos.san.runner import PERIOD_MS, RENEW_S, NotLive
@@ -21,7 +21,6 @@ from tools.lab.san.stacks import Stack
 from tools.lab.vm import Node, Spawned
 
 LIMIT_S = 40  # for whatever must happen by itself; the bench measures how long a takeover takes
-_SESSIONS = "/enforcer/lab/node/"
 _ALARMS = """grep -c '"kind": *"alarm"' /var/log/enforcer/audit.jsonl"""
 
 
@@ -37,6 +36,7 @@ class Tally:
     boots: dict[str, list[float]]  # by node: when each boot began, by the host's clock
     events: Counter[str] = field(default_factory=Counter)
     takeovers_s: list[float] = field(default_factory=list)
+    returns: list[tuple[str, float]] = field(default_factory=list)  # a node gets its link or a daemon, and when
     synced: dict[str, str] = field(default_factory=dict)  # by mount point: the last word that was synced there
 
 
@@ -135,6 +135,10 @@ class Scene:
     def lift(self, fault: str) -> None:
         faults.ACTS[fault][1](faults.Scene(self.san, self.node, self._etcd))
 
+    def returns(self, node: Node) -> None:
+        """Note for the second judge that a node has seen nothing until now."""
+        self.tally.returns.append((name_of(node), time.time()))
+
     def recover(self) -> None:
         """Wait until sessions and paths are back. Nobody types anything for that.
 
@@ -158,9 +162,12 @@ class Scene:
 
     # -- what the store, the array and the audit logs say
 
-    def wait_silent(self) -> None:
-        key = _SESSIONS + name_of(self.node)
-        pace.until(LIMIT_S, lambda: not self._etcd.records(key), f"the session of {self.node.name} does not end")
+    def wait_silent(self, node: Node | None = None) -> None:
+        name = name_of(node or self.node)
+        pace.until(LIMIT_S, lambda: not self._etcd.records(SESSIONS + name), f"the session of {name} does not end")
+
+    def wait_for_session(self, node: Node) -> None:
+        pace.until(LIMIT_S, lambda: self._etcd.records(SESSIONS + name_of(node)), f"{node.name} gets no session")
 
     def member(self, node: Node) -> dict[str, Any]:
         return next((each for each in self.san.roster(self.volume) if each["node"] == name_of(node)), {})
@@ -195,7 +202,7 @@ class Scene:
     def _lapsed(self, node: Node) -> bool:
         """Tell whether a node has lost its session in this step. On a busy host, that may happen without a fault."""
         self._watch.catch_up()
-        key = _SESSIONS + name_of(node)
+        key = SESSIONS + name_of(node)
         return any(c.key == key and c.value is None and c.heard_s > self._began_s for c in self._watch.changes())
 
     def _evicted(self, node: Node) -> bool:

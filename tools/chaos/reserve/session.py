@@ -10,7 +10,7 @@ from statistics import median
 
 from tools.chaos import check
 from tools.chaos.history import tenures
-from tools.chaos.reserve import judge
+from tools.chaos.reserve import judge, renewals
 from tools.chaos.reserve.faults import ACTS
 from tools.chaos.reserve.machines import ReservedChaosSan
 from tools.chaos.reserve.plan import plan
@@ -38,7 +38,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Co
         for node in san.nodes:
             ways.bring(node, ways.build(san.lab.workdir, "stamp"))
         tally, notes, problems = Tally({n.name: [0.0] for n in san.nodes}), list[tuple[float, str]](), list[str]()
-        with Watch(san.lab.etcd) as watch:
+        with Watch(san.lab.etcd) as watch, renewals.sampled(san.lab.etcd) as renewed:
             parts, mark = san.parts(), san.array.mark()
             for step in plan(seed, steps, only):
                 notes.append((time.time(), f"step {step.number}: {step}"))
@@ -65,6 +65,9 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Co
     if took := tally.takeovers_s:
         say(f"{len(took)} takeovers took {median(took):.1f} s (median), at most {max(took):.1f} s")
     say(f"writes: {dict(verdict.writes)}, {verdict.in_doubt} within {verdict.bound_s:.2f} s of a grant or a release")
+    hasty = list(judge.hasty_bars(changes, clock, san.ttl_s, renewed, tally.returns))
+    say(f"bars that came too soon: {len(hasty)}, by {len(renewed)} samples of renewals")
+    problems += hasty[:5] if renewed else ["no renewal was seen, so the evictions are not judged"]
     if len(verdict.writes) < len(san.nodes):
         problems.append("a node wrote nothing, so nothing is proven")
     return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *problems]
