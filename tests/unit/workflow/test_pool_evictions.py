@@ -52,7 +52,7 @@ async def takes(node, *disks):
     denied = refusal(judge(map(Claim, (*disks, POOL)), node.me, await leases()).blocking)
     outcome = await evict(node.reservations, SimpleNamespace(leases=leases), denied, disks, LONG_S)
     assert ((POOL, "node-1") in world.records) == (outcome is not None)
-    return outcome and outcome.reason
+    return outcome.reason if outcome else ""
 
 
 @story
@@ -60,7 +60,7 @@ async def test_the_holder_is_evicted_from_a_member_that_nobody_has_asked_for(wor
     one, two = await holder_and_taker(world)
     assert "in use on node-1" in await takes(two, ResourceId("another-member"))
     one.pauses()
-    assert await takes(two, ResourceId("another-member")) is None
+    assert await takes(two, ResourceId("another-member")) == ""
     assert one.writes() == [False]
 
 
@@ -97,7 +97,7 @@ async def test_a_live_holder_that_was_evicted_from_all_members_loses_the_pool(wo
     one, two = await holder_and_taker(world)
     assert await two.reservations.look([LUN]) is None
     await two.reservations.evict_now(LUN.lun, [boot_of(one.me)], shared=False, force=True)
-    assert await takes(two, LUN) is None
+    assert await takes(two, LUN) == ""
 
 
 @pytest.mark.parametrize("before", Guarantee)
