@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What the revoker has taken away, and how it can be brought back.
+"""Notes of the devices that were cut off, and how each can be brought back.
 
 A deleted disk leaves no trace in sysfs. So the revoker writes a file before it removes anything, and enforcerd deletes
-that file on the way back. As long as a multipath map has such a file, it gets no table.
+that file on the way back. As long as a multipath map has such a file, it gets no table. After an eviction, enforcerd
+cuts devices off itself, and writes the same files.
 """
 
 from __future__ import annotations
