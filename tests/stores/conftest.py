@@ -27,6 +27,7 @@ from enforcer.cluster.etcd import rosters as etcd_rosters
 from enforcer.cluster.etcd import session as etcd_session
 from enforcer.cluster.etcd import store as etcd_store
 from enforcer.cluster.etcd import tls as etcd_tls
+from enforcer.cluster.external import peer as external_peer
 from enforcer.cluster.external import store as external_store
 from enforcer.cluster.kubernetes import api as kubernetes_api
 from enforcer.cluster.sanlock import rosters as sanlock_rosters
@@ -76,6 +77,8 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "CALL_S", 30.0)
     for call in (SqliteStore._write, SqliteStore._read):
         monkeypatch.setattr(call, "__defaults__", (30.0,))
+    for limit in ("CONNECT_S", "HUNG_S"):  # gfs_clusterd syncs a file before it answers, on a disk that all suites use
+        monkeypatch.setattr(external_peer, limit, 30.0)
     monkeypatch.setattr(kubernetes_api, "CALL_S", 30.0)
     monkeypatch.setattr(etcd_access, "LOGIN_TRY_S", 30.0)
     monkeypatch.setattr(etcd_tls, "LOOK_WAIT_S", 30.0)
