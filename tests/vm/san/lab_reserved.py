@@ -131,6 +131,11 @@ def alarms(san, node):
     return [record["reason"] for record in san.records(node) if record.get("kind") == "alarm"]
 
 
+def unreserved(san, node):
+    """The reasons for which a node has used a LUN without a reservation."""
+    return "; ".join(record["reason"] for record in san.records(node) if record.get("kind") == "unreserved")
+
+
 def nothing_left(san, volume, node):
     """Wait until a volume has no lease, no roster and no key."""
     san.wait_unleased(volume)

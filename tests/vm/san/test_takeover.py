@@ -16,6 +16,7 @@ from lab_reserved import (
     paused,
     roles,
     taken_over,
+    unreserved,
     writer,
     writers,
     writes_on,
@@ -31,7 +32,7 @@ def test_a_paused_writer_is_taken_over_on_both_transports_and_writes_nothing_aft
     stacks = filesystems(san)
     works(san, one, " && ".join(f"{s.mount} && echo synced >{s.place}/f && sync -f {s.place}" for s in stacks))
     running = [writer(one, f"{stack.place}/busy", insist=True) for stack in stacks]
-    assert [san.reserved(two, stack.volume).type for stack in stacks] == ["WERO", "WE"]
+    assert [san.reserved(two, stack.volume).type for stack in stacks] == ["WERO", "WE"], unreserved(san, one)
     assert "in use on node-1" in refusal(san, two, stacks[0].mount)["reason"]
 
     with paused(one):
