@@ -4,6 +4,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+
+from enforcer.audit import loose
 
 # As shlex.quote writes it. The group is atomic, or a row of quotes would be tried in every way that it can be paired.
 _WORD = r"""(?>(?:"'"|'[^']*'|[^\s;,])+)"""
@@ -46,3 +49,8 @@ def warning_for(hint: str) -> str:
     """The warning for a hint that stays in one piece; "" if it does not name the command."""
     nodes = dict.fromkeys(command[1] for command in _COMMAND.finditer(hint))
     return warning(" and ".join(nodes) or "the node") if "fence confirm" in hint else ""
+
+
+def left_reservation(told: Mapping[str, object]) -> str:
+    """The sentence for an entry of ``reservations_left``."""
+    return f"{loose.text(told, 'lun')}: {loose.text(told, 'why', 1024)}; {loose.text(told, 'remedy', 1024)}"

@@ -24,6 +24,7 @@ _LEASE_RUN = "run a command on one node of the cluster at a time"
 _REBUILD = "rebuild a restored etcd from what the nodes really use"
 _CLEAR = "end the veto against an ext4 that an unknown machine has left mounted"
 _TRIAL = "try the reservations of an idle LUN, and print the setting for it"
+_UNKEY = "remove the keys of mount-enforcer from a LUN, with no daemon and no store"
 _SANLOCK = "make a shared disk into the lease store of a cluster"
 _DIRS = "in place of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be given again"
 _FILES = f"another log than {AUDIT_LOG}, - for the standard input; may be given again"
@@ -238,6 +239,11 @@ def _reservation(parser: Parser) -> None:
     test = verbs.add_parser("test", help=_TRIAL, description=f"{_TRIAL}. It writes no data.")
     test.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
     test.add_argument("--json", action="store_true", help="one object")
+    clear = verbs.add_parser("clear", help=_UNKEY, description=f"{_UNKEY}. It lists them, and asks first.")
+    clear.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
+    clear.add_argument("--force", action="store_true", help="the keys of other nodes too")
+    clear.add_argument("--yes", action="store_true", help="do not ask")
+    clear.add_argument("--config", metavar="FILE", help="settings, if not /etc/enforcer/enforcer.toml")
 
 
 def _sanlock(parser: Parser) -> None:
@@ -388,7 +394,11 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
     "store": (_REBUILD, "enforcer store rebuild", _store),
     "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _veto),
-    "reservation": (_TRIAL, "enforcer reservation test /dev/mapper/mpatha", _reservation),
+    "reservation": (
+        "try the reservations of an idle LUN, or clear its keys",
+        "enforcer reservation test /dev/mapper/mpatha",
+        _reservation,
+    ),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
         "write, check, try out, show or reload the policy files",

@@ -96,6 +96,7 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
         *texts(data, "warnings"),
         *texts(data, "wrong_paths"),
         *texts(data, "reservation_warnings"),
+        *map(advice.left_reservation, mappings(data, "reservations_left")),
         *kept_leases,
     )
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]

@@ -47,7 +47,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     told = _ask(socket, "who") if status else {}
     seen = _seen_by_daemon(told)
     if seen is None:
-        seen = _remembered(root / paths.state_dir.lstrip("/") / "seen.json")
+        seen = remembered(root / paths.state_dir.lstrip("/") / "seen.json")
     judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
     alone = settings.store.kind is StoreKind.SQLITE
     return ThisNode(devices(root, settings), seen, status, alone, {} if seen is None else judged, root)
@@ -55,22 +55,9 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
 
 def devices(root: Path, settings: Settings) -> tuple[Device, ...]:
     """All devices, by the names that the daemon gives them too."""
-    from enforcer.storage.disk_access import DiskAccess
-    from enforcer.storage.given_names import find_names
-    from enforcer.storage.identity import Identities
-    from enforcer.storage.sysfs import Unreadable
-    from enforcer.storage.system import system_devices
+    from enforcer.storage.all_devices import all_devices
 
-    node, paths = settings.node.name, settings.paths
-    keep = [paths.state_dir, paths.run_dir, paths.log_dir, settings.store.device]
-    names = find_names(settings.disks.names, DiskAccess(root=root), node)
-    identities = Identities(root, node=node, given=names)
-    try:
-        identities.system = system_devices(identities, [path for path in keep if path]).reasons
-        identities.learn_all()
-        return identities.all()
-    except (Unreadable, OSError):
-        return ()  # a container without /sys
+    return all_devices(root, settings)
 
 
 def _ask(socket: Path | str, verb: str) -> Mapping[str, object]:
@@ -92,7 +79,7 @@ def _seen_by_daemon(told: Mapping[str, object]) -> SeenBy | None:
     return {lun: frozenset(nodes) for lun, nodes in seen.items()}
 
 
-def _remembered(file: Path) -> SeenBy | None:
+def remembered(file: Path) -> SeenBy | None:
     """What the daemon wrote down when it last reached the store."""
     try:
         body = json.loads(file.read_bytes())

@@ -108,7 +108,10 @@ def opened_base(
     with recording(settings, me, pinned=start.pinned, judged=judged) as recorder:
         disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
         named = settings.lost.reservation if settings.store.renews else ()
-        reserved = ReservedLuns(named, Path(paths.run_dir), me.boot_id, volatile=settings.lost.reservation_volatile)
+        volatile = settings.lost.reservation_volatile
+        reserved = ReservedLuns(
+            named, Path(paths.run_dir), me.boot_id, volatile=volatile, state_dir=Path(paths.state_dir)
+        )
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
         yield Base(
             start=start,

@@ -17,7 +17,7 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
-from enforcer.install import generator, layout
+from enforcer.install import generator, layout, left_reservations
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
 from enforcer.keeper.watchdog_hold import Sight
@@ -26,7 +26,9 @@ from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.places import CONTROL_SOCKET
 from enforcer.policy import parse
+from enforcer.ways_out.leftovers import Leftovers
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
@@ -99,23 +101,31 @@ def _restart(unit: str) -> bool:
 
 def _end_enforcement() -> None:
     """Without the keeper, a node that holds leases would cut itself off from its disks, or reset itself."""
-    paths = settings.Paths()
-    with contextlib.suppress(EnforcerError):  # a mistake in the settings must not keep the package for ever
-        paths = settings.load(None, fencing=False).paths
+    chosen = settings.for_repair()  # a mistake in the settings must not keep the package for ever
+    paths = chosen.paths
     pins, run_dir = Path(paths.bpffs), Path(paths.run_dir)
     if spreads_to := [name for unit in DAEMONS for name in requiring(unit)]:
         hint = "take out their dependency on it, and run systemctl daemon-reload"
         raise EnforcerError(f"systemd would stop {', '.join(spreads_to)} together with mount-enforcer", hint=hint)
-    for units in (DAEMONS[:1], (*DAEMONS[1:], "enforcer-metrics.timer")):  # a use may begin until enforcerd has ended
-        if Sight(pins, run_dir).in_use() or read_named(run_dir) or read_promises(run_dir):
-            hint = "systemctl start enforcerd && enforcer drain; or boot with enforcer=off"
-            raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
+    _refuse_leases(pins, run_dir)
+    leftovers = Leftovers(chosen)
+    left = left_reservations.give_up(leftovers, run_dir / Path(CONTROL_SOCKET).name, _say)
+    for units in (DAEMONS[:1], (*DAEMONS[1:], "enforcer-metrics.timer")):
+        _refuse_leases(pins, run_dir)  # a use may begin until enforcerd has ended
         subprocess.call(["systemctl", "stop", *units])
     program.remove_pins(pins)
+    for sentence in leftovers.give_back_devices(left):
+        _say(for_terminal(sentence, 2048))
+
+
+def _refuse_leases(pins: Path, run_dir: Path) -> None:
+    if Sight(pins, run_dir).in_use() or read_named(run_dir) or read_promises(run_dir):
+        hint = "systemctl start enforcerd && enforcer drain; or boot with enforcer=off"
+        raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
 
 
 def remove() -> None:
-    """Before the files go. Raises EnforcerError while the node has leases, and OSError."""
+    """Before the files go. Raises EnforcerError while the node has leases or a reservation, and OSError."""
     if has_systemd():
         _end_enforcement()
     with contextlib.suppress(FileNotFoundError):

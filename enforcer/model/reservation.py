@@ -6,6 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import IntEnum
 
+KEY_MARK = 0x4D45 << 48  # by which a key is known as one of ours
+
 
 class Kind(IntEnum):
     """The types that we make. Each admits more writers than the one before."""

@@ -105,6 +105,16 @@ def paths_for_repair(path: str | Path | None = None) -> Paths:
         raise
 
 
+def for_repair(path: str | Path | None = None) -> Settings:
+    """For the ways out. A mistake in the usual file leaves the defaults. Raises SettingsErrors for another file."""
+    try:
+        return load(path, fencing=False)
+    except SettingsErrors:
+        if path is not None:
+            raise
+        return Settings()
+
+
 def parse(content: bytes | str, file: str = "<settings>", *, private: bool = False, fencing: bool = True) -> Settings:
     """One text as the configuration; ``private`` if nobody else can read it. Raises SettingsErrors."""
     data = content.encode("utf-8", "surrogatepass") if isinstance(content, str) else content

@@ -213,6 +213,19 @@ class NvmePort:
         return not status
 
 
+def unregister(port: Port, keys: Collection[int], kind: Kind, spare: int, *, persist: bool) -> None:
+    """Remove these keys, also from dead paths and from logins that are over. Raises OSError.
+
+    No path can unregister another. So this one takes the ``spare`` key, preempts the others, and unregisters.
+    """
+    if isinstance(port, NvmePort) and len(keys) == 1 and port.rekey(min(keys), 0, persist=persist):
+        return
+    port.register(spare, persist=persist, replacing=keys)
+    for key in keys:
+        port.preempt(spare, key, kind, abort=False)
+    port.rekey(spare, 0, persist=persist)
+
+
 @contextmanager
 def opened(disks: DiskAccess, dev: DevNum) -> Iterator[Port]:
     """The port of a path. Raises OSError."""

@@ -19,6 +19,7 @@ from enum import Enum
 from typing import Final, Protocol
 
 from enforcer.model.lease import Lease
+from enforcer.model.reservation import KEY_MARK
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
 from enforcer.storage.paths import readable
@@ -31,7 +32,6 @@ IGNORE_KEY: Final = 1
 CONFLICT: Final = 0x18  # PR_STS_RESERVATION_CONFLICT
 TRIES: Final = 3  # a unit attention is told once
 
-_MARK = 0x4D45 << 48  # by which a key is known as one of ours
 _KEPT = 1 << 47
 _TOKEN_BITS = 26
 
@@ -75,12 +75,12 @@ def new_key(node: str, *, kept: bool = False) -> int:
 def key_of_node(node: str) -> int:
     """What all keys of a node have in common; the key of no grant."""
     name = int.from_bytes(hashlib.sha256(node.encode()).digest()[:4], "big")
-    return _MARK | name >> 11 << _TOKEN_BITS
+    return KEY_MARK | name >> 11 << _TOKEN_BITS
 
 
 def is_key(key: int) -> bool:
     """True for keys that :func:`key_of` makes."""
-    return key >> 48 << 48 == _MARK
+    return key >> 48 << 48 == KEY_MARK
 
 
 def is_kept(key: int) -> bool:

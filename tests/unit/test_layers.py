@@ -36,6 +36,7 @@ MAY = {
     "storage": {"model", "policy", "settings"},
     "uses": {"model", "storage", "cluster"},
     "umount": {"model", "storage", "uses", "cluster"},
+    "ways_out": {"model", "policy", "settings", "lost", "storage"},
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {
         "",
@@ -49,9 +50,10 @@ MAY = {
         "kernel",
         "storage",
         "workflow",
+        "ways_out",
     },
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
-    "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper"},
+    "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper", "client", "ways_out"},
     "revoker": {"", "model", "settings", "lost"},
     "boot": {"model", "audit", "install", "cli"},
     "cli": {
@@ -69,6 +71,7 @@ MAY = {
         "storage",
         "uses",
         "umount",
+        "ways_out",
     },
 }
 # What each folder of a part may import of the others. The files beside them serve all folders, and import none.

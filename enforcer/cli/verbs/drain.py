@@ -22,6 +22,7 @@ from pathlib import Path
 from shutil import which
 
 from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli.advice import left_reservation
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
@@ -34,6 +35,7 @@ from enforcer.model.resource import ResourceId
 SUMMARY, EXAMPLE, arguments = VERBS["drain"]  # 0.1.0 had them here
 POLL_S = 0.3
 TRY_S = 1.0  # how long one umount is waited for before others have their turn
+_GIVE_UP_S = 20.0  # the daemon waits 15 s for the storage
 
 #: Filesystems on disks whose superblock has a number of its own. The source of others may be a path that a user has
 #: chosen, and that leads through a file server of his that does not answer.
@@ -60,19 +62,31 @@ def run(options: Namespace, output: Output) -> int:
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
+    reserved = _give_up_reservations(options.socket)
     if options.json:
-        output.json({"schema": 1, "ok": not left and not trouble, "left": left, "trouble": trouble, "why": said})
+        told = {"left": left, "trouble": trouble, "why": said, "reservations_left": reserved}
+        output.json({"schema": 1, "ok": not left and not trouble, **told})
         return Exit.FAILURE if left or trouble else Exit.OK
+    for each in reserved:
+        output.advise(left_reservation(each))
     if trouble:
         raise EnforcerError(f"whether anything is left is not known: {trouble}", hint="enforcer status")
     if left:
-        told = "; ".join(said)
+        causes = "; ".join(said)
         raise EnforcerError(
-            f"not given back within {options.wait:g} s: {', '.join(left)}{f' ({told})' if told else ''}",
+            f"not given back within {options.wait:g} s: {', '.join(left)}{f' ({causes})' if causes else ''}",
             hint="fuser -vm shows who uses a filesystem; once this node is off, another needs enforcer fence confirm",
         )
-    output.line("nothing is held here")
+    output.line("no lease is held here" if reserved else "nothing is held here")
     return Exit.OK
+
+
+def _give_up_reservations(socket: Path | str) -> list[Mapping[str, object]]:
+    """Return those that stay. An older daemon does not know the verb."""
+    try:
+        return list(mappings(Client(socket, timeout=_GIVE_UP_S).ask("reservations-give-up"), "reservations_left"))
+    except EnforcerError:
+        return []
 
 
 def held(data: Mapping[str, object]) -> list[str]:

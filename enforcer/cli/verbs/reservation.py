@@ -1,17 +1,21 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer reservation test DEVICE``: try an idle LUN, say what its array can do, and print the setting."""
+"""``enforcer reservation``: try an idle LUN and say what its array can do, or clear its keys."""
 
 from __future__ import annotations
 
+import os
+import sys
 from argparse import Namespace
 from collections.abc import Mapping
+from pathlib import Path
 
 from enforcer.audit.loose import mappings, text
 from enforcer.cli.client import Client
-from enforcer.cli.find_device import find_among
+from enforcer.cli.find_device import find, find_among
 from enforcer.cli.output import Output
-from enforcer.model.errors import Exit, UsageError
+from enforcer.model.errors import Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.model.resource import Device
 
 TRIAL_S = 300.0  # an abort alone may take 40 s
 _VOLATILE = """\
@@ -23,8 +27,11 @@ Before you rely on it, try that with a spare LUN: see "Reservations" in disks.md
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Fails if the LUN is in use, or no reservation can be promised on it."""
-    data = Client(options.socket, timeout=TRIAL_S).ask("reservation-test", {"lun": _lun(options)})
+    """Fails if the LUN is in use, no reservation can be promised on it, or keys stay."""
+    if getattr(options, "action", "") == "clear":
+        return _clear(options, output)
+    device = find_among(options.device, mappings(Client(options.socket).ask("who"), "devices"))
+    data = Client(options.socket, timeout=TRIAL_S).ask("reservation-test", {"lun": _lun(options, device)})
     if options.json:
         output.json({"schema": 1, **data})
     else:
@@ -32,9 +39,25 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK if data.get("fit") is True else Exit.FAILURE
 
 
-def _lun(options: Namespace) -> str:
+def _clear(options: Namespace, output: Output) -> int:
+    from enforcer import settings
+    from enforcer.cli.clear_keys import ClearKeys
+    from enforcer.cli.this_node import WAIT_S, remembered
+    from enforcer.ways_out.leftovers import Leftovers
+
+    if os.geteuid() != 0:
+        raise PermissionRefused("only root can clear keys", hint="sudo enforcer reservation clear DEVICE")
+    chosen = settings.for_repair(options.config)
+    leftovers = Leftovers(chosen)
+    lun = _lun(options, find(options.device, leftovers.devices))
+    nodes = (remembered(Path(chosen.paths.state_dir, "seen.json")) or {}).get(lun, ())
+    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), output)
+    clearing.run(force=options.force, answers=None if options.yes else sys.stdin)
+    return Exit.OK
+
+
+def _lun(options: Namespace, device: Device) -> str:
     """Raises EnforcerError unless the device is one whole LUN."""
-    device = find_among(options.device, mappings(Client(options.socket).ask("who"), "devices"))
     if not device.resources or any(r.path for r in device.resources):
         luns = " ".join(sorted({r.lun for r in device.resources}))
         hint = f"a reservation covers all of a LUN; try {luns}" if luns else "enforcer who lists the LUNs"

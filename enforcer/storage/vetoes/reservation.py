@@ -17,6 +17,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from enforcer.model.escape import from_bytes
+from enforcer.model.reservation import KEY_MARK
 from enforcer.storage.initiators import NVME
 from enforcer.storage.vetoes.marks import Damaged, Mark
 
@@ -36,6 +37,7 @@ class PersistentReserveIn(IntEnum):
 ReserveIn = Callable[[PersistentReserveIn], bytes | None]
 
 _SCSI_REMEDY = "sg_persist --in --read-full-status shows it; the holder releases it, or sg_persist --out --preempt"
+_OWN_REMEDY = "mount-enforcer has made it; set [lost] reservation here, or run enforcer reservation clear on its holder"
 _NVME_REMEDY = "nvme resv-report --eds shows it; the holder releases it, or nvme resv-acquire preempts it"
 _HOLDER_ONLY = {1: "Write Exclusive", 3: "Exclusive Access"}
 _REGISTRANTS = {
@@ -79,6 +81,7 @@ def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]]) -> tuple[Ma
         return ()
     holders = ", ".join(dict.fromkeys(each.initiator for each in registered if each.holds))
     nvme = any(each.initiator.startswith(NVME) for each in registered)
+    ours_alone = all(key >> 48 << 48 == KEY_MARK for key in [each.key for each in registered] or [found.key])
     return (
         Mark(
             LAYER,
@@ -86,7 +89,7 @@ def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]]) -> tuple[Ma
             holders or f"key {found.key:#x}",
             f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
             excusable=False,
-            remedy=_NVME_REMEDY if nvme else _SCSI_REMEDY,
+            remedy=_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY,
         ),
     )
 

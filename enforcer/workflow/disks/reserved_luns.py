@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer.policy import spellings
+from enforcer.storage.key_notes import KeyNotes
 
 log = logging.getLogger(__name__)
 FILE = "reserved-luns"  # a line each: boot id, name of the LUN
@@ -26,8 +27,17 @@ AGAIN_S = 60.0  # until a storage is asked again that did not answer
 class ReservedLuns:
     """``patterns``: names of LUNs in the settings, as ``wwn-0x5000c5*``; ``place``: a directory for what is noted."""
 
-    def __init__(self, patterns: Sequence[str], place: Path, boot_id: str, *, volatile: bool = False) -> None:
+    def __init__(
+        self,
+        patterns: Sequence[str],
+        place: Path,
+        boot_id: str,
+        *,
+        volatile: bool = False,
+        state_dir: Path | None = None,
+    ) -> None:
         """``volatile``: a storage may be reserved although it forgets that when it loses power."""
+        self.keys = KeyNotes(place, state_dir)
         self.place, self.volatile = place, volatile
         self._patterns, _ = spellings.masks(tuple(patterns))  # people copy a WWN from lsblk here, too
         self._file, self._boot_id = place / FILE, boot_id
@@ -42,8 +52,8 @@ class ReservedLuns:
 
     @property
     def noted(self) -> bool:
-        """True if this boot may have registered something somewhere."""
-        return bool(self._known())
+        """True if this node may have registered something somewhere."""
+        return bool(self._known() or self.keys.luns)
 
     def named(self, lun: str) -> bool:
         """True if the settings want the LUN to be reserved."""

@@ -454,6 +454,10 @@ class Leases:
         """Give back what is no longer used; runs until it is cancelled."""
         await self._releases.run()
 
+    async def leave_unused(self, lun: str) -> None:
+        """Give up the keys on a LUN that nothing needs. Raises EnforcerError, OSError."""
+        await self._releases.try_release(ResourceId(lun))
+
     async def release_unused(self) -> None:
         """Give back all that is unused, now. Raises nothing."""
         await self._releases.release_unused()

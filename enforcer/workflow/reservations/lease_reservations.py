@@ -83,7 +83,7 @@ class Reservations:
 
     @property
     def wanted(self) -> bool:
-        """True if the settings name a LUN, or this boot has reserved one under earlier settings."""
+        """True if the settings name a LUN, or this node has reserved one under earlier settings."""
         return (not self._luns.none or self._luns.noted) and isinstance(self._store, HasRosters)
 
     def member(self, lun: str) -> Membership:
@@ -219,14 +219,14 @@ class Reservations:
         if not self.wanted:
             return set()
         untidy, self._untidy = self._untidy, set()
-        first = (lun for lun in self._devices.luns() if self._luns.named(lun) and self._luns.due(lun))
+        first = (lun for lun in self._devices.luns() if self._may_have_keys(lun) and self._luns.due(lun))
         return set(map(ResourceId, (*first, *untidy)))
 
     async def end_earlier(
         self, lun: str, turn: AbstractAsyncContextManager[None], held: Collection[ResourceId]
     ) -> None:
         """Leave a LUN of which nothing is used or ``held`` here, in the name of earlier boots too. Raises nothing."""
-        if not self.wanted or not (self._luns.named(lun) or lun in self._members):
+        if not self.wanted or not (self._may_have_keys(lun) or lun in self._members):
             return
         member = self.member(lun)
         async with turn:
@@ -239,6 +239,8 @@ class Reservations:
                     self._luns.later(lun)
                     return
                 self._luns.over(lun)
+                if not member.left_keys:
+                    self._luns.keys.remove(lun)
             except (OSError, EnforcerError) as error:
                 log.warning("%s: this node may still be registered there: %s", lun, why(error))
                 self._luns.later(lun)
@@ -324,6 +326,9 @@ class Reservations:
             log.warning("%s: no reservation is used: %s", lun, trouble)
             self._notice("unreserved", f"{lun}: no reservation is used: {trouble}")
         self.trouble[lun] = trouble
+
+    def _may_have_keys(self, lun: str) -> bool:
+        return self._luns.named(lun) or lun in self._luns.keys.luns
 
     def _used(self, dev: DevNum) -> bool:
         return sum(self._uses(dev)) > 0

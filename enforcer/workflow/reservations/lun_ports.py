@@ -132,19 +132,11 @@ class LunPorts:
         return await self.by(self._moving, command, within_s)
 
     async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> None:
-        """Remove these keys of this node, also from dead paths and from logins that are over.
-
-        No path can unregister another. So one path takes the ``spare`` key, preempts the others, and unregisters.
-        """
-        persist, nvme = (await self.abilities()).can_persist, self.nvme
+        """Remove these keys of this node, by one path: see ``ports.unregister``."""
+        persist = (await self.abilities()).can_persist
 
         def command(port: Port) -> None:
-            if nvme and any(port.rekey(key, 0, persist=persist) for key in keys):
-                return
-            port.register(spare, persist=persist, replacing=keys)
-            for key in keys:
-                port.preempt(spare, key, kind, abort=False)
-            port.rekey(spare, 0, persist=persist)
+            ports.unregister(port, keys, kind, spare, persist=persist)
 
         await self.move(command, [path.dev for path in self.paths()])
 

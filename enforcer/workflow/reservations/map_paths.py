@@ -21,7 +21,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
-from enforcer.storage import dmtable
+from enforcer.storage import dmtable, key_notes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import failed_paths, is_down
@@ -31,8 +31,8 @@ from enforcer.workflow.reservations.membership import Membership
 
 log = logging.getLogger(__name__)
 WRITING = (Role.WRITER, Role.BARRED)  # a barred node writes on until the storage refuses it
-FILE = "withheld-paths"  # in the run directory, a line each: LUN, disk. multipathd has forgotten them.
-_KEYS = "withheld-keys"  # the same, with the key that the path had when it failed
+FILE = key_notes.WITHHELD
+_KEYS = "withheld-keys"  # as that file, with the key that the path had when it failed
 LOADED_S = 0.5  # from the verdict on a table until the kernel has it
 
 
@@ -51,10 +51,8 @@ class MapPaths:
         self._notice = notice
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by LUN: no path is offered while it is taken out
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
-        self.withheld: set[tuple[str, str]] = set()
+        self.withheld = key_notes.withheld_paths(run_dir)
         self._soon: set[asyncio.Task[None]] = set()
-        with contextlib.suppress(OSError, ValueError):
-            self.withheld = {line.partition(" ")[::2] for line in self._file.read_text().splitlines()}
         self._keys: dict[tuple[str, str], int] = {}
         with contextlib.suppress(OSError, ValueError):
             rows = map(str.split, (run_dir / _KEYS).read_text().splitlines())

@@ -15,6 +15,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Boot, Member, Role, Roster
+from enforcer.storage.key_notes import KeyNote
 from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
@@ -45,6 +46,8 @@ class Membership:
         self.initiators: tuple[str, ...] = ()
         self.unable = ""  # a lack that only a registered node can find
         self.left_keys = False  # keys of this node may be at the storage although it has no use of the LUN
+        self.seen: Report | None = None  # when it last joined, evicted or left; None if the storage was silent
+        self.evicted: tuple[Member, ...] = ()  # the other boots that may still try to write
         self.joining = False  # it is about to become a writer
         self._tried = False
 
@@ -67,6 +70,7 @@ class Membership:
     def note(self) -> None:
         """Write down, before the first registration, that this boot may have keys there. Raises OSError."""
         self._luns.over(self.lun)
+        self._luns.keys.add(self.lun)
         self.left_keys = True
 
     async def read(self) -> Roster:
@@ -88,6 +92,9 @@ class Membership:
         if before is None or self.entry is None or before.key != self.entry.key:
             self.registered = set()
             self.registrations = None
+        self.evicted = tuple(each for each in roster.without(self.me).members if each.deposed)
+        names = tuple(each.node for each in self.evicted)
+        self._luns.keys.write(self.lun, KeyNote(self.entry.key, names) if self.entry is not None else None)
         return roster, decided[0]
 
     async def pursue(self, goal: Goal) -> Step:
@@ -99,6 +106,7 @@ class Membership:
             self.note()
             for attempt in range(TRIES + joining.PATIENCE):
                 report = await self.ports.report()
+                self.seen = report
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
@@ -131,6 +139,9 @@ class Membership:
             report = None if self.ports.unanswered else await self.ports.report()
         except OSError as error:
             report = Report() if error.errno == errno.ENOTSUP else None
+        self.seen = report
+        if report is not None and self.own_keys(report):
+            self._luns.keys.add(self.lun)  # an older version has noted nothing
         roster, keys = await self.change(partial(leaving.leave, report=report, me=self.me))
         if report is not None and keys and joining.foreign(report):
             await self.ports.withdraw(keys)  # to preempt, a path would need our key in the place of fence_scsi's
@@ -139,6 +150,7 @@ class Membership:
             try:
                 await self.ports.unregister(keys, kind, self.newcomer().key)
             except OSError:
+                self.seen = None
                 return roster, None
         self.left_keys = report is None or bool(self.own_keys(report).difference(keys))
         return roster, report

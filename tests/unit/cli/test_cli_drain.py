@@ -102,3 +102,14 @@ def test_what_does_not_end_holds_up_nothing_else(monkeypatch: pytest.MonkeyPatch
     assert len(running) == 1, "it is not started again"
     running["sleep", "20"].kill()
     running["sleep", "20"].communicate()
+
+
+def test_a_reservation_that_stays_is_named_and_is_no_failure(
+    daemon: Daemon, capsys: pytest.CaptureFixture[str]
+) -> None:
+    left = {"lun": "wwn-a", "stands": True, "why": "it stays", "remedy": "wait"}
+    daemon.replies = {"who": {**WHO, **ME}, "reservations-give-up": {"reservations_left": [left]}}
+    assert go(daemon) == 0 and capsys.readouterr().out == "wwn-a: it stays; wait\nno lease is held here\n"
+    assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] == [left]
+    daemon.replies["status"] = {"reservations_left": [left]}
+    assert main(["status", "--socket", str(daemon.path)]) == 0 and "! wwn-a: it stays; wait" in capsys.readouterr().out

@@ -117,6 +117,8 @@ class Machine:
         self.me = Holder(name, boot or f"boot-of-{name}", "session")
         self.run_dir = world.place / self.me.boot_id
         self.run_dir.mkdir(parents=True, exist_ok=True)
+        self.state_dir = world.place / f"state-of-{name}"
+        self.state_dir.mkdir(exist_ok=True)
         self.disks, self.multipathd = LabDisks(self.run_dir), Multipathd(self)
         self.paths: list[Device] = []
         self.links: list[ScsiPath | NvmePath] = []
@@ -150,7 +152,9 @@ class Machine:
         )
         rosters = LabRosters(self.me, world.members, world.records, world.witness, self._reach)
         self.store: Any = SimpleNamespace(rosters=lambda: rosters)
-        self.luns = ReservedLuns((named,) if named else (), self.run_dir, self.me.boot_id, volatile=volatile)
+        self.luns = ReservedLuns(
+            (named,) if named else (), self.run_dir, self.me.boot_id, volatile=volatile, state_dir=self.state_dir
+        )
         self.reservations = Reservations(
             self.devices,
             self.store,

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer reservation clear DEVICE``: remove this product's keys from a LUN, with no daemon and no store."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Collection, Iterator, Mapping
+from typing import TextIO
+
+from enforcer.audit.loose import mappings, text
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+from enforcer.model.lease import Holder
+from enforcer.model.left_keys import clear_command
+from enforcer.model.reservation import Report
+from enforcer.model.roster import Role
+from enforcer.ways_out.leftovers import Leftovers
+from enforcer.ways_out.lun_keys import is_foreign, owner
+
+_WARNING = "Without its reservation, a node that was evicted from this LUN and still runs can write to it again."
+_OF_OTHERS = "A node that uses the LUN now can get write errors, and is no longer protected."
+
+
+class ClearKeys:
+    """``nodes``: the names that keys may belong to. A daemon is not needed, but one that answers is believed."""
+
+    def __init__(self, leftovers: Leftovers, lun: str, nodes: Collection[str], client: Client, output: Output) -> None:
+        self._leftovers = leftovers
+        self._keys = leftovers.keys_of(lun)
+        self._nodes = nodes
+        self._client = client
+        self._output = output
+        self._name = for_terminal(lun)
+
+    def run(self, *, force: bool, answers: TextIO | None) -> None:
+        """Raises EnforcerError unless no key of ours is left. Without ``answers`` it does not ask."""
+        report = self._report()
+        if not report.keys:
+            self._output.line(f"{self._name} has no key")
+            return
+        own = self._leftovers.own(self._keys.lun, report)
+        for line in self._listed(report, own):
+            self._output.line(line)
+        keys = set(report.keys) if force else own
+        self._refuse_foreign(report)
+        if keys:
+            self._remove(report, keys, own, answers)
+        if report.keys - keys:
+            hint = f"run it on each of these nodes; or, if none uses the LUN: {clear_command(self._keys.lun)} --force"
+            raise EnforcerError(f"the keys of other nodes stay on {self._name}", hint=hint)
+
+    def _remove(self, report: Report, keys: set[int], own: set[int], answers: TextIO | None) -> None:
+        self._refuse_use()
+        self._heed_daemon(others=bool(keys - own))
+        self._output.line(_WARNING)
+        if keys - own:
+            self._output.line(_OF_OTHERS)
+        if answers is not None:
+            self._output.prompt(f"Remove {'these keys' if keys == report.keys else 'those of this node'}? [yes/no] ")
+            if answers.readline().strip().lower() not in ("y", "yes"):
+                raise EnforcerError("no key was removed", hint="--yes answers the question for a script")
+            self._refuse_use()
+            if self._report() != report:
+                raise EnforcerError(f"the keys of {self._name} have changed, so none was removed", hint="run it again")
+        try:
+            after = self._keys.remove(keys, self._leftovers.node)
+        except OSError as error:
+            raise self._failed(error) from None
+        if stay := after.keys & keys | self._leftovers.own(self._keys.lun, after):
+            raise EnforcerError(f"the storage keeps the key {min(stay):#x} on {self._name}", hint="run it again")
+        self._output.line(f"removed; {self._name} is {'still' if after.type else 'not'} reserved")
+        for sentence in self._leftovers.give_back_paths(self._keys.lun, reserved=bool(after.type)):
+            self._output.line(for_terminal(sentence, 1024))
+
+    def _report(self) -> Report:
+        try:
+            return self._keys.report()
+        except OSError as error:
+            if error.errno == errno.ENOTSUP:
+                return Report()
+            raise self._failed(error) from None
+
+    def _failed(self, error: OSError) -> EnforcerError:
+        return EnforcerError(f"{self._name}: {error.strerror or 'no answer'}", hint="mend its paths, and run it again")
+
+    def _listed(self, report: Report, own: Collection[int]) -> Iterator[str]:
+        yield f"{self._name} is reserved ({report.type_name})." if report.type else f"{self._name} is not reserved."
+        for key in sorted(report.keys):
+            whose = "this node" if key in own else for_terminal(owner(key, self._nodes))
+            yield f"  {key:#018x}  {whose}{', holds the reservation' if report.held_by(key) else ''}"
+
+    def _refuse_foreign(self, report: Report) -> None:
+        if is_foreign(report):
+            hint = "find out whose it is, as of fence_scsi, and let that program remove it first"
+            raise EnforcerError(f"{self._name} has a key or reservation of another program, so all stay", hint=hint)
+
+    def _refuse_use(self) -> None:
+        if use := self._keys.use():
+            raise EnforcerError(f"{self._name} is in use here: {use}", hint="end that use first")
+
+    def _heed_daemon(self, *, others: bool) -> None:
+        from enforcer.cluster.claims import fence_command
+
+        told: Mapping[str, object] = {}
+        with contextlib.suppress(EnforcerError):
+            told = self._client.ask("reservations", {"luns": [self._keys.lun]})
+        for member in (key for lun in mappings(told, "reservations") for key in mappings(lun, "keys")):
+            node = text(member, "node")
+            off = fence_command(Holder(node, text(member, "boot_id"), ""))
+            if text(member, "role") == Role.WRITER and others and node != self._leftovers.node:
+                raise EnforcerError(f"the lease store has {node} as a writer of {self._name}", hint=off)
+            if text(member, "role") in (Role.BARRED, Role.EVICTED):
+                self._output.advise(f"{node} was evicted, so a node with [lost] reservation reserves again; or {off}")

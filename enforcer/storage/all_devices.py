@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""All block devices of this machine, for programs that must work without a daemon."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from enforcer.model.resource import Device
+from enforcer.settings import Settings
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.given_names import find_names
+from enforcer.storage.identity import Identities
+from enforcer.storage.sysfs import Unreadable
+from enforcer.storage.system import system_devices
+
+
+def all_devices(root: Path, settings: Settings) -> tuple[Device, ...]:
+    """List them by the names that the daemon gives them too."""
+    node = settings.node.name
+    paths = settings.paths
+    keep = [paths.state_dir, paths.run_dir, paths.log_dir, settings.store.device]
+    names = find_names(settings.disks.names, DiskAccess(root=root), node)
+    identities = Identities(root, node=node, given=names)
+    try:
+        identities.system = system_devices(identities, [path for path in keep if path]).reasons
+        identities.learn_all()
+        return identities.all()
+    except (Unreadable, OSError):
+        return ()  # a container without /sys

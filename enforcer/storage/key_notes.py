@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Notes of what this node's reservations leave behind. A way out reads them, because it may have no daemon to ask."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import quote
+
+from enforcer.linux import atomic_file
+
+log = logging.getLogger(__name__)
+WITHHELD = "withheld-paths"  # in the run directory, a line each: LUN, disk
+_LUNS = "keyed-luns"  # in the state directory, a LUN on each line
+_KEYS = "keys"  # a folder of the run directory
+
+
+def withheld_paths(run_dir: Path) -> set[tuple[str, str]]:
+    """List the paths that the daemon keeps out of their maps, each after its LUN. multipathd has forgotten them."""
+    try:
+        return {line.partition(" ")[::2] for line in (run_dir / WITHHELD).read_text().splitlines()}
+    except (OSError, ValueError):
+        return set()
+
+
+@dataclass(frozen=True, slots=True)
+class KeyNote:
+    """This boot's key on a LUN, and the evicted nodes that its roster had when the daemon read it last."""
+
+    key: int
+    evicted: tuple[str, ...] = ()
+
+
+class KeyNotes:
+    """No method raises. A note that is missing only makes a way out more careful."""
+
+    def __init__(self, run_dir: Path, state_dir: Path | None) -> None:
+        """Without a ``state_dir``, no note outlasts the boot."""
+        self._keys = run_dir / _KEYS
+        self._file = (state_dir or run_dir) / _LUNS
+        self._luns: frozenset[str] = frozenset()
+        self._written: dict[str, KeyNote | None] = {}
+        with contextlib.suppress(OSError, ValueError):
+            self._luns = frozenset(filter(None, self._file.read_text().splitlines()))
+
+    @property
+    def luns(self) -> frozenset[str]:
+        """The LUNs on which this node may have a key, of whichever boot."""
+        return self._luns
+
+    def add(self, lun: str) -> None:
+        self._keep(self._luns | {lun})
+
+    def remove(self, lun: str) -> None:
+        """Forget a LUN on which the storage has shown no key of this node."""
+        self._keep(self._luns - {lun})
+
+    def read(self, lun: str) -> KeyNote | None:
+        try:
+            body = json.loads(self._place(lun).read_bytes())
+            return KeyNote(int(body["key"], 16), tuple(map(str, body["evicted"])))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+    def write(self, lun: str, note: KeyNote | None) -> None:
+        if lun in self._written and self._written[lun] == note:
+            return
+        with contextlib.suppress(OSError):
+            self._place(lun).unlink(missing_ok=True)  # first, so that a full disk leaves no outdated note
+            if note is not None:
+                self._keys.mkdir(exist_ok=True)
+                atomic_file.write(self._place(lun), json.dumps({"key": f"{note.key:#x}", "evicted": note.evicted}))
+        self._written[lun] = note
+
+    def _place(self, lun: str) -> Path:
+        return self._keys / quote(lun, safe="")
+
+    def _keep(self, luns: Collection[str]) -> None:
+        if luns == self._luns:
+            return
+        self._luns = frozenset(luns)
+        try:
+            atomic_file.write(self._file, "".join(f"{lun}\n" for lun in sorted(luns)))
+        except OSError as error:
+            log.warning("a later boot will look for this node's keys only where the settings say: %s", error)

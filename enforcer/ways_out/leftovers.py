@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Gives up what this node has left at the storage, as far as that is safe, and names the rest."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from fnmatch import fnmatchcase
+from functools import cached_property
+from pathlib import Path
+
+from enforcer.lost.removals import read_removals
+from enforcer.model.left_keys import LeftKeys, left_keys
+from enforcer.model.reservation import Kind, Report
+from enforcer.model.resource import Device
+from enforcer.policy import spellings
+from enforcer.settings import Settings
+from enforcer.storage.all_devices import all_devices
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.key_notes import KeyNote, KeyNotes, withheld_paths
+from enforcer.storage.multipathd import MultipathdSocket
+from enforcer.storage.reservations import is_kept, key_of_node, same_node
+from enforcer.ways_out.lun_keys import LunKeys
+
+_AT_ONCE = 32  # LUNs; a silent array delays all of them only once
+_MULTIPATHD_S = 8.0
+
+
+class Leftovers:
+    """No method raises. A node that has never reserved anything sends no command to any disk."""
+
+    def __init__(
+        self, settings: Settings, disks: DiskAccess | None = None, multipathd: MultipathdSocket | None = None
+    ) -> None:
+        self.node = settings.node.name or os.uname().nodename
+        self._settings = settings
+        self._disks = disks or DiskAccess()
+        self._multipathd = multipathd or MultipathdSocket()
+        self._run_dir = Path(settings.paths.run_dir)
+        self._notes = KeyNotes(self._run_dir, Path(settings.paths.state_dir))
+
+    @cached_property
+    def devices(self) -> tuple[Device, ...]:
+        return all_devices(self._disks.root, self._settings)
+
+    def keys_of(self, lun: str) -> LunKeys:
+        return LunKeys(lun, self.devices, self._disks)
+
+    def own(self, lun: str, report: Report) -> set[int]:
+        """Pick this node's keys, of whichever boot. The note knows one even if the settings cannot be read."""
+        note = self._notes.read(lun)
+        names = [key_of_node(self.node), *([note.key] if note else [])]
+        return {key for key in report.keys if any(same_node(key, name) for name in names)}
+
+    def give_up_keys(self) -> list[LeftKeys]:
+        """Remove the keys that nothing needs, and return the others."""
+        masks, _ = spellings.masks(tuple(self._settings.lost.reservation))
+        here = {r.lun for device in self.devices for r in device.resources} if masks else set()
+        named = {lun for lun in here if any(fnmatchcase(lun, mask) for mask in masks)}
+        with ThreadPoolExecutor(_AT_ONCE) as threads:
+            luns = [self.keys_of(lun) for lun in sorted(named | self._notes.luns)]
+            return [left for left in threads.map(self._give_up, luns) if left is not None]
+
+    def give_back_paths(self, lun: str, *, reserved: bool = False) -> Iterator[str]:
+        """Give multipathd the paths that the daemon has kept out of a LUN's map, and name those that stay out.
+
+        While the LUN is ``reserved``, a path without a key would fail the next write.
+        """
+        for disk in sorted(disk for each, disk in withheld_paths(self._run_dir) if each == lun):
+            if reserved or not self._added(disk):
+                when = "once the keys have gone" if reserved else "to bring it back"
+                yield f"{lun}: the path {disk} stays out of its map; {when}: multipathd add path {disk}"
+
+    def give_back_devices(self, left: Collection[LeftKeys]) -> Iterator[str]:
+        """Give back the paths of all LUNs without ``left`` keys, and name what stays cut off. The gate must be gone."""
+        for lun in sorted({lun for lun, _ in withheld_paths(self._run_dir)}):
+            yield from self.give_back_paths(lun, reserved=any(each.lun == lun for each in left))
+        for name in dict.fromkeys(removal.name for removal in read_removals(self._run_dir)):
+            yield f"{name} stays cut off from its storage; end its uses, then start enforcerd or reboot this node"
+        for file in sorted((self._run_dir / "read-only").glob("[0-9]*")):
+            yield f"{file.name} stays read-only for a pod; after that use: blockdev --setrw /dev/block/{file.name}"
+
+    def _give_up(self, keys: LunKeys) -> LeftKeys | None:
+        note = self._notes.read(keys.lun)
+        use = ""
+        try:
+            report = keys.report()
+            own = self.own(keys.lun, report)
+            use = keys.use() if own else ""
+            if own and not use and not _may_hold_back(report, own, note):
+                report = keys.remove(own, self.node)
+        except OSError as error:
+            return None if error.errno == errno.ENOTSUP else left_keys(keys.lun, None, ())
+        own = self.own(keys.lun, report)
+        return left_keys(keys.lun, report, own, evicted=note.evicted if note else (), use=use) if own else None
+
+    def _added(self, disk: str) -> bool:
+        if not (self._disks.root / "sys/block" / disk).exists():
+            return True  # udev announces the disk of a new login
+        with contextlib.suppress(OSError):
+            return asyncio.run(self._multipathd.ask(f"add path {disk}", _MULTIPATHD_S)) == "ok"
+        return False
+
+
+def _may_hold_back(report: Report, own: Collection[int], note: KeyNote | None) -> bool:
+    """Tell whether these keys may be all that keeps an evicted boot from writing.
+
+    Whoever evicts takes the reservation. So while the noted key holds it alone, the note is complete. Under WEAR,
+    another node may have evicted somebody since, and have left in trust of our key.
+    """
+    if not any(map(report.held_by, own)):
+        return False
+    if note is None or note.evicted or report.type == Kind.WEAR:
+        return True
+    return report.holder != note.key or any(map(is_kept, own))

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reads and removes the keys of one LUN, outside the daemon."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from typing import TypeVar
+
+from enforcer.model.reservation import Kind, Report
+from enforcer.model.resource import Device, DevNum
+from enforcer.storage import ports
+from enforcer.storage.claims import probe_exclusive
+from enforcer.storage.disk_access import PROCESSES, DiskAccess
+from enforcer.storage.in_time import InTime
+from enforcer.storage.ports import Port
+from enforcer.storage.reservations import is_key, key_of_node, new_key, same_node
+
+T = TypeVar("T")
+_LOOK_S = 8.0  # for a path's answer; then the next path is asked
+_MOVE_S = 40.0  # the driver gives up before, so no command is left on its way
+
+
+def is_foreign(report: Report) -> bool:
+    """Tell whether another program has a key or the reservation."""
+    return not all(map(is_key, report.keys)) or report.type not in (0, *Kind)
+
+
+def owner(key: int, nodes: Iterable[str]) -> str:
+    """Say whose a key is. It has only a digest of its node's name."""
+    named = (node for node in sorted(nodes) if same_node(key, key_of_node(node)))
+    return next(named, "another node") if is_key(key) else "another program"
+
+
+class LunKeys:
+    """``devices``: all of this machine. No method waits for ever."""
+
+    def __init__(self, lun: str, devices: Iterable[Device], disks: DiskAccess) -> None:
+        self.lun = lun
+        self._disks = disks
+        self._devices = [each for each in devices if any(r.lun == lun for r in each.resources)]
+        whole = (each for each in self._devices if not any(r.path for r in each.resources))
+        self._paths = [each.dev for each in whole if not each.below and not each.name.startswith("dm-")]
+
+    def report(self) -> Report:
+        """Ask one path after the other. Raises OSError; ENOTSUP if the LUN knows no reservations."""
+        failed = OSError(errno.ENOLINK, "it has no live path")
+        for path in list(self._paths):
+            try:
+                return self._by(path, lambda port: port.report(), _LOOK_S)
+            except OSError as error:
+                failed = error
+                self._paths.append(self._paths.pop(0))  # the path that answers gets the next command
+        raise failed
+
+    def use(self) -> str:
+        """Name what may write to the LUN on this machine; "" if nothing does. A doubt is a use."""
+        try:
+            return InTime(PROCESSES.within_s).ask(self.lun, self._use)
+        except TimeoutError:
+            return "the look at its uses has not ended"
+
+    def remove(self, keys: Collection[int], node: str) -> Report:
+        """Remove these keys, unless a foreign one is there, and return what the storage has then. Raises OSError."""
+        before = self.report()
+        if not is_foreign(before):
+            kind = Kind(before.type or Kind.WE)
+            self._by(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _MOVE_S)
+        return self.report()
+
+    def _use(self) -> str:
+        uses = self._disks.uses()
+        # A multipath map and its partitions never write by themselves, as md or a thin pool do.
+        passive = {each.name for each in self._devices if each.carrier or each.start is not None}
+        for device in self._devices:
+            usage = uses.get(device.dev)
+            holders = usage.holders if usage is not None else ()
+            if usage is not None:
+                usage.holders = tuple(name for name in holders if name not in passive)
+                if said := usage.sentence():
+                    return f"{device.name} is {said}"
+            if not holders and probe_exclusive(self._disks, device.dev) is not False:
+                return f"{device.name} is claimed"
+        return ""
+
+    def _by(self, path: DevNum, command: Callable[[Port], T], within_s: float) -> T:
+        def send() -> T:
+            with ports.opened(self._disks, path) as port:
+                return command(port)
+
+        return InTime(within_s).ask(path, send)
+
+
+def _unregister(keys: Collection[int], kind: Kind, spare: int, port: Port) -> None:
+    ports.unregister(port, keys, kind, spare, persist=port.abilities().can_persist)
