@@ -59,7 +59,7 @@ def clause(record: Record, zone: tzinfo | None = None) -> str:
         return in_zone(record.reason, zone) or "no reason was recorded"
     holder = record.holder
     if holder.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE):
-        return f"is held by {holder.node}, which is silent but not proven dead"
+        return f"is held by {holder.node}, which is gone but not proven silent"
     if holder.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT):
         return f"is still held by {holder.node}, which is {holder.liveness}"
     return f"is in use on {holder.node}{since(holder, record, zone)}"

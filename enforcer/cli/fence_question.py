@@ -57,9 +57,9 @@ def _last_heard(client: Client, node: str, boot_id: str) -> str:
     named = [each for each in mappings(told, "nodes") if each.get("node") == node]
     records = [each for each in named if _is(each, node, boot_id) or boot_id.startswith(UNHEARD)]
     if any(each.get("live") is True for each in records):
-        return "It is live: it was last heard within the last seconds."
+        return "It counts as live: it runs, or it has died and its session has not run out yet."
     if heard := max((text(each, "last_heard") for each in records), default=""):
-        return in_zone(f"It was last heard at {heard}, as far as this node knows.")
+        return in_zone(f"It was last heard at {heard} or earlier, as far as this node knows.")
     return in_zone(
         f"When it was last heard is not known; enforcerd has run here since {text(told, 'listening_since')}."
     )

@@ -72,7 +72,7 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
             f" ({text(lost, 'reason')})" if text(lost, "reason") else ""
         )
         worst = f"; a holder that cuts itself off is taken over within {_plain(lost.get('worst_takeover_s'))} s"
-        grid.add_row("if lost", cell(promise + worst))
+        grid.add_row("if lost", cell(promise if text(lost, "guarantee") == "none" else promise + worst))
     if texts(lost, "cut"):
         gone = f"CUT OFF: {', '.join(texts(lost, 'cut'))}; end what uses them, or reboot this node"
         grid.add_row("", cell(gone, "bold red"))
@@ -94,12 +94,20 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
     warnings = (
         *texts(data, "warnings"),
+        *map(_stranded, mappings(data, "stranded")),
         *texts(data, "wrong_paths"),
         *texts(data, "reservation_warnings"),
         *map(advice.left_reservation, mappings(data, "reservations_left")),
         *kept_leases,
     )
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
+
+
+def _stranded(boot: Mapping[str, object]) -> str:
+    """The leases of one boot. ``who`` has the remedy, with its warning."""
+    resources = texts(boot, "resources")
+    names = ", ".join(resources[:3]) + (" and more" if resources[3:] else "")
+    return f"{names}: stranded, {text(boot, 'node')} is gone but not proven silent; enforcer who says what to type"
 
 
 def _add_store(grid: Table, store: Mapping[str, object]) -> None:

@@ -31,9 +31,9 @@ _WANTED: Final = {
 }
 _LIVENESS: Final = {
     Liveness.LIVE: "it is alive and renews its session",
-    Liveness.STRANDED: "stranded: it is silent, and nothing proves that it no longer writes",
+    Liveness.STRANDED: "stranded: it is gone but not proven silent",
     Liveness.SILENT: "it is silent for longer than its guarantee takes",
-    Liveness.PREEMPTIBLE: "it is silent, and its reservation can be preempted by a node that uses reservations",
+    Liveness.PREEMPTIBLE: "it is gone, and its reservation can be preempted by a node that uses reservations",
     Liveness.FENCED: "a fencing of that boot was confirmed",
     Liveness.REBOOTED: "the machine is back under another boot id",
 }

@@ -45,6 +45,11 @@ class OwnSession:
             return None
         return self._settings.deadlines().worst_takeover_s(SLACK_S, ROUND_S)
 
+    def silences_itself(self) -> bool:
+        """True if [lost] gives this machine a cut or a watchdog. The keeper may not have started yet."""
+        tiers = self._settings.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace"))
+        return bool(tiers.cut_s or tiers.watchdog_s)
+
     def keeper_runs(self) -> bool:
         """True while its process is there. Its files and the kernel's deadline outlive it."""
         return is_locked(self._run_dir / "keeper.lock")

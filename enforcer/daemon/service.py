@@ -77,7 +77,7 @@ def kept_for_good() -> Iterator[None]:
 
 def _tell(parts: Parts) -> None:
     worst_s = parts.session.worst_takeover_s()
-    if worst_s is not None:
+    if worst_s is not None and parts.session.silences_itself():
         log.info("a holder that silences itself is taken over within %.1f s", worst_s)
     known = parts.devices.known.values()
     log.info(

@@ -7,14 +7,13 @@ took up to 3 ms, an acquire up to 16 ms, of the lease alone. It knows no waiting
 
 from __future__ import annotations
 
-import re
+from collections.abc import Mapping
+from typing import Any
 
 from tools.bench.figures import Figure
-from tools.lab.vm import CommandFailed, Node
 
 SANLOCK_HANDOVER_S = 0.003 + 0.016
 IO_TIMEOUT_S = 10  # sanlock's default
-_PRINTED = re.compile(r"a holder that silences itself is taken over within ([0-9.]+) s")
 
 
 def sanlock_dead_s(io_timeout_s: int = IO_TIMEOUT_S) -> int:
@@ -22,12 +21,9 @@ def sanlock_dead_s(io_timeout_s: int = IO_TIMEOUT_S) -> int:
     return 8 * io_timeout_s + 60
 
 
-def printed_s(node: Node) -> float:
-    """The longest takeover, as enforcerd said when it loaded its settings. Raises CommandFailed if it did not."""
-    found = _PRINTED.findall(node.get("/run/enforcerd.log").decode(errors="replace"))
-    if not found:
-        raise CommandFailed(f"{node.name}: enforcerd has not said how long a takeover takes")
-    return float(found[-1])
+def printed_s(status: Mapping[str, Any]) -> float:
+    """The longest takeover by time, as a node's ``status`` gives it."""
+    return float(status["lost"]["worst_takeover_s"])
 
 
 def released(took_s: float, source: str, beside_s: float | None = None) -> Figure:

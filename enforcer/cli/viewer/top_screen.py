@@ -19,7 +19,7 @@ _ORDERS: dict[str, Callable[[Row], tuple[object, ...]]] = {
 }
 _HELP = """\
 EX, CW, PR   the node holds the lease in this mode, and lives
-STRANDED     it holds the lease and is silent; enforcer who says what to type
+STRANDED     it is gone but not proven silent; enforcer who says what to type
 .            it sees the LUN
 
 Up Down PgUp PgDn Home End   scroll
@@ -128,10 +128,10 @@ class Screen:
 
 
 def _above(now: Now) -> list[Words]:
-    silent = sorted(node for node, lives in now.nodes.items() if not lives)
+    gone = sorted(node for node, lives in now.nodes.items() if not lives)
     leases = counted(sum(len(row.holders) for row in now.rows), "lease")
-    alive = f"{len(now.nodes) - len(silent)} of {counted(len(now.nodes), 'node')} alive"
-    warnings = [*(*now.warnings, *now.unread)[:_LISTED], *([f"silent: {', '.join(silent)}"] if silent else [])]
+    alive = f"{len(now.nodes) - len(gone)} of {counted(len(now.nodes), 'node')} alive"
+    warnings = [*(*now.warnings, *now.unread)[:_LISTED], *([f"gone: {', '.join(gone)}"] if gone else [])]
     first = f"{now.node}: {now.state}; {leases}, {alive}" if now.node else now.state
     return [Words(first, "heading"), *(Words(f"!! {each}", "bad") for each in warnings), Words("")]
 

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The verbs ``node-list`` and ``node-retire``."""
+"""The verbs ``node-list`` and ``node-retire``, and the stranded leases in ``status``."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from enforcer.cluster.retiring import Retires
 from enforcer.cluster.store import LeaseStore, look
@@ -14,26 +14,59 @@ from enforcer.model.disk_facts import read
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.lease import HeldLease, Holder, Liveness
 from enforcer.model.volumes import WISHES
+from enforcer.workflow.leasing.fencing import GONE
 from enforcer.workflow.portions import in_portions
 
 
 class NodeVerbs:
-    """Remembers when it last saw each holder of leases alive, because no store keeps that."""
+    """Remembers when each holder of leases stopped counting as live, because no store keeps that."""
 
-    def __init__(self, me: Holder, store: LeaseStore, notice: Callable[[str, str], None]) -> None:
+    def __init__(
+        self,
+        me: Holder,
+        store: LeaseStore,
+        notice: Callable[[str, str], None],
+        clock: Callable[[], datetime] = lambda: datetime.now(UTC),
+    ) -> None:
         self._me, self._store, self._notice = me, store, notice
+        self._clock = clock
         self._leases: tuple[HeldLease, ...] = ()
         self._live: set[tuple[str, str]] = set()  # (node, boot id), at the last look
         self._heard: dict[tuple[str, str], str] = {}
-        self._began = _now()
+        self._began = self._ago(0)
 
     async def hear(self, leases: tuple[HeldLease, ...]) -> None:
         """Take note of one look at all leases."""
         if leases is not self._leases:
             boots = {(h.lease.holder.node, h.lease.holder.boot_id): h.liveness for h in leases}
+            self._heard = {boot: self._last_heard(boot) for boot in boots}
             self._leases, self._live = leases, {boot for boot, state in boots.items() if state is Liveness.LIVE}
-            self._heard = {boot: at for boot, at in self._heard.items() if boot in boots}
-        self._heard.update(dict.fromkeys(self._live, _now()))
+
+    def _last_heard(self, boot: tuple[str, str]) -> str:
+        """The latest time at which a boot that is not live can have renewed; "" if it was never seen live.
+
+        A store calls a dead node live until its session has run out. Only an external one knows how long it waits.
+        """
+        if boot not in self._live:
+            return self._heard.get(boot, "")
+        return self._ago(0 if self._store.name == "external" else self._store.gone_after_s)
+
+    def _ago(self, seconds: float) -> str:
+        return (self._clock() - timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+    def status(self) -> Answer:
+        """The stranded leases at the last look, by the boot that holds them."""
+        boots: dict[tuple[str, str], list[str]] = {}
+        for held in self._leases:
+            if held.liveness in GONE and held.lease.resource.lun != WISHES:
+                holder = held.lease.holder
+                boots.setdefault((holder.node, holder.boot_id), []).append(str(held.lease.resource))
+        return {
+            "stranded": [
+                {"node": node, "boot_id": boot_id, "resources": sorted(resources)}
+                for (node, boot_id), resources in sorted(boots.items())
+            ]
+        }
 
     async def list(self, _request: Mapping[str, object]) -> Answer:
         """One entry for each boot that the store knows of a node."""
@@ -53,7 +86,7 @@ class NodeVerbs:
                     "version": told.version,
                     "luns": len(told.luns),
                     "leases": leases[boot],
-                    "last_heard": _now() if live else self._heard.get(boot, ""),
+                    "last_heard": self._ago(0) if live else self._last_heard(boot),
                 }
             )
         return {"node": self._me.node, "listening_since": self._began, "nodes": found}
@@ -68,7 +101,3 @@ class NodeVerbs:
         await self._store.retire(node)
         self._notice("node-retire", f"{node} is retired, root on {self._me.node} says")
         return {"node": node}
-
-
-def _now() -> str:
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -36,6 +36,26 @@ def test_status_blames_an_ended_keeper_and_not_etcd(boot: Callable[..., Node], c
     assert "NOT REACHABLE" not in said and "NOT ALIVE: enforcer-keeper is not running" in said
 
 
+@pytest.mark.parametrize(("cut", "promised"), [("0s", False), ("1s", True)])
+def test_status_promises_a_takeover_only_with_a_cut(boot, cut: str, promised: bool, capsys) -> None:
+    node = boot("node-1", cut=cut)
+    assert main(["status", "--socket", str(node.socket)]) == 0
+    assert ("taken over within" in capsys.readouterr().out) == promised
+
+
+def test_the_survivors_status_names_the_lease_of_a_dead_node(boot: Callable[..., Node], capsys) -> None:
+    dead = boot("node-1", cut="0s")
+    survivor = boot("node-2", cut="0s")
+    dead.run("job", wait_s=60)
+    until(dead.times, "the command does not run")
+    assert status(survivor)["stranded"] == []
+    for program in ("daemon", "keeper"):
+        dead.hurt(program, signal.SIGKILL)
+    until(lambda: status(survivor)["stranded"], "status shows no stranded lease")
+    assert main(["status", "--socket", str(survivor.socket)]) == 0
+    assert "job: stranded, node-1 is gone but not proven silent" in capsys.readouterr().out
+
+
 def test_a_command_keeps_its_lease_through_a_rebuild_and_a_restart_of_its_daemon(tmp_path: Path, capsys) -> None:
     make_group().rmdir()
     server = EtcdServer(tmp_path, election_ms=200)

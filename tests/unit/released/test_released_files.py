@@ -41,6 +41,7 @@ from enforcer.model.lease import Claim, Denied, Granted, Holder
 from enforcer.model.resource import ResourceId
 
 ONE_WORD = "each outcome has one word, where people read it"
+ONE_NAME = "a node is called silent only when that is proven"
 CORRECTED = (  # a text of 0.1.0, that of 0.2.0, and why it was changed
     ("implicit allow,", "implicit permit,", ONE_WORD),
     ("multi_attached deny,", "multi_attached refuse,", ONE_WORD),
@@ -57,6 +58,10 @@ CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a text of 0.2.0 or 
     ("no event E-000000-1", "nobody can tell whether there is an event E-000000-1", "it may be on the torn line"),
     ("in time, so on_deadline decided", "in time", "the key has no effect"),
     ("the daemon was dead, so on_daemon", "the daemon was dead or late, so on_daemon", "a late one decides nothing"),
+    ("silent but not proven dead", "gone but not proven silent", ONE_NAME),
+    ("it is silent, and nothing proves that it no longer writes", "it is gone but not proven silent", ONE_NAME),
+    ("it is silent, and its reservation", "it is gone, and its reservation", ONE_NAME),
+    ("foreseen); a holder that cuts itself off is taken over within 47.0 s", "foreseen)", "this node cuts nothing"),
 )
 TORN = "enforcer: Not read: {}:2: the line is damaged"  # on standard error; the released versions kept it quiet
 OF_THE_MOMENT = ("seq", "prev", "before", "boot_ns", "renewed_ns")  # their values are never the same twice

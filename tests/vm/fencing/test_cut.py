@@ -166,7 +166,7 @@ def test_who_loses_the_store_writes_nothing_after_its_session(
     mine = {"ext4": two.device(cluster.ext4), "xfs": two.device(cluster.xfs)}
     take = f"/run/attempt mount {mine['ext4']} /run/e ext4"
     story.works(two, f"mkdir -p /run/e /run/x; until {take}; do sleep 0.2; done")
-    took_s, worst_s = time.monotonic() - cut, takeovers.printed_s(two)
+    took_s, worst_s = time.monotonic() - cut, takeovers.printed_s(cluster.ask(two, "status"))
     print(f"session gone after {gone_s:.1f} s, taken over after {took_s:.1f} s")
     taken([takeovers.died("the loss of the network under a cut", took_s, worst_s)])
     assert pace.judged(took_s, worst_s, during)

@@ -130,7 +130,7 @@ def test_a_killed_keeper_costs_the_machine_and_the_other_node_takes_over(
     mount = f"/run/attempt mount {one.device(cluster.ext4)} {ways.MOUNT_POINT} ext4"
     assert not one.run(mount).ok, "not before its session has ended"
     watched.works(one, f"until {mount}; do sleep 0.2; done")
-    took_s, worst_s = time.monotonic() - gone, takeovers.printed_s(one)
+    took_s, worst_s = time.monotonic() - gone, takeovers.printed_s(cluster.ask(one, "status"))
     taken([takeovers.died("a reset by its own watchdog", took_s, worst_s)])
     assert pace.judged(took_s, worst_s, during)
     watched.works(one, f"cmp /etc/passwd {ways.MOUNT_POINT}/f")

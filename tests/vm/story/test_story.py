@@ -87,7 +87,7 @@ def test_the_disk_of_its_promise_is_taken_over_within_the_time_that_was_printed(
     """From when QEMU was told to quit to the end of the mount(2) on node-1, which was tried all the time."""
     mount, during = f"/run/attempt mount {one.device(cluster.twin)} /run/twin ext4", pace.Watch()
     story.works(one, f"mkdir -p /run/twin; until {mount}; do sleep 0.2; done")
-    took_s, worst_s = time.monotonic() - story.off_s, takeovers.printed_s(one)
+    took_s, worst_s = time.monotonic() - story.off_s, takeovers.printed_s(cluster.ask(one, "status"))
     taken([takeovers.died("the power-off of a node that promised a cut", took_s, worst_s)])
     assert cluster.ttl_s / 2 < took_s and pace.judged(took_s, worst_s, during)
     assert guarantees(cluster) == {"ext4": "none", "xfs": "none", "lun": "none"}, "what promised nothing stays"
