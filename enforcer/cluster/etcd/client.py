@@ -18,7 +18,8 @@ Five rules follow from how etcd fails:
   caller is told at once.
 - A cluster without a quorum refuses connections here, hangs there, and never says in its answers to reads what is
   wrong. So the last part of a budget is kept to ask every member whether it knows a leader: whoever is refused a
-  mount for it should read "no quorum" and not the last of a dozen socket errors.
+  mount for it should read "no quorum" and not the last of a dozen socket errors. From 3.5.28 on, that question needs
+  a login, and nobody can log in without a quorum. So a member that refuses it is asked for its health, which is public.
 - What comes back is a stranger's text. Whatever is not a complete, well-formed answer of a sane size is
   StoreUnavailable: no answer at all, never a crash and never a permit.
 
@@ -56,10 +57,12 @@ LOOK_S = 1.0  # at most, at the end of a budget, to find out why there was no an
 SPARE_S = 1.0  # at most, of a budget, left to the caller: its own time-out must not come before our reason
 
 STATUS, VERSION = "/v3/maintenance/status", "/version"
+_HEALTH = "/health"
 HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 
 # HTTP statuses that no repetition cures, unless the member speaks of itself.
 PERMANENT = frozenset({400, 401, 403, 404, 405, 409, 412, 501})
+_NO_LOGIN = frozenset({400, 401, 403})  # no token, an ended one, or a version that tells only root
 
 Json = dict[str, object]
 
@@ -204,7 +207,7 @@ class EtcdClient:
             answer = await self._in_turn(call)
             if answer is not None:
                 return answer
-            asking = asyncio.ensure_future(self._why(str(call.last or "no time was left"), look_s))
+            asking = asyncio.ensure_future(self._why(call, look_s))
             try:
                 watch = partial(self._watch, call, look_s)
                 if self._slow_s and (late := await call.tries.outlast(watch, self._slow_s)):
@@ -300,36 +303,42 @@ class EtcdClient:
         Its status waits while it commits to a slow disk (batchTxBuffered.commit, mvcc/backend). ``/version`` does not.
         """
         while True:
-            status, runs = await asyncio.gather(*(self._probe(endpoint, path, within_s) for path in (STATUS, VERSION)))
+            probes = (self._probe(endpoint, path, call, within_s) for path in (STATUS, VERSION))
+            status, runs = await asyncio.gather(*probes)
             if status is None and runs is None:
                 return
             if status and (not _knows_leader(status) or 0 < call.term < _number(status, "raftTerm")):
                 return
             await asyncio.sleep(call.per_try_s / 2)
 
-    async def _why(self, trouble: str, within_s: float) -> str:
-        """The reason for a silence, from what each member says of itself; ``trouble`` is that of the last try."""
-        known = await asyncio.gather(*(self._probe(endpoint, STATUS, within_s) for endpoint in self.endpoints))
-        answering = [_knows_leader(status) for status in known if status is not None]
-        if not answering:
+    async def _why(self, call: _Call, within_s: float) -> str:
+        """The reason for a silence, from what each member says of itself."""
+        trouble = str(call.last or "no time was left")
+        known = await asyncio.gather(*(self._probe(endpoint, STATUS, call, within_s) for endpoint in self.endpoints))
+        if all(status is None for status in known):
             return f"it is out of reach ({len(known)} tried, the last one: {trouble})"
-        if any(answering):
+        answering = [_knows_leader(status) for status in known if status]
+        if not answering or any(answering):
             return trouble
         verb = "answers and knows" if len(answering) == 1 else "answer and know"
         return f"it has no quorum now ({len(answering)} of {len(known)} members {verb} no leader)"
 
-    async def _probe(self, endpoint: Endpoint, path: str, within_s: float) -> Json | None:
+    async def _probe(self, endpoint: Endpoint, path: str, call: _Call, within_s: float) -> Json | None:
         """Ask a member about itself, which needs no quorum. Empty if it will not say, None if it does not answer."""
         connection: Connection | None = None
+        refused = False
         try:
             async with asyncio.timeout(within_s):
                 connection = await self._connect(endpoint)
-                status, raw = await connection.post(path, b"{}", HEADERS)
+                status, raw = await connection.post(path, b"{}", call.request[2])  # with the token of the call
+                refused = path == STATUS and status in _NO_LOGIN
+                if refused:
+                    return _by_health((await connection.send("GET", _HEALTH, b"", HEADERS))[1])
             return {"leader": "0", **_parse(raw, status)}  # raft's word for none is left out of the answer
         except (EtcdRefused, _NoAnswer):
             return {}
         except (TimeoutError, OSError, EOFError, ValueError, RecursionError, StoreUnavailable):
-            return None
+            return {} if refused else None
         finally:
             if connection is not None:
                 connection.abort()
@@ -369,8 +378,15 @@ def in_order_of(node: str, members: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
 
 
 def _knows_leader(status: Json) -> bool:
-    """Read a member's status (StatusResponse, rpc.proto). True as well if it will not say."""
+    """Read a member's status (StatusResponse, rpc.proto)."""
     return status.get("leader") not in ("0", 0)
+
+
+def _by_health(raw: bytes) -> Json:
+    """The part of a status that ``/health`` tells (etcdhttp/health.go). An alarm hides whether there is a leader."""
+    if b"RAFT NO LEADER" in raw:
+        return {"leader": "0"}
+    return {"leader": "unnamed"} if b'"health":"true"' in raw else {}
 
 
 def _number(container: object, name: str) -> int:

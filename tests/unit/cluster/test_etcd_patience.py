@@ -76,3 +76,59 @@ def test_a_write_that_cannot_succeed_is_given_up_long_before_its_budget_and_not_
         assert second.asked == 0
 
     asyncio.run(scenario())
+
+
+NO_LEADER = '{"health":"false","reason":"RAFT NO LEADER"}'
+HEALTHY = '{"health":"true","reason":""}'
+REFUSALS = {
+    "no token": ("400 Bad Request", '{"code":3,"message":"etcdserver: user name is empty"}'),
+    "an ended token": ("401 Unauthorized", '{"code":16,"message":"etcdserver: invalid auth token"}'),
+    "root only": ("403 Forbidden", '{"code":7,"message":"etcdserver: permission denied"}'),
+}
+
+
+class Guarded(Member):
+    """Tells its status only for the token "good", as etcd does from 3.5.28 on. Its status names no leader."""
+
+    def __init__(self, health: str, refusal: str = "no token") -> None:
+        self.health = health
+        self.refusal = REFUSALS[refusal]
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError, EOFError, asyncio.CancelledError), contextlib.closing(writer):
+            while head := (await reader.readuntil(b"\r\n\r\n")).decode():
+                answers = {
+                    STATUS: ("200 OK", '{"raftTerm":"2"}') if "Authorization: good" in head else self.refusal,
+                    VERSION: ("200 OK", "{}"),
+                    "/health": ("200 OK" if self.health == HEALTHY else "503 Service Unavailable", self.health),
+                }
+                if answer := answers.get(head.split()[1]):
+                    writer.write(
+                        f"HTTP/1.1 {answer[0]}\r\nContent-Length: {len(answer[1])}\r\n\r\n{answer[1]}".encode()
+                    )
+
+
+def why_it_is_silent(*members: Member, token: str = "") -> str:
+    """The reason that a write gets. Only a member without a leader ends it before the test's time is over."""
+
+    async def scenario() -> str:
+        async with client_of(*members) as client:
+            with pytest.raises(StoreUnavailable) as told:
+                await client.call("/kv/txn", {}, budget_s=HANG_S, retry=False, headers={"Authorization": token})
+        return str(told.value)
+
+    return asyncio.run(scenario())
+
+
+def test_a_member_is_asked_for_its_status_with_the_token_of_the_call() -> None:
+    assert "no quorum" in why_it_is_silent(Guarded(health=""), token="good")
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+def test_a_member_that_refuses_its_status_tells_by_its_health_that_it_has_no_leader(refusal: str) -> None:
+    assert "no quorum" in why_it_is_silent(Guarded(NO_LEADER, refusal))
+
+
+def test_a_refusal_is_no_leader_but_good_health_is() -> None:
+    assert "no quorum now (1 of 2" in why_it_is_silent(Guarded(NO_LEADER), Guarded(health=""))
+    assert "no quorum" not in why_it_is_silent(Guarded(NO_LEADER), Guarded(HEALTHY))
