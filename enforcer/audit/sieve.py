@@ -111,6 +111,10 @@ class Sieve:
         rest = (*self.others, *(each for _, each in self.lost), *self._missing())
         return [*map(_of_spots, by_file.values()), *(x for x in rest if meets(x.after, x.before, since, until))]
 
+    def nodes(self) -> set[str]:
+        """The nodes of all records that were read so far."""
+        return {run.node for run in self._runs.all}
+
     def beginnings(self) -> dict[str, int]:
         """For each node whose older records are in no file that was read, the number of its first record."""
         return {run.node: run.first_seq for before, run in self._runs.breaks() if before is None}

@@ -108,7 +108,7 @@ class Record:
             effect=text(raw, "effect"),
             errno_name=text(errno, "name"),
             errno_number=number(errno, "number"),
-            reason=text(raw, "reason", 1024),
+            reason=corrected(text(raw, "reason", 1024)),
             rule=text(raw, "rule"),
             default=text(raw, "default"),
             generation=number(raw, "generation"),
@@ -148,6 +148,11 @@ class Record:
     def when(self) -> datetime | None:
         """The time of the record, or None if it holds none."""
         return parse_time(self.time)
+
+
+def corrected(reason: str) -> str:
+    """Drop the count that older versions wrote after a torn line. That line may have held a record."""
+    return reason.removeprefix("0 records lost: ")
 
 
 def parse_time(written: str) -> datetime | None:

@@ -189,7 +189,8 @@ class AuditLog:
         if self._follows:
             facts["follows"] = self._follows
         facts["why"] = "; ".join(why)
-        gap = notice(self._origin, GAP, f"{counted(lost, 'record')} lost: {facts['why']}", facts)
+        count = f"{counted(lost, 'record')} lost: " if lost else ""  # nobody knows what a torn line held
+        gap = notice(self._origin, GAP, f"{count}{facts['why']}", facts)
         line_digest = self._append(gap)
         if not line_digest:
             return False

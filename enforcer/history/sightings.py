@@ -148,9 +148,8 @@ class Sightings:
             for boot_id in found[1].split(" and "):
                 self.fenced.setdefault(boot_id, Note(at_s, node, "", line.reason))
         elif kind == "gap" and before is not None:
-            self.gaps.append(
-                (node, seconds(before.time), at_s, f"{counted(line.lost, 'record was', 'records were')} lost")
-            )
+            why = f"{counted(line.lost, 'record was', 'records were')} lost" if line.lost else "a line is damaged"
+            self.gaps.append((node, seconds(before.time), at_s, why))
         elif kind == "start" and before is not None and before.kind != "adopt" and before.time <= line.time:
             why = "enforcerd was stopped" if before.kind == "stop" else "enforcerd ended without a word in this time"
             self.gaps.append((node, seconds(before.time), at_s, why))

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import repeat
 
 from enforcer.audit.line import Line
+from enforcer.audit.view import corrected
 from enforcer.history.scan import STOPPED
 
 #: Kinds of notes that an administrator must not overlook.
@@ -92,7 +93,9 @@ class Summing:
                     self._last[case] = (line.time, line.id, line.node)
             elif line.kind in ALARMS:
                 self._alarms[line.kind] += 1
-                self._latest[line.node, line.kind].append(Alarm(line.time, line.node, line.kind, line.reason))
+                self._latest[line.node, line.kind].append(
+                    Alarm(line.time, line.node, line.kind, corrected(line.reason))
+                )
 
     def result(self) -> Summary:
         """Of all that was taken."""

@@ -31,10 +31,9 @@ def of_scope(scope: Scope, notes: Sequence[str]) -> Iterator[Block]:
         nodes = ", ".join(scope.nodes) if len(scope.nodes) <= 4 else counted(len(scope.nodes), "node")
         times = f"{moment(scope.first, _WHOLE)} to {moment(scope.last, _WHOLE + ' %Z')}"
         yield Words(f"{counted(scope.records, 'record')} of {nodes}, {times}", "quiet")
-    if scope.damaged or scope.lost:
-        yield Words(
-            f"Missing: {counted(scope.lost, 'lost record')}, {counted(scope.damaged, 'damaged line')}.", "warning"
-        )
+    counts = (scope.lost, "lost record"), (scope.damaged, "damaged line")
+    if missing := [counted(count, what) for count, what in counts if count]:
+        yield Words(f"Missing: {', '.join(missing)}.", "warning")
     yield from (Words(note, "warning") for note in notes)
 
 

@@ -38,9 +38,19 @@ def shower(options: Namespace, logs: Logs, output: Output) -> Show:
     width = output.console.width
     from enforcer.cli.viewer.table import AuditTable
 
-    usual = columns.WIDE if options.wide else columns.usual(width, nodes=len(logs.paths) + len(logs.copies) > 1)
-    table = AuditTable(columns.chosen(options.columns, usual), None if options.wide else width)
-    return lambda records: output.draw(table.drawn(records), crop=False)
+    def names_for(*, nodes: bool) -> tuple[str, ...]:
+        return columns.chosen(options.columns, columns.WIDE if options.wide else columns.usual(width, nodes=nodes))
+
+    of_one = names_for(nodes=False)
+    of_several = names_for(nodes=True)
+    tables = {names: AuditTable(names, None if options.wide else width) for names in (of_one, of_several)}
+
+    def show(records: Sequence[Record]) -> None:
+        # One file may hold several nodes. It is read whole before its first record comes, unless it is followed.
+        several = len(logs.paths) + len(logs.copies) > 1 or len(logs.reading.nodes()) > 1
+        output.draw(tables[of_several if several else of_one].drawn(records), crop=False)
+
+    return show
 
 
 def _each(records: Iterable[Record], show: Callable[[Record], None]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from argparse import Namespace
+from dataclasses import replace
 from pathlib import Path
 
 from enforcer.audit.log_file import Damaged, held_files, lines
@@ -35,8 +36,9 @@ def show(log: Path, options: Namespace, output: Output) -> int:
         name = for_terminal(str(file))
         if found.first_break:
             output.line(f"{name}:{found.first_break.line}: {found.first_break.what}")
-        lost = f", {counted(found.lost, 'record')} lost in {counted(found.gaps, 'gap')}" if found.gaps else ""
-        output.line(f"{name}: {counted(found.lines, 'line')}, {'unbroken' if found.ok else 'BROKEN'}{lost}")
+        lost = f"{counted(found.lost, 'record')} lost in " if found.lost else ""
+        gaps = f", {lost}{counted(found.gaps, 'gap')}" if found.gaps else ""
+        output.line(f"{name}: {counted(found.lines, 'line')}, {'unbroken' if found.ok else 'BROKEN'}{gaps}")
     for sentence in named(unread):
         output.line(for_terminal(sentence, 2048))
     if unread and not broken:
@@ -50,11 +52,17 @@ def show(log: Path, options: Namespace, output: Output) -> int:
 
 def _verify(log: Path, chains: Chains) -> tuple[list[tuple[Path, Verification]], list[Unread]]:
     results, unread = list[tuple[Path, Verification]](), list[Unread]()
+    end = ""  # of the log's own files: a copy beside them may be older, or another node's
     for file in held_files(log):
+        own = file == log or is_rotated(log, file)
         try:
-            if file == log or any(map(parsed, lines(file))):
-                results.append((file, chains.verify(own_lines(file) if file == log else lines(file))))
-            elif is_rotated(log, file) and any(lines(file)):
+            if file == log or any(map(parsed, lines(file))) or (own and not any(lines(file))):
+                found = chains.verify(own_lines(file) if file == log else lines(file))
+                if not found.lines:  # the next line will be chained to the file before
+                    found = replace(found, last_digest=end or found.last_digest)
+                end = found.last_digest if own or not end else end
+                results.append((file, found))
+            elif own:
                 raise no_records(file)
         except EnforcerError as error:
             if file == log and not isinstance(error, Damaged):
@@ -62,6 +70,7 @@ def _verify(log: Path, chains: Chains) -> tuple[list[tuple[Path, Verification]],
             if not is_half_packed(file, error):
                 unread.append(Unread.of(file, error))
                 chains.ends.clear()  # the next file is not to blame
+                end = ""
     return results, unread
 
 

@@ -62,6 +62,8 @@ CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a text of 0.2.0 or 
     ("it is silent, and nothing proves that it no longer writes", "it is gone but not proven silent", ONE_NAME),
     ("it is silent, and its reservation", "it is gone, and its reservation", ONE_NAME),
     ("foreseen); a holder that cuts itself off is taken over within 47.0 s", "foreseen)", "this node cuts nothing"),
+    ("0 records lost: the line", "the line", "a torn line may have held a record"),
+    ("0 records were lost", "a line is damaged", "a torn line may have held a record"),
 )
 TORN = "enforcer: Not read: {}:2: the line is damaged"  # on standard error; the released versions kept it quiet
 OF_THE_MOMENT = ("seq", "prev", "before", "boot_ns", "renewed_ns")  # their values are never the same twice
