@@ -71,6 +71,6 @@ def test_the_upgrade_notes_warn_of_what_scripts_notice(tmp_path: Path, capsys) -
     log.touch()
     assert shown(capsys, log, "--json") and "`enforcer audit --json` also reads the rotated files" in notes
     for torn, status in (("", 0), ('{"schema":1,"se\n', 1)):
-        log.write_text(torn + TWO.read_text())
+        log.write_text(torn + ONE.read_text().splitlines(keepends=True)[-1])
         assert main(["audit", "timeline", "--since", "2020-01-01", "--file", str(log)]) == status
     assert "A torn line" in notes
