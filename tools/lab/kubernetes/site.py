@@ -31,7 +31,7 @@ from tools.lab.lab import Lab
 from tools.lab.san import fabric
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import add_array
-from tools.packaging import deb, tree
+from tools.packaging import bpf, deb, tree
 
 PACKAGE = "/root/mount-enforcer.deb"
 API_CARD = "api"
@@ -41,6 +41,8 @@ PATIENT = f"""sed -i 's/^# progress_timeout = .*/progress_timeout = "30s"/' {lay
 
 def package() -> bytes:
     """Build the package of this checkout. Raises OSError, CalledProcessError."""
+    if not bpf.OBJECT.exists():
+        bpf.compile_object(bpf.OBJECT)
     with tempfile.TemporaryDirectory() as place:
         tree.lay_out(Path(place, "top"), deb.MODULES)
         return debian.plain(deb.pack(Path(place, "top"), Path(place)).read_bytes())
