@@ -44,7 +44,8 @@ def pack(top: Path, into: Path, version: str = __version__) -> Path:
         "".join(f"{hashlib.md5(data).hexdigest()}  {path}\n" for path, data in files.items())
     )
     for script in ("preinst", "postinst", "prerm", "postrm"):
-        shutil.copyfile(_HERE / script, control / script).chmod(0o755)
+        (control / script).write_text(tree.script(_HERE / script))
+        (control / script).chmod(0o755)
     package = into / f"mount-enforcer_{version}_{machine}.deb"
     subprocess.run(
         ["dpkg-deb", "--root-owner-group", "-Zxz", "-b", top, package], check=True, stdout=subprocess.DEVNULL

@@ -31,7 +31,7 @@ def build(place: Path, into: Path) -> Path:
     tree.lay_out(top, f"{PREFIX}/{MODULES}", PREFIX)
     macros = {"_topdir": place, "_dbpath": place, "tree": top, "our_version": __version__, "our_prefix": PREFIX}
     spec = place / "mount-enforcer.spec"
-    spec.write_text((_HERE / spec.name).read_text().replace("@BUNDLED@", _bundled()))
+    spec.write_text(tree.script(_HERE / spec.name).replace("@BUNDLED@", _bundled()))
     defined = [f"--define={name} {value}" for name, value in macros.items()]
     subprocess.run(["rpmbuild", "--quiet", "-bb", *defined, spec], check=True)
     return Path(shutil.copy(next(place.glob("RPMS/*/*.rpm")), into))

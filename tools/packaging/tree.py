@@ -10,6 +10,7 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+from enforcer import __version__
 from enforcer.cli import completions
 from enforcer.install import layout
 from enforcer.install.layout import File
@@ -46,3 +47,9 @@ def lay_out(top: Path, modules: str, prefix: Path = Path("/usr")) -> None:
 def write_packed(path: Path, data: bytes) -> None:
     """As ``gzip -9n`` does."""
     path.write_bytes(gzip.compress(data, mtime=0))
+
+
+def script(source: Path) -> str:
+    """Read a script of a package, and put in the function that warns of a downgrade."""
+    function = Path(__file__).with_name("downgrade.sh").read_text().partition("\n")[2]
+    return source.read_text().replace("# @DOWNGRADE@\n", function.replace("@VERSION@", __version__) + "\n")
