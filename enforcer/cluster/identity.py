@@ -33,6 +33,11 @@ def node_name(configured: str) -> str:
     return name
 
 
+def boot_id() -> str:
+    """The kernel's id of this boot."""
+    return _BOOT_ID.read_text().strip()
+
+
 def holder(name: str, run_dir: Path) -> Holder:
     """This node in this boot in this session; the first process of the boot that asks makes the session's id."""
     run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
@@ -42,7 +47,7 @@ def holder(name: str, run_dir: Path) -> Holder:
     session = path.read_text().strip()
     if len(session) != 32:
         raise BadConfiguration(f"{path} is damaged", hint=f"rm {path}, then start enforcer-keeper and enforcerd again")
-    return Holder(name, _BOOT_ID.read_text().strip(), session)
+    return Holder(name, boot_id(), session)
 
 
 def write_session(run_dir: Path, facts: SessionFacts | None, trouble: str = "", tiers: Tiers | None = None) -> None:

@@ -18,12 +18,10 @@ from enforcer import settings
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.install import generator, layout, left_reservations
+from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
-from enforcer.keeper.watchdog_hold import Sight
-from enforcer.kernel import prerequisites, program
-from enforcer.lost.files import read_promises
-from enforcer.lost.named import read_named
+from enforcer.kernel import pins, prerequisites, program, upgrade
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.places import CONTROL_SOCKET
@@ -32,6 +30,9 @@ from enforcer.ways_out.leftovers import Leftovers
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
+_AFTER_DOWNGRADE = (
+    f"enforcer drain && systemctl stop enforcerd && enforcerd --detach && {RESTART} && systemctl start enforcerd"
+)
 _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
 
 
@@ -78,14 +79,25 @@ def _remember_boot() -> None:
 def _restart_all() -> bool:
     """Only if they would start again: without its keeper, a node loses its session."""
     try:
-        parse.load(settings.load().paths.policy_dirs)
+        paths = settings.load().paths
+        parse.load(paths.policy_dirs)
     except EnforcerError as error:
         _say(f"no service was restarted, because of a mistake in a file:\n{error}")
         _say(f"mend it, and then run: {RESTART}")
         return False
+    if _has_newer_tables(Path(paths.bpffs)):
+        _say("no service was restarted, because this version cannot take over the kernel's tables of a newer one")
+        _say(f"run: {_AFTER_DOWNGRADE}")
+        return False
     # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
     restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)]
     return all(restarted)
+
+
+def _has_newer_tables(bpffs: Path) -> bool:
+    with contextlib.suppress(EnforcerError, OSError), pins.opened(bpffs / "maps") as maps:
+        return bool(maps) and not upgrade.is_understood(maps)
+    return False
 
 
 def _restart(unit: str) -> bool:
@@ -102,24 +114,27 @@ def _restart(unit: str) -> bool:
 def _end_enforcement() -> None:
     """Without the keeper, a node that holds leases would cut itself off from its disks, or reset itself."""
     chosen = settings.for_repair()  # a mistake in the settings must not keep the package for ever
-    paths = chosen.paths
-    pins, run_dir = Path(paths.bpffs), Path(paths.run_dir)
+    uses = Uses(chosen.paths)
     if spreads_to := [name for unit in DAEMONS for name in requiring(unit)]:
         hint = "take out their dependency on it, and run systemctl daemon-reload"
         raise EnforcerError(f"systemd would stop {', '.join(spreads_to)} together with mount-enforcer", hint=hint)
-    _refuse_leases(pins, run_dir)
+    _refuse_leases(uses)
     leftovers = Leftovers(chosen)
-    left = left_reservations.give_up(leftovers, run_dir / Path(CONTROL_SOCKET).name, _say)
+    left = left_reservations.give_up(leftovers, Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name), _say)
     for units in (DAEMONS[:1], (*DAEMONS[1:], "enforcer-metrics.timer")):
-        _refuse_leases(pins, run_dir)  # a use may begin until enforcerd has ended
+        _refuse_leases(uses)  # a use may begin until enforcerd has ended
         subprocess.call(["systemctl", "stop", *units])
-    program.remove_pins(pins)
+    try:
+        LockSpaces(uses.exist).leave()
+    except EnforcerError as error:  # a silent sanlock must not keep the package for ever
+        _say(f"{error}\n  hint: {error.hint}")
+    program.remove_pins(Path(chosen.paths.bpffs))
     for sentence in leftovers.give_back_devices(left):
         _say(for_terminal(sentence, 2048))
 
 
-def _refuse_leases(pins: Path, run_dir: Path) -> None:
-    if Sight(pins, run_dir).in_use() or read_named(run_dir) or read_promises(run_dir):
+def _refuse_leases(uses: Uses) -> None:
+    if uses.exist():
         hint = "systemctl start enforcerd && enforcer drain; or boot with enforcer=off"
         raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
 

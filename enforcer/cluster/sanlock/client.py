@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import socket
 import struct
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -63,6 +64,7 @@ class _Call(IntEnum):
     INQ_LOCKSPACE = 16
     WRITE_LOCKSPACE = 18
     WRITE_RESOURCE = 19
+    GET_LOCKSPACES = 22
     GET_HOSTS = 23
 
 
@@ -113,6 +115,10 @@ def _disk(path: str, offset: int) -> bytes:
     return _DISK.pack(os.fsencode(path), offset)
 
 
+def _text(field: bytes) -> str:
+    return os.fsdecode(field.partition(b"\0")[0])
+
+
 class SanlockDaemon:
     """The daemon behind one socket. All calls raise StoreUnavailable if it does not answer within their budget."""
 
@@ -137,6 +143,23 @@ class SanlockDaemon:
         """Leave the lock space; what is held in it is given back, and its holders are ended."""
         flags = 0 if wait else _ASYNC
         return await self._call(_Call.REM_LOCKSPACE, space.packed(), flags=flags, budget_s=budget_s)
+
+    async def spaces(self, *, budget_s: float) -> list[Space]:
+        """List the lock spaces at the start of a device that this host is in, joins or leaves."""
+        entry = struct.Struct(_SPACE.format + _DISK.format.removeprefix("<"))
+        async with self._connection(budget_s) as (reader, writer):
+            writer.write(_message(_Call.GET_LOCKSPACES))
+            result, count, length = await _answer(reader)
+            if result < 0 or count * entry.size != length:
+                raise self._trouble(f"does not tell its lock spaces: {meaning(result)}")
+            found = entry.iter_unpack(await reader.readexactly(length))
+            return [Space(_text(name), _text(path), host) for name, host, _, path, offset in found if not offset]
+
+    def may_run(self) -> bool:
+        """False if nobody listens. A daemon that has ended leaves its socket behind."""
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            return probe.connect_ex(self.path) not in (errno.ENOENT, errno.ECONNREFUSED)
 
     async def hosts(self, space: Space, *, budget_s: float) -> dict[tuple[int, int], HostState]:
         """(host id, generation) -> state, of all that were ever seen in it. Empty right after joining."""

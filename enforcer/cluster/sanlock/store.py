@@ -15,8 +15,8 @@ disk as well: an area that was set back, by a snapshot of the LUN, is not believ
 
 **Liveness** is sanlock's. A node is gone if its host id has left the lock space, or was not renewed until its watchdog
 must have fired (DEAD). Whether it did, nobody here can know, so no lease promises a time: gone is stranded, and a
-takeover needs a fencing fact or the same machine in a later boot. We never leave the lock space: what was mounted stays
-mounted when enforcerd ends.
+takeover needs a fencing fact or the same machine in a later boot. The store never leaves the lock space, because what
+was mounted stays mounted when enforcerd ends. ``install/lock_space.py`` leaves it at shutdown and at removal.
 
 **A reservation** is the only guarantee. Such a lease is preemptible as soon as its host has stopped renewing
 (``standstill.py``). The store never takes it over for that: the daemon evicts the holder, through the roster.

@@ -3,13 +3,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from enforcer import settings
+from enforcer import __version__, settings
 from enforcer.install import layout, package
 from enforcer.install.node import Root
+from enforcer.kernel import pins, upgrade
+from tools.packaging import tree
+from tools.packaging.bpf import ROOT
 
 
 @pytest.fixture
@@ -55,3 +60,42 @@ def test_the_boot_of_an_old_daemon_that_runs_on_is_written_down(node: Path) -> N
     (node / "policy.d/10-site.toml").write_text("[half edited\n")
     package.configure()
     assert Path("/proc/sys/kernel/random/boot_id").read_text().strip() in (node / "boots.json").read_text()
+
+
+def test_over_newer_tables_the_daemons_run_on_and_the_remedy_is_named(node: Path, monkeypatch, capsys) -> None:
+    """The restarted daemon would stay down, and without it nothing can be drained."""
+    monkeypatch.setattr(pins, "opened", lambda _: contextlib.nullcontext({"config": -1}))
+    monkeypatch.setattr(upgrade, "is_understood", lambda _: False)
+    package.configure()
+    assert restarted(node) == []
+    assert "enforcer drain && systemctl stop enforcerd && enforcerd --detach" in capsys.readouterr().err
+
+
+def run_script(node: Path, name: str, *arguments: str) -> str:
+    """Run a script of the Debian package, and return what it has said. Only sort, cat and systemctl are there."""
+    for tool in ("sort", "cat"):
+        (node / tool).symlink_to(f"/usr/bin/{tool}")
+    (node / "find").symlink_to("/usr/bin/true")
+    command = ["/bin/sh", "-c", tree.script(ROOT / "tools/packaging/debian" / name), name, *arguments]
+    environment = {"PATH": str(node), "DPKG_ROOT": str(node)}
+    return subprocess.run(command, env=environment, check=True, capture_output=True, text=True).stderr
+
+
+@pytest.mark.parametrize("script", ["prerm", "postrm"], ids=["before", "after"])
+@pytest.mark.parametrize(
+    ("version", "pinned", "warns"),
+    [
+        ("0.2.0", True, True),
+        (f"{__version__}~rc1", True, True),
+        ("0.2.0", False, False),
+        (__version__, True, False),
+        (f"{__version__}+1", True, False),
+        ("0.100.0", True, False),
+    ],
+)
+def test_only_a_downgrade_over_pinned_tables_prints_its_remedy(node: Path, script, version, pinned, warns) -> None:
+    if pinned:
+        (node / "sys/fs/bpf/enforcer").mkdir(parents=True)
+    said = run_script(node, script, "upgrade", version)
+    assert ("enforcerd --detach" in said and f"install {__version__} again" in said) if warns else not said
+    assert not (node / "called").read_text()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The boot that the real systemd plans from our units and from stand-ins with the order of Debian's units of ZFS."""
+"""The boot that the real systemd plans from our units and from stand-ins with the order of Debian's units."""
 
 from __future__ import annotations
 
@@ -40,6 +40,8 @@ OTHERS = {
     "zfs-mount.service": early_service(f"{DISKS} zfs-load-module.service zfs-import.target", "local-fs.target"),
     "multipathd.service": early_service("systemd-remount-fs.service", "local-fs-pre.target"),
     "open-iscsi.service": early_service("network-online.target", "remote-fs-pre.target"),
+    "sanlock.service": service("Wants=wdmd.service"),
+    "wdmd.service": service(),
     # As with NetworkManager, the network comes after the local filesystems.
     "net.service": service("Wants=network.target", "Before=network.target network-online.target"),
 }
@@ -117,3 +119,16 @@ def test_a_shared_pool_comes_after_all_that_it_needs_and_is_bound_to_nothing(top
     assert {"remote-fs.target", "shutdown.target"} <= plan.of(POOL, "Before")
     assert "shutdown.target" in plan.of(POOL, "Conflicts")
     assert not any(plan.of(DAEMON, key) for key in ("RequiredBy", "BoundBy", "ConsistsOf"))
+
+
+@pytest.mark.parametrize("drop_ins", [EARLY, {}], ids=["early", "late"])
+def test_the_lock_space_is_left_after_the_drain_while_sanlock_reaches_its_disk(top: Path, drop_ins) -> None:
+    """Units stop in the reverse order of their start. Nobody has enabled this one."""
+    plan, leaving = Plan(top, drop_ins), "enforcer-lock-space.service"
+    assert not plan.has_cycle
+    assert leaving in plan.waits_for("enforcer-drain.service")
+    needed = {"sanlock.service", "wdmd.service", "open-iscsi.service", "multipathd.service", "net.service"}
+    assert needed <= plan.waits_for(leaving)
+    assert leaving not in plan.waits_for("remote-fs.target")
+    assert "shutdown.target" in plan.of(leaving, "Conflicts")
+    assert not any(plan.of(leaving, key) for key in ("PartOf", "BindsTo", "Requisite"))

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Leaves sanlock's lock space at the removal of the package, and at shutdown (``enforcer-lock-space.service``).
+
+sanlock ignores SIGTERM while it is in a lock space (main_loop in src/main.c). wdmd does not end either, and keeps the
+watchdog armed for it (test_loop in wdmd/main.c).
+
+Other nodes take a host that has left for gone, and may evict it at once. So a node stays while it holds anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import shlex
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.cluster.identity import boot_id
+from enforcer.cluster.sanlock import records
+from enforcer.cluster.sanlock.area import Area
+from enforcer.cluster.sanlock.client import SOCKET, SanlockDaemon, Space, meaning
+from enforcer.keeper.watchdog_hold import Sight
+from enforcer.lost.files import read_promises
+from enforcer.lost.named import read_named
+from enforcer.model.errors import EnforcerError, StoreUnavailable
+
+_WAIT_S = 60.0  # after the drain, systemd may still end a service and unmount its filesystem
+_POLL_S = 0.5
+_ASK_S = 5.0
+_LEAVE_S = 30.0
+
+
+class Uses:
+    """The guarded uses of this node, as the kernel and the files below /run show them. It needs no daemon."""
+
+    def __init__(self, paths: settings.Paths) -> None:
+        self._run_dir = Path(paths.run_dir)
+        self._sight = Sight(Path(paths.bpffs), self._run_dir)
+
+    def exist(self) -> bool:
+        """Raises EnforcerError, OSError, ValueError."""
+        return self._sight.in_use() or bool(read_named(self._run_dir) or read_promises(self._run_dir))
+
+
+class LockSpaces:
+    """Our lock spaces in the sanlock daemon behind ``socket``. Methods raise EnforcerError, OSError, ValueError."""
+
+    def __init__(self, in_use: Callable[[], bool], socket: str = SOCKET) -> None:
+        self._in_use = in_use
+        self._daemon = SanlockDaemon(socket)
+
+    def leave(self) -> None:
+        """Leave them, unless something is held. enforcerd must have stopped, or it would join again."""
+        spaces = self._joined()
+        self._check_free(spaces)
+        for space in spaces:
+            result = asyncio.run(self._daemon.leave(space, budget_s=_LEAVE_S))
+            if result not in (0, -errno.ENOENT, -errno.EINPROGRESS):
+                what = f"sanlock does not leave the lock space {space.name}: {meaning(result)}"
+                raise EnforcerError(what, hint=_by_hand(space))
+
+    def leave_at_shutdown(self, wait_s: float = _WAIT_S) -> None:
+        """Wait for the last lease, stop enforcerd, and leave. Do nothing unless the system shuts down."""
+        if _systemctl("is-system-running") != "stopping" or not (spaces := self._joined()):
+            return
+        end_s = time.monotonic() + wait_s
+        while self._holds(spaces) and time.monotonic() < end_s and _systemctl("is-active", "enforcerd") == "active":
+            time.sleep(_POLL_S)
+        self._check_free(spaces)
+        # enforcerd starts before sanlock, so its own stop job waits for this unit. This mode lets that job run now.
+        subprocess.run(["systemctl", "stop", "--job-mode=ignore-dependencies", "enforcerd"])
+        if _systemctl("is-active", "enforcerd") not in ("inactive", "failed"):
+            raise EnforcerError("this node stays in sanlock's lock space, because enforcerd has not stopped")
+        self.leave()
+
+    def _joined(self) -> list[Space]:
+        """Ask sanlock and the disks, because the settings may have changed since enforcerd joined."""
+        if not self._daemon.may_run():
+            return []
+        return [space for space in asyncio.run(self._daemon.spaces(budget_s=_ASK_S)) if _is_ours(space)]
+
+    def _holds(self, spaces: list[Space]) -> bool:
+        return self._in_use() or any(map(_has_lease, spaces))
+
+    def _check_free(self, spaces: list[Space]) -> None:
+        if spaces and self._holds(spaces):
+            what = f"this node still holds leases, so it stays in sanlock's lock space {spaces[0].name}"
+            raise EnforcerError(what, hint=f"once the shared disks are unused here, run {_by_hand(spaces[0])}")
+
+
+def _is_ours(space: Space) -> bool:
+    """True if the disk has sanlock's lease on our records. Those of lvmlockd or libvirt have none."""
+    try:
+        Area(space.device, space.name).leader()
+    except StoreUnavailable:
+        return False
+    return True
+
+
+def _has_lease(space: Space) -> bool:
+    """True if the records name this boot. Damaged ones give no other node a disk either."""
+    try:
+        leases = records.load(Area(space.device, space.name).read().body).leases
+    except EnforcerError:
+        return False
+    return boot_id() in {lease.holder.boot_id for lease in leases}
+
+
+def _by_hand(space: Space) -> str:
+    device = space.device.replace(":", r"\:")
+    return shlex.join(["sanlock", "client", "rem_lockspace", "-s", f"{space.name}:{space.host_id}:{device}:0"])
+
+
+def _systemctl(*words: str) -> str:
+    return subprocess.run(["systemctl", *words], stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def _main() -> int:
+    try:
+        LockSpaces(Uses(settings.for_repair().paths).exist).leave_at_shutdown()
+    except (EnforcerError, OSError, ValueError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(_main())
