@@ -35,17 +35,17 @@ chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker
 corosync
 unit=/sys/fs/cgroup/system.slice/pacemaker.service  # where systemd would run it
 mkdir -p $unit; echo $$ > $unit/cgroup.procs
-exec pacemakerd
+exec nice -n $NICE pacemakerd
 """
 
 
-def start(nodes: Sequence[Node]) -> None:
+def start(nodes: Sequence[Node], *, nice: int = 0) -> None:
     """Returns when all nodes are online. Raises TooLate."""
     members = "".join(NODE.format(number) for number in range(1, len(nodes) + 1))
     for node in nodes:
         node.put("/etc/corosync/corosync.conf", COROSYNC.format(nodes=members, pair=int(len(nodes) == 2)))
         node.put("/var/lib/pacemaker/cib/cib.xml", CIB, 0o600)
-        node.spawn(START)
+        node.spawn(f"NICE={nice}; {START}")
 
     def state() -> str:
         return nodes[0].run("crm_mon -1 --output-as=xml", 120).out

@@ -5,13 +5,19 @@ from __future__ import annotations
 
 import sys
 
-from lab_paths import restart
 from lab_reserved import fails, filesystems, paused, writer, writers
 
+from enforcer.cli.fence_enforcer.metadata import METADATA
 from tools.lab import pace, pacemaker
 from tools.lab.images import CHECKOUT
 
-AGENT = f'#!/bin/sh\ncd {CHECKOUT} && exec {sys.executable} -m enforcer.cli.fence_enforcer.main "$@"\n'
+# Pacemaker gives the metadata a few seconds, and asks again for ever. An emulated Python needs longer to start.
+AGENT = f"""#!/bin/sh
+told=$(cat)
+case $told in *action=metadata*) exec cat /run/agents/metadata.xml ;; esac
+cd {CHECKOUT} && echo "$told" | {sys.executable} -m enforcer.cli.fence_enforcer.main "$@"
+"""
+LOG = "/var/log/pacemaker/pacemaker.log"
 SLOW = '<op id="{0}-{1}" name="{1}" interval="0" timeout="120s"/>'
 RESOURCES = """<resources>
 <primitive id="evict" class="stonith" type="fence_enforcer">
@@ -29,10 +35,13 @@ def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(rese
     (stack,) = filesystems(san, san.lun)
     for node in san.nodes:
         node.put("/run/agents/fence_enforcer", AGENT, 0o755)
+        node.put("/run/agents/metadata.xml", METADATA)
         node.run("mount -t overlay -o ro,lowerdir=/run/agents:/usr/sbin agents /usr/sbin", check=True)
         node.run("""printf '[cluster]\\nview = "pacemaker"\\n' >>/etc/enforcer/enforcer.toml""", check=True)
-        restart(san, node)
-    pacemaker.start(san.nodes)
+        san.stop_daemon(node)
+    for node, daemon in [(node, san.start_daemon(node)) for node in san.nodes]:
+        san.ready(node, daemon=daemon)
+    pacemaker.start(san.nodes, nice=15)  # on one emulated CPU, its many programs would starve the daemons
     slow = {name: "".join(SLOW.format(name, op) for op in ("start", "stop", "monitor")) for name in ("evict", "data")}
     san.nodes[0].put("/run/resources.xml", RESOURCES.format(stack=stack, **slow))
     san.nodes[0].run(
@@ -40,18 +49,21 @@ def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(rese
     )
 
     def mounted(*nodes):
+        for node in nodes:
+            assert not node.run(f"grep -q 'Result of start.*: error' {LOG}").ok, state(node)
         return [node for node in nodes if node.run(f"mountpoint -q {stack.place}").ok]
 
-    def state():
-        return san.nodes[0].run("crm_mon -1", 120).out
+    def state(node):
+        logs = f"grep -E 'error|warning' {LOG} | tail; tail /run/enforcerd.log /run/keeper.log"
+        return f"{node.run(f'crm_mon -1; {logs}', 120).out}\n{san.records(node)[-3:]}"
 
-    (holder,) = pace.until(240, lambda: mounted(*san.nodes), state, every_s=3)
+    (holder,) = pace.until(240, lambda: mounted(*san.nodes), lambda: state(san.nodes[0]), every_s=5)
     (other,) = (node for node in san.nodes if node is not holder)
     holder.run(f"echo synced >{stack.place}/f && sync -f {stack.place}", check=True)
     running, mark = writer(holder, f"{stack.place}/busy", insist=True), san.array.mark()
     pace.until(30, lambda: writers(san, san.lun, mark), "no write")
     with paused(holder):
-        pace.until(300, lambda: mounted(other), lambda: other.run("crm_mon -1", 120).out, every_s=3)
+        pace.until(300, lambda: mounted(other), lambda: state(other), every_s=5)
         other.run(f"grep -qx synced {stack.place}/f && echo new >{stack.place}/g && sync -f {stack.place}", check=True)
         assert 'status="success"' in other.run("stonith_admin --history '*' --output-as=xml", 120).out
     fails(running)
