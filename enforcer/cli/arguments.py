@@ -243,6 +243,7 @@ def _reservation(parser: Parser) -> None:
     clear.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
     clear.add_argument("--force", action="store_true", help="the keys of other nodes too")
     clear.add_argument("--yes", action="store_true", help="do not ask")
+    clear.add_argument("--json", action="store_true", help="one object; list and question go to the standard error")
     clear.add_argument("--config", metavar="FILE", help="settings, if not /etc/enforcer/enforcer.toml")
 
 

@@ -35,12 +35,12 @@ class ClearKeys:
         self._output = output
         self._name = for_terminal(lun)
 
-    def run(self, *, force: bool, answers: TextIO | None) -> None:
-        """Raises EnforcerError unless no key of ours is left. Without ``answers`` it does not ask."""
+    def run(self, *, force: bool, answers: TextIO | None) -> set[int]:
+        """Return the removed keys. Raises EnforcerError if a key stays. Without ``answers`` it does not ask."""
         report = self._report()
         if not report.keys:
             self._output.line(f"{self._name} has no key")
-            return
+            return set()
         own = self._leftovers.own(self._keys.lun, report)
         for line in self._listed(report, own):
             self._output.line(line)
@@ -51,6 +51,7 @@ class ClearKeys:
         if report.keys - keys:
             hint = f"run it on each of these nodes; or, if none uses the LUN: {clear_command(self._keys.lun)} --force"
             raise EnforcerError(f"the keys of other nodes stay on {self._name}", hint=hint)
+        return keys
 
     def _remove(self, report: Report, keys: set[int], own: set[int], answers: TextIO | None) -> None:
         self._refuse_use()

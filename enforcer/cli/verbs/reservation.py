@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from argparse import Namespace
@@ -51,8 +52,11 @@ def _clear(options: Namespace, output: Output) -> int:
     leftovers = Leftovers(chosen)
     lun = _lun(options, find(options.device, leftovers.devices))
     nodes = (remembered(Path(chosen.paths.state_dir, "seen.json")) or {}).get(lun, ())
-    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), output)
-    clearing.run(force=options.force, answers=None if options.yes else sys.stdin)
+    words = Output(sys.stderr) if options.json else output
+    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), words)
+    removed = clearing.run(force=options.force, answers=None if options.yes else sys.stdin or io.StringIO())
+    if options.json:
+        output.json({"schema": 1, "lun": lun, "removed": [f"{key:#x}" for key in sorted(removed)]})
     return Exit.OK
 
 

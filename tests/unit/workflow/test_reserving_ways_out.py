@@ -5,16 +5,20 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from lab_control import Daemon
+from lab_day import fits
 from lab_disks import Does
 from lab_reserving import LUN, MAP, P1, P2, TRANSPORTS, World, story
 
 from enforcer.cli.clear_keys import ClearKeys
 from enforcer.cli.client import Client
+from enforcer.cli.main import main
 from enforcer.cli.output import Output
 from enforcer.daemon.reserving.left_verb import LeftVerb
 from enforcer.install import left_reservations
@@ -252,6 +256,20 @@ async def test_clear_lists_warns_asks_and_removes(world, by):
     said, error = clear(two)
     assert not error and said.endswith("wwn-a is not reserved\n") and world.array.keys == {}
     assert clear(two) == ("wwn-a has no key\n", "")
+
+
+@story
+async def test_the_command_finds_the_lun_and_prints_json(world, monkeypatch, capsys):
+    _, two = await taken_over(world)
+    (key,) = world.array.keys.values()
+    made = leftovers(two)
+    made.devices = (replace(two.paths[0], aliases=(LUN.lun,)),)
+    monkeypatch.setattr("enforcer.ways_out.leftovers.Leftovers", lambda _: made)
+    monkeypatch.setattr("os.geteuid", lambda: 0)
+    assert main(["reservation", "clear", LUN.lun, "--yes", "--json", "--socket", "/nonexistent"]) == 0
+    said = capsys.readouterr()
+    fits(json.loads(said.out), "reservation-clear")
+    assert json.loads(said.out)["removed"] == [hex(key)] and "evicted" in said.err and world.array.keys == {}
 
 
 @every_transport
