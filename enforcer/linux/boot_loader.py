@@ -21,7 +21,11 @@ _LOADER_INFO = "sys/firmware/efi/efivars/LoaderInfo-4a67b082-0a4c-41cf-b6c7-440b
 _PARTITIONS = ("efi", "boot", "boot/efi")  # where the Boot Loader Specification has its entries
 _OTHER_TOOLS = ("run/ostree-booted", "etc/kernelstub")  # they write the entries anew from settings of their own
 _REFIND = "boot/refind_linux.conf"
-_OF_ONE_BOOT = ("BOOT_IMAGE=", "initrd=", "lsm=", "enforcer=")
+_NOT_COPIED = ("BOOT_IMAGE=", "initrd=", "lsm=", "enforcer=", "systemd.machine_id=")  # the tools add the last one
+_RESCUE = re.compile(
+    r"single|[1sS]|-b|recovery|init=.*sh|rd\.break.*|((rd\.)?systemd\.unit=|rd\.)?(emergency|rescue).*"
+)
+_CHOOSES_MODULES = ("lsm=", "security=", "apparmor=", "selinux=")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +57,11 @@ def change(active: str, top: Path = ROOT) -> Change:
         why = "the kernel command line names bpf already, so boot a kernel built with CONFIG_BPF_LSM"
         return Change(option, obstacle=why)
     try:
-        found = _System(top, option).change()
+        system = _System(top, option)
+        found = system.change()
+        if not found.is_set and (typed := system.typed_for_modules()):
+            advice = "ask again after a usual boot"
+            return Change(option, obstacle=f"{typed} is in no boot entry, so this boot may lack a module; {advice}")
         if not all(command.isprintable() for command in found.commands):
             raise kernel_line.Unclear(f"the files of {found.loader} have names or options that cannot be printed")
     except kernel_line.Unclear as why:
@@ -103,6 +111,17 @@ class _System:
             return []
         return [path for path in found if not path.name.startswith(".") and text_of(path)]
 
+    def typed_for_modules(self) -> str:
+        """An option by which only this boot has other security modules, or "". The new list would keep that."""
+        if not (choices := [word for word in self._booted if word.startswith(_CHOOSES_MODULES)]):
+            return ""
+        settings = [self._cmdline, self._top / "usr/lib/kernel/cmdline", self._top / "etc/default/grub"]
+        menus = self._files("boot", "grub*/grub.cfg") + self._files("boot", "grub*/grubenv")
+        files = (*settings, *self._files("etc/default/grub.d", "*.cfg"), *menus, *self._entries())
+        stored = " ".join(line_in(file).replace('"', "") for file in files)
+        known = (word for word in choices if re.search(rf"(?<![\w.]){re.escape(word)}(?![\w,])", stored))
+        return min(set(choices) - set(known), default="")
+
     def _by_refind(self) -> bool:
         """rEFInd passes the initrd as systemd-boot does, but does not name itself."""
         by_another = text_of(self._top / _LOADER_INFO) or any(word.startswith("BOOT_IMAGE=") for word in self._booted)
@@ -142,16 +161,19 @@ class _System:
             return self._by_cmdline("grubby", [update], done=done)
         return Change(self._option, "grubby", () if done else (update,), done)
 
-    def _systemd_boot(self) -> Change:
+    def _own_entries(self) -> list[Path]:
         """Entries of another system on the same partition stay as they are."""
         tokens = [text_of(self._top / name).strip() for name in ("etc/machine-id", "etc/kernel/entry-token")]
         prefixes = tuple(f"{token}-" for token in tokens if token)
         roots = {word for word in self._booted if word.startswith("root=")}
-        own = [
+        return [
             entry
             for entry in self._entries()
             if entry.name.startswith(prefixes) or roots & set(line_in(entry, "options").replace('"', "").split())
         ]
+
+    def _systemd_boot(self) -> Change:
+        own = self._own_entries()
         edits = [kernel_line.set_in_line(entry, self._option, "options") for entry in own]
         if own:
             return self._by_cmdline("systemd-boot", edits, done=_all_have_bpf(own))
@@ -175,16 +197,27 @@ class _System:
         return Change(self._option, name, (self._set_in_cmdline(), *refresh))
 
     def _set_in_cmdline(self) -> str:
-        """A new file gets the options that the tools take without it: the option alone would not boot."""
+        """A new file gets the options of the stored entries too: the option alone would not boot."""
         if line_in(self._cmdline):
             return kernel_line.set_in_line(self._cmdline, self._option)
         if _exists(self._cmdline) and not os.access(self._cmdline, os.R_OK):
             raise kernel_line.Unclear(f"only root may read {self._cmdline}")
-        words = line_in(self._top / "usr/lib/kernel/cmdline").split() or self._booted
-        if not (kept := [word for word in words if not word.startswith(_OF_ONE_BOOT)]):
-            raise kernel_line.Unclear(f"neither {self._cmdline} nor /proc/cmdline tells the other options")
+        words = line_in(self._top / "usr/lib/kernel/cmdline").split() or self._lasting_options()
+        if not (kept := [word for word in words if not word.startswith(_NOT_COPIED)]):
+            why = f"write the options of every boot to {self._cmdline}, and ask again"
+            raise kernel_line.Unclear(f"no boot entry tells which options were typed for this boot only; {why}")
         kept.insert([*kept, "--"].index("--"), self._option)
         return kernel_line.create(self._cmdline, " ".join(kept))
+
+    def _lasting_options(self) -> list[str]:
+        """The options of the stored entry that is most like this boot, or none.
+
+        /proc/cmdline does not tell what was typed for one boot. This boot may also have come from an entry for rescue.
+        """
+        stored = [line_in(entry, "options").split() for entry in self._own_entries()]
+        stored = [[word for word in words if not word.startswith(_NOT_COPIED)] for words in stored]
+        usual = [words for words in stored if not any(map(_RESCUE.fullmatch, words))]
+        return min(usual, key=lambda words: len(set(words) ^ set(self._booted)), default=[])
 
     def _grub(self) -> Change:
         for name in ("grub2", "grub"):

@@ -106,14 +106,38 @@ def test_the_file_of_the_command_line_as_people_save_it(tmp_path: Path, system: 
     assert OPTION in words
 
 
-@pytest.mark.parametrize("system", ["Proxmox with systemd-boot", "systemd-boot"])
-def test_a_new_file_of_the_command_line_has_the_other_options(tmp_path: Path, system: str) -> None:
-    tree = Tree(tmp_path, system)
+@pytest.mark.parametrize("system", ["sdbootutil", "systemd-boot"])
+def test_a_new_file_of_the_command_line_has_the_options_of_the_usual_entry(tmp_path: Path, system: str) -> None:
+    tree, usual = Tree(tmp_path, system), "root=/dev/sda1 quiet a='$(b)'"
     (tmp_path / CMDLINE).unlink()
-    (tmp_path / LOADER_INFO).unlink()
-    tree.write({"proc/cmdline": "initrd=\\EFI\\x root=/dev/sda1 quiet a='$(b)' enforcer=off lsm=yama\n"})
+    entry = SYSTEMS[system][0]
+    tree.write({entry: f"options {usual} lsm=yama\n", entry.replace(".conf", "-2.conf"): f"options {usual} single\n"})
+    tree.write({"proc/cmdline": f"initrd=\\EFI\\x {usual} enforcer=off lsm=yama single\n"})
     mend(tree)
-    assert (tmp_path / CMDLINE).read_text() == f"root=/dev/sda1 quiet a='$(b)' {OPTION}\n"
+    assert (tmp_path / CMDLINE).read_text() == f"{usual} {OPTION}\n"
+
+
+@pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.parametrize("has_file", [True, False])
+def test_no_option_of_this_one_boot_is_stored(tmp_path: Path, system: str, has_file: bool) -> None:
+    tree = Tree(tmp_path, system)
+    if not has_file:
+        (tmp_path / CMDLINE).unlink(missing_ok=True)
+    tree.write({"proc/cmdline": (tmp_path / "proc/cmdline").read_text().strip() + " nomodeset init=/bin/bash\n"})
+    change = tree.change()
+    assert change.commands or f"{CMDLINE}, and ask again" in change.remedy
+    tree.type(change.commands)
+    assert [path for path, text in tree.files().items() if b"nomodeset" in text] == [tmp_path / "proc/cmdline"]
+
+
+@pytest.mark.parametrize("system", SYSTEMS)
+@pytest.mark.parametrize("typed", ["apparmor=0", "lsm=yam"])
+def test_a_module_that_is_off_for_one_boot_is_not_left_out_for_ever(tmp_path: Path, system: str, typed: str) -> None:
+    tree = Tree(tmp_path, system)
+    tree.write({"proc/cmdline": f"{(tmp_path / 'proc/cmdline').read_text().strip()} {typed}\n"})
+    assert not tree.change().commands and f"{typed} is in no boot entry" in tree.change().remedy
+    tree.write({CMDLINE: f"root=/dev/sda1 quiet {typed}\n"})
+    assert tree.change().commands
 
 
 @pytest.mark.parametrize("system", ["RHEL", "systemd-boot"])
