@@ -49,10 +49,12 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     services = services or Services()
     now = settings.load()
     device = choose_disk(options.pair, options.reserve, now)
-    services.check()
+    warning = services.check()
     steps = _plan(device, options, now, services)
     shown = Output(sys.stderr) if options.json else output
     _show(steps, now.node.name, shown)
+    if warning:
+        shown.line(f"Warning: {warning}", at_once=True)
     if not options.yes:
         _ask(shown)
         agreed, steps = steps, _plan(device, options, settings.load(), services)  # the answer may have taken hours

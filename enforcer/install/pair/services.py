@@ -12,6 +12,7 @@ from pathlib import Path
 from enforcer.install import units
 from enforcer.install.pair.settings_file import Edit
 from enforcer.linux import run
+from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError, PrerequisiteMissing
 
 Command = tuple[str, ...]
@@ -38,14 +39,21 @@ def run_command(command: Sequence[str]) -> tuple[int, str]:
     return code, said.decode(errors="backslashreplace").strip()
 
 
+def _is_softdog(place: Path) -> bool:
+    """A kernel without CONFIG_WATCHDOG_SYSFS tells no identity. There, softdog is the one without a parent device."""
+    if identity := text_of(place / "identity").strip():
+        return identity == "Software Watchdog"
+    return not (place / "device").exists() and (place.parents[2] / "module/softdog").exists()
+
+
 class Services:
     """Those of the node below ``root``. Methods raise EnforcerError."""
 
     def __init__(self, runner: Runner = run_command, root: Path = Path("/")) -> None:
         self._runner, self._root = runner, root
 
-    def check(self) -> None:
-        """Check that the units are installed, and that there is a watchdog. It is not opened: that would start it."""
+    def check(self) -> str:
+        """Check that the units are installed, and that there is a watchdog. Returns a warning, or ""."""
         names = ("wdmd", "sanlock", *OURS)
         code, said = self._runner(("systemctl", "show", "--value", "-p", "LoadState", *names))
         if code:
@@ -61,6 +69,22 @@ class Services:
             raise PrerequisiteMissing("this machine has no watchdog, which sanlock needs", hint=hint)
         if self._root == Path("/") and units.has_systemd() and (bound := units.requiring("enforcerd")):
             raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
+        return self._softdog_warning()
+
+    def _softdog_warning(self) -> str:
+        """Debian's wdmd loads softdog if it finds no watchdog. No device is opened here: that would start it."""
+        found = sorted((self._root / "sys/class/watchdog").glob("watchdog*"))
+        soft = [place for place in found if _is_softdog(place)]
+        if not soft or soft[0] != found[0]:  # wdmd takes the first
+            return ""
+        if others := [place.name for place in found if place not in soft]:
+            remedy = f"Keep softdog from loading, so that wdmd takes /dev/{others[0]}, and reboot"
+        else:
+            remedy = (
+                "Switch a hardware watchdog on in the firmware and load its driver, or give the virtual machine one"
+            )
+        danger = "It cannot reset a kernel that hangs, so a node that counts as dead may still write"
+        return f"/dev/{soft[0].name} is softdog, and no hardware watchdog. {danger}. {remedy}."
 
     def sanlock_options(self) -> Edit | None:
         """The change by which sanlock uses the watchdog, if its options need one. Raises OSError too."""

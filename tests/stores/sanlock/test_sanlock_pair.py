@@ -142,6 +142,13 @@ def test_nothing_changes_without_a_yes_on_a_terminal(disk: Disk, one: Node, monk
     assert one.set_up(1).code == code and one.untouched() and is_blank(disk)
 
 
+def test_softdog_is_named_before_the_question(one: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    (one.root / "sys/class/watchdog/watchdog0").mkdir(parents=True)
+    (one.root / "sys/class/watchdog/watchdog0/identity").write_text("Software Watchdog\n")
+    monkeypatch.setattr(sys, "stdin", Terminal("no\n"))
+    assert "Warning: /dev/watchdog0 is softdog" in one.set_up(1).out and one.untouched()
+
+
 def test_nothing_changes_if_the_node_or_the_disk_is_not_fit(disk: Disk, one: Node) -> None:
     one.states[0] = "not-found"
     assert "install the package sanlock" in one.set_up(1, "--yes").err

@@ -15,7 +15,7 @@ from lab_machine import A, C, Machine, three_luns
 
 from enforcer import settings
 from enforcer.install.pair import disk, settings_file
-from enforcer.install.pair.services import run_command
+from enforcer.install.pair.services import Services, run_command
 from enforcer.model.errors import BadConfiguration, Exit, UsageError
 
 WANTED = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
@@ -109,3 +109,23 @@ def test_a_setting_that_somebody_chose_is_not_replaced(tmp_path: Path, before: s
 def test_a_missing_program_is_a_failed_command() -> None:
     assert run_command(["/nonexistent"]) == (127, "/nonexistent: No such file or directory")
     assert run_command(["sh", "-c", "echo no >&2; exit 3"]) == (3, "no")
+
+
+@pytest.mark.parametrize(
+    ("files", "said"),
+    [
+        ({"watchdog0/identity": "iTCO_wdt", "watchdog1/identity": "Software Watchdog"}, ""),
+        ({"watchdog0/identity": "Software Watchdog"}, "in the firmware"),
+        ({"watchdog0/identity": "Software Watchdog", "watchdog1/identity": "iTCO_wdt"}, "wdmd takes /dev/watchdog1"),
+        ({"watchdog0/dev": "", "../../module/softdog/refcnt": ""}, "in the firmware"),
+        ({"watchdog0/device/uevent": "", "../../module/softdog/refcnt": ""}, ""),
+    ],
+    ids=range(5),
+)
+def test_the_check_warns_if_wdmd_would_take_softdog(tmp_path: Path, files: dict[str, str], said: str) -> None:
+    for name, text in {**files, "../../../dev/watchdog0": ""}.items():
+        file = (tmp_path / "sys/class/watchdog" / name).resolve()
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"{text}\n")
+    warning = Services(lambda _: (0, "loaded\n" * 6), tmp_path).check()
+    assert said in warning and bool(warning) == bool(said)
