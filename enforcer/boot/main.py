@@ -20,7 +20,7 @@ from enforcer.boot.waiting import Waiting
 from enforcer.cli.client import Client
 from enforcer.cli.main import complain
 from enforcer.cli.output import Output
-from enforcer.install import generator
+from enforcer.install import generator, tables
 from enforcer.install.generator import Line
 from enforcer.linux import mountinfo
 from enforcer.model.errors import EnforcerError, Exit
@@ -30,9 +30,10 @@ from enforcer.model.interrupt import INTERRUPTED
 def _find(name: str, lines: Sequence[Line]) -> Line:
     """Find the line of a mount point, or else of a device. Raises EnforcerError."""
     target = os.path.realpath(name)
-    found = [line for line in lines if line.target == target] or [line for line in lines if line.device == name]
+    found = [line for line in lines if line.target == (name if line.unlocks else target)]
+    found = found or [line for line in lines if line.device == name]
     if not found:
-        raise EnforcerError(f"{name} is not in fstab", hint="systemctl daemon-reload")
+        raise EnforcerError(f"{name} is not in fstab or crypttab", hint="systemctl daemon-reload")
     return found[0]
 
 
@@ -78,7 +79,7 @@ def main(arguments: Sequence[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     try:
-        return run(arguments, generator.read(), Client(), Systemd())
+        return run(arguments, [*generator.read(), *tables.read_crypttab()], Client(), Systemd())
     except KeyboardInterrupt:
         return INTERRUPTED
     except OSError as error:

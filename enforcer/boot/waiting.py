@@ -82,11 +82,13 @@ class Waiting:
         """``lines``: all of fstab."""
         holds_target = any("nofail" not in each.options for each in with_dependents(line, lines))
         self._client, self._systemd, self._output = client, systemd, output
-        self._patience = Patience(for_terminal(line.target), "mounted", systemd, output, holds_target=holds_target)
+        outcome = "unlocked" if line.unlocks else "mounted"
+        self._patience = Patience(for_terminal(line.target), outcome, systemd, output, holds_target=holds_target)
         self._me = {"client": line.client}
-        fstype = "" if line.fstype == "auto" or "," in line.fstype else line.fstype
+        fstype = "" if line.fstype == "auto" or "," in line.fstype or line.unlocks else line.fstype
         self._wanted = {**self._me, "source": line.source, "target": line.target, "fstype": fstype, "only": True}
         self._device = line.device
+        self._has_steps = not line.unlocks  # the daemon takes back steps that no mount follows
 
     def until_ready(self) -> Mapping[str, object]:
         """Returns the daemon's last outlook. Raises EnforcerError if a step fails, or the daemon stays down."""
@@ -109,7 +111,8 @@ class Waiting:
 
     def run_steps(self) -> None:
         """Wait for the steps of the line's rule. Raises EnforcerError."""
-        if text(self._client.ask("prepare", self._wanted), "state") != "ready":  # else they would be printed again
+        # Steps that are ready would be printed again.
+        if self._has_steps and text(self._client.ask("prepare", self._wanted), "state") != "ready":
             prepare(self._client, self._wanted, self._output)
 
     def outlook(self) -> Mapping[str, object]:

@@ -16,7 +16,7 @@ from enforcer import settings
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import selinux_check
 from enforcer.cli.client import Client
-from enforcer.install import generator, layout
+from enforcer.install import generator, layout, tables
 from enforcer.install.node import on_own_filesystem
 from enforcer.model.errors import EnforcerError, NotRunning
 from enforcer.model.plural import counted
@@ -79,17 +79,17 @@ def storage_fencing(configuration: Callable[[], bytes] | None = None) -> list[Ch
 
 
 def fstab(root: Path = Path("/")) -> list[Check]:
-    """Check the lines of fstab that name the gate. Without such lines there is nothing to say."""
+    """Check the lines of fstab and crypttab that name the gate. Without such lines there is nothing to say."""
     try:
-        lines = generator.read(root / "etc/fstab")
+        lines = [*generator.read(root / "etc/fstab"), *tables.read_crypttab(root / "etc/crypttab")]
     except OSError as error:
         return [Check("fstab", True, f"it cannot be read: {error.strerror}")]
     found = [
-        Check("fstab", False, f"{generator.FSTAB}:{line.number} does not wait for the gate: {why}", remedy)
+        Check("fstab", False, f"{line.place} does not wait for the gate: {why}", remedy)
         for line in lines
         for why, remedy in _fstab_mistakes(line, lines)
     ]
-    if found or not (ours := [str(line.number) for line in lines if line.ours]):
+    if found or not (ours := [line.place if line.unlocks else str(line.number) for line in lines if line.ours]):
         return found
     if not (root / layout.GENERATOR.lstrip("/")).exists():
         return [Check("fstab", False, f"{layout.GENERATOR} is missing", "enforcer setup")]

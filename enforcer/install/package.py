@@ -17,7 +17,7 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
-from enforcer.install import generator, layout, left_reservations
+from enforcer.install import generator, layout, left_reservations, ungated
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
@@ -152,7 +152,7 @@ def remove() -> None:
         Path(layout.EARLY).unlink(missing_ok=True)
         Path(layout.EARLY).parent.rmdir()
     with contextlib.suppress(OSError):
-        for sentence in left_in_fstab(generator.read()):
+        for sentence in (*ungated.dangers(), *left_in_fstab(generator.read())):
             _say(sentence)
     with contextlib.suppress(OSError):
         for link in sorted(_ENABLED.glob("enforcer-zfs-import@*.service")):

@@ -3,74 +3,24 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import subprocess
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lab_boot import PREPARE, Node, installed
 
-from enforcer.install import generator, layout
-from enforcer.install.node import Root
+from enforcer.install import generator
 
 ROOT = Path(__file__).resolve().parents[3]
-PREPARE = "enforcer-prepare@srv-db.service"
 OLD_OPTION = f"x-systemd.requires={PREPARE}"
-# As with NetworkManager, the network comes after the local filesystems.
-NETWORK = "[Unit]\nBefore=network-online.target\n[Service]\nExecStart=/bin/true\n"
-BOOT = "[Unit]\nWants=basic.target local-fs.target remote-fs.target net.service\n"
-
-
-class Node:
-    """An installation below a directory. Its prefix is not mounted yet."""
-
-    def __init__(self, top: Path) -> None:
-        self.top, self.said, self.plan = top, "", ""
-        Root(top).put(layout.shipped(Path("/opt/not-mounted")))
-        (top / layout.UNITS[1:] / "net.service").write_text(NETWORK)
-        (top / layout.UNITS[1:] / "boot.target").write_text(BOOT)
-
-    def boot(self, fstab: str, switches: str = "quiet") -> None:
-        """Run both generators, and let systemd plan the boot."""
-        (self.top / "fstab").write_bytes(os.fsencode(fstab + "\n"))
-        normal, early, late = places = [self.top / name for name in ("normal", "early", "late")]
-        for place in places:
-            place.mkdir()
-        env = {"PATH": "/usr/sbin:/usr/bin", "SYSTEMD_FSTAB": f"{self.top}/fstab", "SYSTEMD_PROC_CMDLINE": switches}
-        subprocess.run([generator.SYSTEMDS_GENERATOR, *places], env=env, capture_output=True)
-        ours = subprocess.run([self.top / layout.GENERATOR[1:], *places], env=env, capture_output=True, check=True)
-        self.said = os.fsdecode(ours.stderr)
-        path = f"{early}:{self.top}{layout.UNITS}:{normal}:{layout.UNITS}:{late}"
-        test = ["/usr/lib/systemd/systemd", "--test", "--system", "--unit=boot.target", "--no-pager"]
-        user = None if os.geteuid() else 65534  # it refuses root
-        done = subprocess.run(test, env={"SYSTEMD_UNIT_PATH": path}, user=user, capture_output=True, check=True)
-        self.plan = os.fsdecode(done.stdout)
-        assert b"ordering cycle" not in done.stderr
-
-    def of(self, unit: str, key: str) -> set[str]:
-        """The values of one setting, as systemd has loaded the unit."""
-        found = re.search(rf"^\t-> Unit {re.escape(unit)}:\n((?:\t\t.*\n)*)", self.plan, re.MULTILINE)
-        assert found, f"systemd has not loaded {unit}"
-        return set(re.findall(rf"^\t+{key}: (.*?)(?: \(.*\))?$", found[1], re.MULTILINE))
-
-    def is_local(self, unit: str) -> bool:
-        return any(unit in self.of("local-fs.target", key) for key in ("Requires", "After"))
-
-    def fsck(self) -> str:
-        """The check that systemd's own generator has put before /srv/db."""
-        (unit,) = (unit for unit in self.of("srv-db.mount", "Requires") if unit.startswith("systemd-fsck@"))
-        return unit
 
 
 @pytest.fixture
 def node() -> Iterator[Node]:
-    top = Path(tempfile.mkdtemp())
-    top.chmod(0o755)
-    yield Node(top)
-    shutil.rmtree(top)
+    with installed() as made:
+        yield made
 
 
 def shown(page: str) -> str:
@@ -84,6 +34,7 @@ def shown(page: str) -> str:
         *map(shown, ("docs/installing.md", "docs/preparing.md", "policy/examples/iscsi-lvm/fstab")),
         f"/dev/vg-1/data /srv/db ext4 _netdev,{OLD_OPTION} 0 2",
         f"/dev/sdx /srv/db ext4 {OLD_OPTION} 0 2",
+        "/dev/sdx /srv/db ext4 x-enforcer,x-systemd.after=remote-fs.target 0 2",
         "UUID=0a-1B\t//srv/./db/ ext4 x-enforcer 0 1",
         'LABEL="a\\040b/ü%i" /srv/db auto nofail,x-enforcer 0 2 # remark',
         "PARTLABEL=.x\\134y /srv/db ext4 x-systemd.automount,x-enforcer 0 2",
@@ -156,16 +107,30 @@ def test_steps_do_not_wait_for_a_mount_whose_device_waits_for_them(node: Node, b
     assert "Action: srv-db.mount" in node.plan and "Action: srv-db-wal.mount" in node.plan
 
 
+def test_an_early_target_starts_a_line_without_waiting_for_it(node: Node) -> None:
+    node.boot("/dev/sdx /srv/db ext4 x-enforcer,x-systemd.wanted-by=sysinit.target")
+    assert "Action: srv-db.mount" in node.plan and "srv-db.mount" not in node.of("sysinit.target", "After")
+
+
+def test_a_line_of_crypttab_waits_and_so_does_the_filesystem_in_it(node: Node) -> None:
+    node.boot("/dev/mapper/db /srv/db ext4 defaults", crypttab="db /dev/sdx none x-enforcer\nown /dev/sdy")
+    assert "enforcer-prepare@dev-mapper-db.service" in node.of("systemd-cryptsetup@db.service", "Requires")
+    assert node.of("cryptsetup.target", "Requires") == {"systemd-cryptsetup@own.service"}
+    assert "systemd-cryptsetup@db.service" in node.of("remote-fs.target", "Wants") and not node.is_local("srv-db.mount")
+
+
+@pytest.mark.parametrize(
+    "line", ["/dev/sdy /srv/db/key", "/srv/db/image", "/dev/sdy - header=/srv/db/h", "/dev/sdy k:/dev/sdx"]
+)
+def test_a_line_of_crypttab_that_needs_ours_waits_too(node: Node, line: str) -> None:
+    node.boot("/dev/sdx /srv/db ext4 x-enforcer\n/dev/mapper/b /b ext4 defaults", crypttab=f"b {line}")
+    assert "Action: systemd-cryptsetup@b.service" in node.plan and not node.is_local("b.mount")
+
+
 def test_a_line_with_noauto_is_not_started(node: Node) -> None:
     node.boot("/dev/sdx /srv/db ext4 noauto,x-enforcer 0 2")
     assert f"Action: {PREPARE}" not in node.plan and "Action: srv-db.mount" not in node.plan
     assert "Action: remote-fs.target" in node.plan
-
-
-def test_with_enforcer_off_systemd_checks_by_itself_and_a_missing_disk_is_no_emergency(node: Node) -> None:
-    node.boot("/dev/sdx /srv/db ext4 x-enforcer 0 2", "quiet enforcer=off")
-    (command,) = node.of(node.fsck(), "Command Line")
-    assert "systemd-fsck" in command and not node.is_local("srv-db.mount")
 
 
 @pytest.mark.parametrize(
@@ -180,10 +145,12 @@ def test_with_enforcer_off_systemd_checks_by_itself_and_a_missing_disk_is_no_eme
         ("/dev/sdx /data ext4 x-enforcer,x-systemd.required-by=local-fs.target", "puts it before the network"),
         ("/dev/sdx /var/log/journal ext4 x-enforcer", "/var/log/journal is needed"),
         ("/dev/sdx /var/lib/systemd ext4 x-enforcer", "/var/lib/systemd is needed"),
+        ("/dev/sdx /data ext4 x-enforcer,x-systemd.before=systemd-journal-flush.service", "before the network"),
+        ("/dev/sdx /data ext4 x-enforcer,x-systemd.before=network.target", "before the network"),
         ("/dev/sdx data ext4 x-enforcer", "no absolute path"),
         (f"/dev/sdx /{'a' * 240} ext4 x-enforcer", "too long"),
     ],
-    ids=range(11),
+    ids=range(13),
 )
 def test_a_line_that_cannot_wait_is_named_and_left_alone_and_the_others_work(node: Node, lines: str, why: str) -> None:
     node.boot(f"{lines}\nrubbish\n\udcff \\ \0 x-enforcer\n/dev/sdy /srv/db ext4 x-enforcer 0 2")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from enforcer.boot import check, main, waiting
-from enforcer.install import generator
+from enforcer.install import generator, tables
 from enforcer.model.errors import EnforcerError, NotRunning
 
 AWAY = {"waits_for": "the lease store: no answer"}
@@ -161,3 +161,10 @@ def test_a_mount_that_others_may_share_needs_no_exclusive_lease(tmp_path: Path, 
 def test_a_rule_against_raw_writes_does_not_prevent_the_mount(tmp_path: Path, capsys) -> None:
     assert Node({}, {"write_denied": "rule raw refuses it"}).check(tmp_path) == 0
     assert "rule raw refuses it" in capsys.readouterr().out
+
+
+def test_a_line_of_crypttab_waits_for_the_store_and_runs_no_steps(tmp_path: Path) -> None:
+    (tmp_path / "crypttab").write_text("db /dev/x none x-enforcer\n")
+    node = Node(AWAY, AWAY)
+    assert main.run(["prepare", "/dev/mapper/db"], tables.read_crypttab(tmp_path / "crypttab"), node, node) == 0
+    assert not node.outlooks and "prepare" not in node.done

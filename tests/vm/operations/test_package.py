@@ -79,7 +79,8 @@ def test_a_planned_reboot_gives_the_lease_back_and_enforcer_off_loads_nothing(si
     assert site.leases() == []
     site.node.append = "enforcer=off"
     site.node.start(timeout_s=600)
-    site.sh(f"{WRITE} && test ! -e /sys/fs/bpf/enforcer && ! pgrep -f '[e]nforcer[.]'")
+    assert "/etc/fstab:1 relies on the gate" in site.sh("! mountpoint /srv/db && journalctl -b")
+    site.sh(f"mount /srv/db && {WRITE} && test ! -e /sys/fs/bpf/enforcer && ! pgrep -f '[e]nforcer[.]'")
     assert site.leases() == [] and not site.refuses()
     assert "timed out" not in site.sh("journalctl -b -1 _PID=1")
 

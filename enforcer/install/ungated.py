@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps a boot with ``enforcer=off`` or ``enforcer=audit`` from the disks that another node may use.
+
+It is part of the generator's early copy (see ``generator.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from enforcer.install import tables
+from enforcer.install.drop_ins import drop_in, mask
+from enforcer.install.tables import LONGEST_UNIT, Line, unit_name
+
+ETC = Path("/etc")
+_BOOT_TARGETS = "local-fs remote-fs swap cryptsetup remote-cryptsetup sysinit basic multi-user graphical default"
+_BY_HAND = "Bring it up by hand only if no other node uses it"
+
+
+def dangers(etc: Path = ETC) -> list[str]:
+    """Warn of each line of this machine that is unsafe without the gate, in the journal's words. Raises OSError."""
+    lines = [*tables.read(etc / "fstab"), *tables.read_crypttab(etc / "crypttab")]
+    return [] if _is_alone(etc) else [_danger(line) for line in _trusting(lines)]
+
+
+def switch_in(switches: Sequence[str]) -> str:
+    """The word that takes the gate out of this boot, or "". The units heed any "off", and the daemon the last word."""
+    said = [word.replace('"', "") for word in switches if word.lstrip('"').startswith("enforcer=")]
+    if "enforcer=off" in said:
+        return "enforcer=off"
+    return "enforcer=audit" if said[-1:] == ["enforcer=audit"] else ""
+
+
+def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path) -> Iterator[str]:
+    """Write the units of a boot with this ``switch``, and yield the sentences for the journal. Raises OSError."""
+    if not _is_alone(etc):
+        yield from _bar_lines(lines, early, prefix, switch)
+        yield from _bar_pools(etc, early, switch)
+
+
+def _is_alone(etc: Path) -> bool:
+    """True if the settings say that no other node exists. If they cannot be read, there may be one."""
+    try:
+        import tomllib  # the system's Python may be too old for it
+
+        chosen = tomllib.loads((etc / "enforcer/enforcer.toml").read_text(encoding="utf-8"))
+        kind = chosen.get("store", {}).get("kind", "sqlite")
+        view = chosen.get("cluster", {}).get("view", "none")
+    except (ImportError, OSError, ValueError, AttributeError):
+        return False
+    return (kind, view) == ("sqlite", "none")
+
+
+def _trusting(lines: Sequence[Line]) -> list[Line]:
+    """The lines that were written in trust of the gate. Those of 0.1.0 require the daemon itself."""
+    old = "x-systemd.requires=enforcer"
+    return [line for line in lines if line.ours or any(option.startswith(old) for option in line.options)]
+
+
+def _danger(line: Line) -> str:
+    name = line.source if line.fstype == "swap" else line.target
+    shown = "".join(letter if letter.isprintable() else "?" for letter in name)
+    return f"{line.place} relies on the gate: without it, this node could write to {shown} while another node does"
+
+
+def _bar(line: Line, early: Path, switch: str) -> None:
+    """Keep systemd from starting a line, whatever asks for it. mount(8) does not ask systemd.
+
+    The line gets an assertion, because a unit that a condition skips satisfies ``Requires=``: a database would start on
+    the empty directory. Its helpers get a condition, because they must not fail once a person has mounted it.
+    """
+    automount = [f"{unit_name(line.target)}.automount"] if "x-systemd.automount" in line.options else []
+    for unit in (line.unit, *automount):
+        drop_in(early, unit, "barred", "[Unit]", f"AssertKernelCommandLine=!{switch}")
+        for target in _BOOT_TARGETS.split():
+            mask(early / f"{target}.target.requires" / unit)
+            mask(early / f"{target}.target.wants" / unit)
+    tools = ("fsck", "makefs", "mkswap") if line.device or line.source.startswith("/") else ()
+    helpers = [f"systemd-{tool}@{unit_name(line.device or line.source)}.service" for tool in tools]
+    for unit in (*helpers, *line.preparation.split()):
+        if len(f"{unit}.d") <= LONGEST_UNIT:
+            drop_in(early, unit, "barred", "[Unit]", f"ConditionKernelCommandLine=!{switch}")
+
+
+def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> Iterator[str]:
+    """Bar the lines that rely on the gate, and those that use them. Yield a sentence for each of the former."""
+    for line in _trusting(lines):
+        if line.fstype != "swap" and next(each for each in lines if each.target == line.target) != line:
+            continue  # systemd takes the earlier line
+        lowest = next((each for each in lines if each.unlocks and each.target == line.source), line)
+        users = tables.with_users(lowest, lines)
+        why = next(filter(None, (tables.starts_the_system(each, prefix) for each in users)), "")
+        try:
+            for each in () if why else users:
+                _bar(each, early, switch)
+        except OSError as error:
+            why = error.strerror or str(error)
+        if why:
+            yield f"{_danger(line)}. This boot has {switch}, and uses it all the same: {why}"
+            continue
+        others = "".join(f", and {each.place} too" for each in users if each != line)
+        yield f"{_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
+
+
+def _bar_pools(etc: Path, early: Path, switch: str) -> Iterator[str]:
+    """Bar ``enforcer-zfs-import@``, and yield a sentence for each enabled pool."""
+    # The unit's own condition would skip it before the assertion is looked at.
+    settings = ("[Unit]", "ConditionKernelCommandLine=", f"AssertKernelCommandLine=!{switch}")
+    drop_in(early, "enforcer-zfs-import@.service", "barred", *settings)
+    for link in sorted(etc.glob("systemd/system/remote-fs.target.wants/enforcer-zfs-import@*.service")):
+        mask(early / link.parent.name / link.name)
+        yield f"{link.name} relies on the gate. This boot has {switch}, so it leaves the pool out. {_BY_HAND}"
