@@ -17,6 +17,9 @@ from enforcer.workflow.reservations.joining import foreign
 from enforcer.workflow.reservations.lun_ports import LOOK_S, LunPorts, why
 from enforcer.workflow.reservations.membership import VOLATILE, Membership
 
+# Without an answer, the use goes on with no promise for as long as it lasts. A slow moment must not cost that.
+_PATIENT_S = 12.0
+
 
 class Fitness:
     """Asks the storage, multipathd, and what the other nodes have published."""
@@ -39,7 +42,7 @@ class Fitness:
             # giving back the one would end the reservation of the other
             return f"it is leased under {len(names)} names, {' and '.join(names)}"
         try:
-            report = await ports.report()
+            report = await ports.report(_PATIENT_S)
             if reason := foreign(report) or ("" if report.type else self._against_neighbours(ports, kind)):
                 return reason
             abilities = await ports.abilities()

@@ -66,8 +66,8 @@ class LunPorts:
         """True while a command that was given up may still move the reservation."""
         return self._moving is not None and self._silent(self._moving)
 
-    async def report(self) -> Report:
-        return await self.by_any(lambda port: port.report())
+    async def report(self, last_s: float = LOOK_S) -> Report:
+        return await self.by_any(lambda port: port.report(), last_s)
 
     async def abilities(self, *, anew: bool = False) -> Abilities:
         if anew or self._abilities is None:
@@ -146,12 +146,13 @@ class LunPorts:
             with contextlib.suppress(OSError):
                 await self.rekey(path.dev, key, 0)
 
-    async def by_any(self, command: Callable[[Port], T]) -> T:
-        """Send a command that may be repeated, by one path after the other."""
+    async def by_any(self, command: Callable[[Port], T], last_s: float = LOOK_S) -> T:
+        """Send a command that may be repeated, by one path after the other. The last path has ``last_s``."""
         failed: OSError = _no_path()
-        for path in self.paths():
+        paths = self.paths()
+        for path in paths:
             try:
-                return await self.by(path.dev, command)
+                return await self.by(path.dev, command, last_s if path is paths[-1] else LOOK_S)
             except OSError as error:
                 if error.errno == errno.EEXIST:
                     raise

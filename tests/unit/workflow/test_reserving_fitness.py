@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from lab_array import WE, WEAR, WERO
 from lab_reserving import LUN, P1, Machine, World, story
+from lab_waiting import pass_s, until
 
 from enforcer.daemon.reporting import status
 from enforcer.model.disk_facts import Published, read
@@ -192,3 +194,16 @@ async def test_a_lun_under_a_rule_that_only_watches_is_not_reserved(world: World
 def test_the_status_of_a_node_that_reserves_nothing_says_nothing_of_it(world: World) -> None:
     node = world.node("node-1", named="")
     assert status.of_reservations(node.reservations, node.watch) == {}
+
+
+@pytest.mark.parametrize("by", ["disk", "nvme"])
+@story
+async def test_an_array_that_stands_still_for_ten_seconds_keeps_its_promise(tmp_path, by):
+    world = World(tmp_path)
+    go_on = world.array.hang("read")
+    mounted = asyncio.ensure_future(world.node("node-1", by).mount())
+    await until(lambda: "read" not in world.array.first)
+    pass_s(10)
+    await asyncio.sleep(0.01)
+    go_on()
+    assert await mounted == "" and world.holders() == {"node-1": "reservation"} and world.array.type == WE
