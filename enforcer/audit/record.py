@@ -18,6 +18,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.intent import Caller, Intent, Judged, Verdict
 from enforcer.model.lease import CLAIM, POD, HeldLease
+from enforcer.model.left_out import without_login
 from enforcer.model.pools import pools_in
 
 SCHEMA: Final = 1
@@ -43,6 +44,7 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
     """The record of one intent. ``seq`` and ``prev`` are given by the log when the line is written."""
     now_ns = boot_ns()
     record = _head(origin, intent.id, str(intent.kind), now_ns, at)
+    source = without_login(intent.source, cut=intent.source_cut)
     record.update(
         effect=str(verdict.effect),
         errno={"name": errno_name(verdict.errno), "number": verdict.errno},
@@ -56,7 +58,7 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
         store=for_terminal(verdict.store),
         caller=_caller(intent.caller),
         device=_device(intent),
-        source_path=for_terminal(intent.source, PATH_LIMIT),
+        source_path=for_terminal(source, PATH_LIMIT),
         target=for_terminal(intent.target, PATH_LIMIT),
         fstype=for_terminal(intent.fstype),
         read_only=intent.read_only,
@@ -67,7 +69,7 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
     if intent.workload is not None:
         record.update((name, for_terminal(fact, 1024)) for name, fact in intent.workload.facts().items())
     if verdict.judged is not None:
-        record["judged"] = _judged(verdict.judged, source_cut=intent.source_cut)
+        record["judged"] = _judged(verdict.judged, source_cut=intent.source_cut or source != intent.source)
     record["prev"] = ""
     return record
 

@@ -19,6 +19,7 @@ from enforcer.cli.client import Client
 from enforcer.install import generator, layout, tables
 from enforcer.install.node import on_own_filesystem
 from enforcer.model.errors import EnforcerError, NotRunning
+from enforcer.model.left_out import only_program
 from enforcer.model.plural import counted
 from enforcer.policy import never, parse
 from enforcer.policy.document import Problem
@@ -207,7 +208,7 @@ def _store(chosen: Settings, client: Client) -> str:
     if store.kind is StoreKind.SQLITE:
         return "a file on this node, which knows no other node, and keeps none from an md array or a ZFS pool"
     if store.command and not shutil.which(store.command[0]):
-        raise EnforcerError(f"{store.command[0]} is no program")
+        raise EnforcerError(f"{only_program(store.command[0])} is no program")
     if store.socket and not Path(store.socket).is_socket():
         raise EnforcerError(f"{store.socket} is no socket")
     return "it is there; only enforcerd can ask it"

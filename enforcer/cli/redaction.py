@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Takes passwords and keys out of a text that leaves the machine.
+"""Takes passwords and keys out of a text that leaves the machine. It is the second check, after ``report_parts``.
 
 It knows three kinds: the secrets that settings and policy hold, the arguments of their commands, and whatever has the
 form of a secret. Any argument may be a password, so all of them go.
@@ -12,7 +12,8 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 
-LEFT_OUT = "[left out]"
+from enforcer.model.left_out import LEFT_OUT as LEFT_OUT  # its place in 0.2.0
+
 _COMMANDS = ("command", "restart", "run", "undo", "done", "on_mounted", "on_gone")
 _NAME = r"(?:pass(?:word|wd|phrase)?|secret|token|community|credentials?|(?:api|access|private|secret|auth)[_-]?key)"
 _SECRET_KEY = re.compile(

@@ -24,8 +24,8 @@ to undo by itself, once it is up, what was done to it (fencing.py prints that fo
 refused, and who does not tell what it can do. The names of others are in enforcer/settings/fencing.py.
 
 The options may hold a password: they are given in a file that exists in memory alone, not on the command line or in the
-environment. fencing.py prints each line that it does not know, so whatever stands in an option is taken out of what the
-agent said before anybody is told.
+environment. fencing.py prints each line that it does not know, so what the agent said is in no sentence, and only
+root is told. Even then, whatever stands in an option is taken out of it.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from typing import NamedTuple
 from enforcer.linux import run_async
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.left_out import only_program
 from enforcer.model.programs import untrusted
 from enforcer.settings import FenceAgent
 
@@ -55,6 +56,8 @@ _OFF = re.compile(rb"""<action\s[^<>]*\bname\s*=\s*["']off["']""")
 
 class NotOff(EnforcerError):
     """It is not proven that the node is off: nothing may be taken over because of this run."""
+
+    said = ""  # the agent's last line, for root alone
 
 
 class WasOff(NotOff):
@@ -107,9 +110,10 @@ async def _metadata(agent: FenceAgent, node: str) -> bytes:
 
 
 def _not_off(agent: FenceAgent, node: str, what: str, said: str = "") -> NotOff:
-    told = f": {said}" if said else ""
-    check = f"run {agent.program} by hand, and look at [fencing.{node}] in enforcer.toml"
-    return NotOff(f"{agent.name} {what}{told}", hint=f"{check}; if it is without power: enforcer fence confirm {node}")
+    check = f"run {only_program(agent.program)} by hand, and look at [fencing.{node}] in enforcer.toml"
+    error = NotOff(f"{agent.name} {what}", hint=f"{check}; if it is without power: enforcer fence confirm {node}")
+    error.said = said
+    return error
 
 
 def _ended(code: int) -> str:
@@ -152,7 +156,7 @@ async def _heard_of(
 ) -> tuple[int, bytes]:
     """Exit code and the end of what it said. Raises NotOff if the program is none, lasts too long, or says too much."""
     if what := untrusted(agent.program):
-        raise _not_off(agent, node, f"is not run: {agent.program} {what}")
+        raise _not_off(agent, node, f"is not run: {only_program(agent.program)} {what}")
     try:
         return await run_async.run(
             (agent.program,),

@@ -145,7 +145,7 @@ def _main(arguments: Sequence[str] | None) -> int:
     try:
         return int(_run(options))
     except EnforcerError as error:
-        for line in str(error).splitlines():
+        for line in error.for_journal().splitlines():
             sys.stderr.write(f"enforcerd: {for_terminal(line, 2048)}\n")
         if error.hint:
             sys.stderr.write(f"  hint: {for_terminal(error.hint, 2048)}\n")

@@ -58,7 +58,7 @@ class Configuration:
         found = dict.fromkeys((*settings.warnings, *never.warnings(policy)))
         for problem in found:
             if problem not in self._warned:
-                log.warning("%s", for_terminal(str(problem), 2048))
+                log.warning("%s", for_terminal(problem.for_journal(), 2048))
         self._warned = set(found)
 
 
@@ -108,7 +108,7 @@ class Reload:
             await self.now()
         except EnforcerError as error:
             generation = self._policy.now.generation
-            log.error("the policy was not reloaded, generation %d stays in force: %s", generation, error)
+            log.error("the policy was not reloaded, generation %d stays in force: %s", generation, error.for_journal())
 
     async def answer(self, _request: Mapping[str, object]) -> dict[str, object]:
         """The verb ``policy-reload``."""

@@ -10,6 +10,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from enforcer.audit.line import Line
+from enforcer.model.left_out import LEFT_OUT
 from enforcer.policy.rules import RULE_USES
 
 _UNTRIED = ("policy", "deadline")  # who permits without asking for a lease
@@ -111,7 +112,8 @@ def _exception(line: Line, unit: str, number: int) -> str:
     lun = line.device.resources[0].partition("/")[0] if line.device and line.device.resources else ""
     if _refused_by_rule(line):
         who = f"unit = {_mask(unit)}" if unit else f"comm = {_mask(line.caller.comm)}"
-        export = f"fstype = {_mask(line.fstype)}, source = {_mask(line.source_path or 'none')}"
+        source = _mask(line.source_path or "none").replace(glob.escape(LEFT_OUT), "*")
+        export = f"fstype = {_mask(line.fstype)}, source = {source}"
         what = f"device = {_mask(lun or line.device.name)}" if line.device else export
         uses, match = [line.kind], f"{what}, subject = {{ {who} }}"
     elif lun and line.source == "policy" and line.default in ("multi_attached", "implicit"):

@@ -66,7 +66,7 @@ class Keeper:
             store = settings.load(self._settings.file or None, fencing=False).store
             changed = store.kind is self._settings.store.kind and self._access and self._access.change(store)
         except EnforcerError as error:
-            log.error("the settings were not read again, those before stay in force: %s", error)
+            log.error("the settings were not read again, those before stay in force: %s", error.for_journal())
             return
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"
         log.info("reload: %s", reached if changed else "nothing changed")

@@ -23,6 +23,7 @@ from enforcer.linux.descriptors import pidfd_open, pidfd_send_signal
 from enforcer.lost import lingering
 from enforcer.lost.files import read_starting
 from enforcer.model.clock import boot_ns
+from enforcer.model.left_out import only_program
 
 log = logging.getLogger(__name__)
 STARTING_NS = 20_000_000_000  # how long a start may go without progress while it leaves callers waiting
@@ -110,4 +111,4 @@ class Progress:
             try:
                 subprocess.Popen(self._restart, stdin=subprocess.DEVNULL, start_new_session=True)
             except OSError as error:
-                log.error("enforcerd cannot be restarted: %s: %s", self._restart[0], error)
+                log.error("enforcerd cannot be restarted: %s: %s", only_program(self._restart[0]), error.strerror)

@@ -32,7 +32,7 @@ def run(program: str, serve: Callable[[], None]) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except EnforcerError as error:
-        sys.stderr.write(f"{program}: {error}\n")
+        sys.stderr.write(f"{program}: {error.for_journal()}\n")
         if error.hint:
             sys.stderr.write(f"  hint: {error.hint}\n")
         return int(error.exit_code)

@@ -29,6 +29,10 @@ class EnforcerError(Exception):
         super().__init__(message)
         self.hint = hint
 
+    def for_journal(self) -> str:
+        """Return the sentence as a daemon may log it."""
+        return str(self)
+
 
 class UsageError(EnforcerError):
     """The command line does not say what to do."""

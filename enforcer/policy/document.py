@@ -41,7 +41,25 @@ class Problem:
 
     def __str__(self) -> str:
         where = f"{self.file}:{self.line}" if self.line else self.file
-        return f"{where}: {self.message}." + (f" {self.remedy}." if self.remedy else "")
+        said = f"{where}: {self.message}." + (f" {self.remedy}." if self.remedy else "")
+        return said.replace("\n", "\\x0a")  # one line, also if it quotes several
+
+    def for_journal(self) -> str:
+        """Quote no private file to the journal, which has other readers. A daemon started by hand tells it all."""
+        if "JOURNAL_STREAM" not in os.environ or not self.line or _anybody_may_read(self.file):  # systemd.exec(5)
+            return str(self)
+        remedy = "As root, run enforcer config check and enforcer policy check"
+        return str(Problem(self.file, self.line, "something is wrong here, and the file is private", remedy))
+
+
+def _anybody_may_read(file: str) -> bool:
+    from pathlib import Path
+
+    try:
+        path = Path(file).resolve()
+        return bool(path.stat().st_mode & stat.S_IROTH) and all(up.stat().st_mode & stat.S_IXOTH for up in path.parents)
+    except OSError:
+        return False
 
 
 class LocatedErrors(BadConfiguration):
@@ -50,6 +68,10 @@ class LocatedErrors(BadConfiguration):
     def __init__(self, problems: Iterable[Problem]) -> None:
         self.problems = tuple(problems)
         super().__init__("\n".join(map(str, self.problems)), hint="Correct these lines, then try again.")
+
+    def for_journal(self) -> str:
+        """Return one line for each problem, without quotes of private files."""
+        return "\n".join(dict.fromkeys(problem.for_journal() for problem in self.problems))
 
 
 @dataclass(slots=True)

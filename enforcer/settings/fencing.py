@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
+from enforcer.model.left_out import only_program
 from enforcer.policy.document import Document
 from enforcer.policy.fields import Fields
 
@@ -75,7 +76,7 @@ class FenceAgent:
     @property
     def name(self) -> str:
         """What people call it: fence_ipmilan."""
-        return PurePosixPath(self.program).name
+        return PurePosixPath(only_program(self.program)).name
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +140,9 @@ def _read_program(table: Fields) -> str:
     if _AGENT.fullmatch(value):
         return f"{AGENTS}/{value}"
     if not value.startswith("/") or value != str(plain) or ".." in plain.parts or not value.isprintable():
-        table.problem("agent", f'"{value}" is no agent', f"Name one of {AGENTS}, as fence_ipmilan, or its whole path")
+        remedy = f"Name one of {AGENTS}, as fence_ipmilan, or its whole path"
+        remedy += ", and write its arguments as options" if " " in value else ""
+        table.problem("agent", f'"{only_program(value)}" is no agent', remedy)
     return value
 
 

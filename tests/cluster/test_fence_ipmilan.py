@@ -149,9 +149,9 @@ def outcome(agent: FenceAgent) -> str:
     try:
         assert asyncio.run(off())
     except NotOff as error:
-        told = f"{error} {error.hint} {error!r}"
+        told = f"{error} {error.hint} {error!r} {error.said}"
         assert PASSWORD not in told and WRONG not in told
-        return str(error)
+        return f"{error}: {error.said}"
     return "off"
 
 

@@ -100,6 +100,7 @@ SMALL = {
         "enforcer.policy.document",
         "enforcer.policy.fields",
         "enforcer.model.deadlines",
+        "enforcer.model.left_out",
         "enforcer.lost.options",
     }
 }  # the keeper loads it

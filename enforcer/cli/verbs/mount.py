@@ -47,8 +47,9 @@ def run(options: Namespace, output: Output) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     keep = mounted = False
     progress = Output(sys.stderr) if options.json else output
+    logged = "JOURNAL_STREAM" in os.environ and not sys.stderr.isatty()  # systemd.exec(5)
     try:
-        prepare(client, {**me, **wanted._asdict(), "only": options.prepare_only}, progress)
+        prepare(client, {**me, **wanted._asdict(), "only": options.prepare_only}, progress, with_output=not logged)
         if options.prepare_only:
             keep = True
             return Exit.OK
@@ -88,8 +89,11 @@ def _wanted(names: Sequence[str], fstype: str) -> Wanted:
     return Wanted(entry.source, os.path.realpath(entry.target), fstype or known)
 
 
-def prepare(client: Client, wanted: Mapping[str, object], output: Output) -> None:
-    """Wait until the steps are done, and print each when it begins. Raises EnforcerError, KeyboardInterrupt."""
+def prepare(client: Client, wanted: Mapping[str, object], output: Output, *, with_output: bool = False) -> None:
+    """Wait until the steps are done, and print each when it begins. Raises EnforcerError, KeyboardInterrupt.
+
+    ``with_output`` adds what a failed step said. That may hold a password, so it is not for the journal.
+    """
     told = 0
     while True:
         answer = client.ask("prepare", wanted)
@@ -99,11 +103,14 @@ def prepare(client: Client, wanted: Mapping[str, object], output: Output) -> Non
             sys.stdout.flush()
         told = max(told, step)
         state = text(answer, "state")
+        why = text(answer, "why", 1024)
+        if with_output and (said := text(answer, "said", 1024)):
+            why += f"; it said: {said}"
         if state == "failed" and answer.get("refused") is False:
-            output.line(f"it is mounted all the same: {text(answer, 'why', 1024)}")
+            output.line(f"it is mounted all the same: {why}")
         elif state == "failed":
             rule = text(answer, "rule")
-            raise EnforcerError(f"it is not mounted: {text(answer, 'why', 1024)}", hint=f"enforcer policy show {rule}")
+            raise EnforcerError(f"it is not mounted: {why}", hint=f"enforcer policy show {rule}")
         elif state == "ready" and (warning := text(answer, "warning", 4096)):
             output.line(f"warning: {warning}")
         if state != "running":

@@ -21,6 +21,7 @@ from pathlib import Path
 from enforcer import __version__, settings
 from enforcer.cli.output import Output
 from enforcer.cli.redaction import LEFT_OUT, Redaction
+from enforcer.cli.report_parts import publishable
 from enforcer.linux.run import TimeoutExpired, run_unkilled
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
@@ -28,6 +29,7 @@ from enforcer.model.escape import for_terminal
 RECORDS = 200
 WITHIN_S = 120.0
 MOST_BYTES = 4 << 20  # of one part
+_UNITS = "--unit=enforcer*.service"  # without the scopes of steps
 _LIST = re.compile(r"""^[ \t]*\w+ *= *\[(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|#.*|[\s,])*+\]""", re.MULTILINE)
 
 
@@ -85,7 +87,7 @@ def _collect(options: Namespace, output: Output) -> list[Part]:
         "settings": [*ours, "config", "check", "--json", *named],
         "policy": [*ours, "policy", "show", *dirs],
         "records": [*ours, "audit", "--json", "-n", str(RECORDS), "--file", f"{paths.log_dir}/audit.jsonl"],
-        "journal": ["journalctl", "--boot", "--no-pager", f"--lines={RECORDS}", "--unit=enforcer*"],
+        "journal": ["journalctl", "--boot", "--no-pager", "--output=short-iso", f"--lines={RECORDS}", _UNITS],
         "selftest": [*ours, "selftest"],
     }
     parts = [Part("versions", 0, "\n".join(_versions()))]
@@ -93,7 +95,7 @@ def _collect(options: Namespace, output: Output) -> list[Part]:
         if not options.json:
             output.line(f"collecting: {name}", at_once=True)
         parts.append(Part(name, *_said(command)))
-    return [Part(part.name, part.exit, redaction.output(part.text)) for part in parts]
+    return [Part(part.name, part.exit, redaction.output(publishable(part.name, part.text))) for part in parts]
 
 
 def _said(command: list[str]) -> tuple[int | None, str]:

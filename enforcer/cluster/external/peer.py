@@ -29,6 +29,7 @@ from typing import Any
 from enforcer.cluster.external import protocol
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
+from enforcer.model.left_out import only_program
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +70,8 @@ class Peer:
         self, hello: Mapping[str, Any], *, command: Sequence[str] = (), path: str = "", schema: int = protocol.SCHEMA
     ) -> None:
         self.schema = schema
-        self.where = f"the external lease store {for_terminal(' '.join(command) or path, SHOWN_CHARS)}"
+        name = only_program(command[0]) if command else path  # refusals have it, and an argument may be a password
+        self.where = f"the external lease store {for_terminal(name, SHOWN_CHARS)}"
         self.hint = f"look at its own log; {'enforcerd starts it again' if command else 'restart it'}"
         self._hello, self._command, self._path = hello, tuple(command), path
         self._line: _Line | None = None

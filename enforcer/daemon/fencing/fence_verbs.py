@@ -6,6 +6,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping
 
+from enforcer.cluster.fence_agent import NotOff
 from enforcer.cluster.store import LeaseStore
 from enforcer.daemon.control import Answer
 from enforcer.model.errors import UsageError
@@ -48,5 +49,11 @@ class FenceVerbs:
             raise UsageError("a node is needed", hint="enforcer fence run NODE")
         by = f"root on {self._here} says"
         alive, was_off = request.get("alive") is True, request.get("was_off") is True
-        fenced = await self._fences.run(node, alive=alive, was_off=was_off, asked_by=by)
+        try:
+            fenced = await self._fences.run(node, alive=alive, was_off=was_off, asked_by=by)
+        except NotOff as error:
+            if not error.said:
+                raise
+            # A new error, because a fencing on demand may wait for the same one, and tells it to anybody.
+            raise NotOff(f"{error}; it said: {error.said}", hint=error.hint) from None
         return dataclasses.asdict(fenced)

@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+from enforcer.audit.failures import Failures
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.core import Base
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs
 from enforcer.daemon.fencing.node_news import NodeNews
-from enforcer.workflow.leasing.fence_agents import Agents
+from enforcer.workflow.leasing.fence_agents import Agents, keeping_output
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 
@@ -27,7 +28,8 @@ class Fencing(Feature):
 async def wired(base: Base, view: ClusterView) -> AsyncIterator[Fencing]:
     """End the agents that still run at the end."""
     node, store, notice = base.me.node, base.store, base.recorder.notice
-    fences = Fences(Agents(base.settings.fencing, node), store, view, notice)
+    agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
+    fences = Fences(agents, store, view, notice)
     fencings = ManagerFencings(view, store, node, notice)
     try:
         yield Fencing(

@@ -15,13 +15,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from zlib import crc32
 
+from enforcer.audit.failures import Failures
 from enforcer.model.escape import to_json
 from enforcer.model.events import GONE, MOUNTED
 from enforcer.model.mounted import GuardedMount
 from enforcer.model.programs import untrusted
 from enforcer.policy.steps import filled
 from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, shown
+from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, named
 
 log = logging.getLogger(__name__)
 AT_ONCE = 4
@@ -33,9 +34,15 @@ Job = tuple[str, GuardedMount, Command]
 class RuleCommands:
     """``node``: this node's name. ``notice(kind, sentence, facts)`` writes to the audit log."""
 
-    def __init__(self, node: str, policy: CurrentPolicy, notice: Callable[[str, str, dict[str, object]], None]) -> None:
+    def __init__(
+        self,
+        node: str,
+        policy: CurrentPolicy,
+        notice: Callable[[str, str, dict[str, object]], None],
+        failures: Failures | None = None,
+    ) -> None:
         self._node, self._policy, self._notice = node, policy, notice
-        self._commands = Commands(steps=False)
+        self._commands = Commands(steps=False, failures=failures)
         self._queues = [deque[Job]() for _ in range(AT_ONCE)]
         self._working: dict[int, asyncio.Task[None]] = {}  # by the place of the queue
         self._targets: dict[str, tuple[str, ...]] = {}  # of what is mounted, for after a lazy umount
@@ -79,7 +86,7 @@ class RuleCommands:
     async def _call(self, event: str, mount: GuardedMount, command: Command) -> None:
         """Raises StepFailed, ValueError."""
         if what := await asyncio.to_thread(untrusted, command[0]):
-            raise StepFailed(f"{shown(command[:1])} {what}")
+            raise StepFailed(f"{named(command)} {what}")
         names = {
             "event": event,
             "source": f"/dev/{mount.device}",

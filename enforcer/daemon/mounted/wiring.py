@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from enforcer.audit.failures import Failures
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.mounted.cluster_mounts import ClusterMounts
@@ -13,7 +14,7 @@ from enforcer.daemon.mounted.rule_commands import RuleCommands
 
 def wire(base: Base, core: Core) -> Feature:
     memory = MountMemory(base.run_dir / "mounts.json", base.me.boot_id)
-    commands = RuleCommands(base.me.node, base.policy, base.recorder.notice)
+    commands = RuleCommands(base.me.node, base.policy, base.recorder.notice, Failures(base.run_dir))
     own = Mounts(core.devices, core.tables, base.policy, base.news, memory, base.start.root, changed=commands.hear)
     cluster = ClusterMounts(base.me, base.store, own, base.store_state)
     return Feature(

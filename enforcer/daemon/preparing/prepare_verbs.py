@@ -66,6 +66,7 @@ class PrepareVerbs:
             "steps": [str(work) for work in run.works],
             "step": run.at,
             "why": run.failure,
+            "said": run.said,
             "refused": bool(run.failure) and client.refuses,
             "warning": "; ".join(run.warnings),
         }

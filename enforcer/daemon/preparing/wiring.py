@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
+from enforcer.audit.failures import Failures
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.preparing.outlook import Outlook
@@ -26,7 +27,7 @@ class Preparing(Feature):
 @asynccontextmanager
 async def wired(base: Base, core: Core, resolver: Resolver) -> AsyncIterator[Preparing]:
     """Take up the runs of an earlier daemon, and end all runs at the end."""
-    commands = Commands()
+    commands = Commands(failures=Failures(base.run_dir))
     runs = Runs(base.run_dir, base.recorder.notice, core.leases.uses.mounted_or_open, commands)
     runs.take_up()
     try:

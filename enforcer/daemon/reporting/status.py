@@ -16,6 +16,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import FIRST_VERSION
 from enforcer.model.intent import Intent
 from enforcer.model.lease import Holder
+from enforcer.model.left_out import without_login
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -109,10 +110,11 @@ def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, 
 
 
 def _waiting(intent: Intent) -> Section:
+    source = without_login(intent.source, cut=intent.source_cut)
     return {
         "comm": intent.caller.comm,
         "pid": intent.caller.pid,
         "kind": str(intent.kind),
-        "device": intent.source or (intent.device.name if intent.device else str(intent.dev or "")),
+        "device": source or (intent.device.name if intent.device else str(intent.dev or "")),
         "waited_ms": (boot_ns() - intent.asked_ns) // 1_000_000,
     }

@@ -6,8 +6,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from enforcer.cluster.fence_agent import switch_off
+from enforcer.audit.failures import Failures
+from enforcer.cluster.fence_agent import NotOff, switch_off
 from enforcer.model.errors import EnforcerError
+from enforcer.model.left_out import only_program
 from enforcer.model.programs import untrusted
 from enforcer.settings import FenceAgent, Fencing
 
@@ -15,6 +17,20 @@ log = logging.getLogger(__name__)
 
 #: Runs an agent for a node, as :func:`enforcer.cluster.fence_agent.switch_off` does.
 SwitchOff = Callable[[FenceAgent, str, bool, Callable[[], Awaitable[object]]], Awaitable[bool]]
+
+
+def keeping_output(failures: Failures) -> SwitchOff:
+    """Return a ``switch_off`` that keeps for root what a failed agent said."""
+
+    async def run(agent: FenceAgent, node: str, was_off: bool, before: Callable[[], Awaitable[object]]) -> bool:
+        try:
+            return await switch_off(agent, node, was_off, before)
+        except NotOff as error:
+            if error.said:
+                error.args = (str(error) + failures.keep(f"{error}: {error.said}"),)
+            raise
+
+    return run
 
 
 class Agents:
@@ -25,7 +41,7 @@ class Agents:
         self._nodes = settings.nodes
         for node, agent in settings.nodes.items():  # better heard of now than when it is needed
             if what := untrusted(agent.program):
-                log.warning("%s cannot be fenced: %s %s", node, agent.program, what)
+                log.warning("%s cannot be fenced: %s %s", node, only_program(agent.program), what)
 
     def can_fence(self, node: str) -> bool:
         """True if ``node`` is another one and has an agent."""

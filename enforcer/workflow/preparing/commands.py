@@ -18,8 +18,10 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from enforcer.audit.failures import Failures
 from enforcer.linux import process, run_async
 from enforcer.model.escape import for_terminal, from_bytes
+from enforcer.model.left_out import only_program
 from enforcer.model.programs import PREPARING
 
 Command = tuple[str, ...]
@@ -42,7 +44,9 @@ _OUR_SCOPE = re.compile(rf"/.*/{SCOPE}[0-9-]+\.scope")
 
 
 class StepFailed(Exception):
-    """One clause for people, escaped."""
+    """One clause for people, escaped. It holds neither output nor the arguments of a site's program."""
+
+    said = ""  # the command's last words, for root alone
 
 
 class Ended(NamedTuple):
@@ -63,24 +67,49 @@ def shown(command: Command) -> str:
     return for_terminal(shlex.join(command), _SHOWN)
 
 
-class Commands:
-    """``scopes``: whether systemd runs here. ``steps``: False for commands that are none, and leave nothing behind."""
+def named(command: Command, *, ours: bool = False) -> str:
+    """Name a command for any reader. ``ours``: we have built it from names, so its arguments hold no password."""
+    return shown(command) if ours else for_terminal("".join(map(only_program, command[:1])), _SHOWN)
 
-    def __init__(self, *, scopes: bool | None = None, steps: bool = True) -> None:
+
+class Commands:
+    """``scopes``: whether systemd runs here. ``steps``: False for commands that are none, and leave nothing behind.
+
+    ``failures`` gets the arguments and the output of a command that fails.
+    """
+
+    def __init__(self, *, scopes: bool | None = None, steps: bool = True, failures: Failures | None = None) -> None:
+        self._failures = failures
         self._scopes = steps and (Path("/run/systemd/system").is_dir() if scopes is None else scopes)
         self._steps = steps
         self._environment = {name: value for name, value in _ENVIRONMENT.items() if steps or name != PREPARING}
 
-    async def call(self, command: Command, within_s: float, *, reads: bytes = b"", fine: Collection[int] = ()) -> None:
+    async def call(
+        self, command: Command, within_s: float, *, reads: bytes = b"", fine: Collection[int] = (), ours: bool = False
+    ) -> None:
         """Run a command. Raises StepFailed unless it ends in time, with 0 or a code of ``fine``.
 
-        ``reads`` is its standard input.
+        ``reads`` is its standard input. For ``ours``, see :func:`named`.
         """
-        ended = await self.run(command, within_s, reads=reads)
+        ended = await self.run(command, within_s, reads=reads, ours=ours)
         if ended.code and ended.code not in fine:
-            raise StepFailed(f"{shown(command)} failed: {ended.said or f'exit code {ended.code}'}")
+            raise self.failure(command, ended, ours=ours)
 
-    async def run(self, command: Command, within_s: float, *, keep: int = _KEPT_BYTES, reads: bytes = b"") -> Ended:
+    def failure(self, command: Command, ended: Ended, *, ours: bool = False) -> StepFailed:
+        """Return the error for a command that has ended badly."""
+        error = self._error(command, f"exit code {ended.code}", ended.heard[-_KEPT_BYTES:], ours=ours)
+        error.said = ended.said
+        return error
+
+    def _error(self, command: Command, what: str, heard: bytes = b"", *, ours: bool) -> StepFailed:
+        lines = (line.strip() for line in os.fsdecode(heard).splitlines())
+        whole = "; ".join(filter(None, (f"{shlex.join(command)}: {what}", *lines)))
+        pointer = self._failures.keep(whole) if self._failures else ""
+        return StepFailed(f"{named(command, ours=ours)}: {what}{pointer}")
+
+    async def run(
+        self, command: Command, within_s: float, *, keep: int = _KEPT_BYTES, reads: bytes = b"", ours: bool = False
+    ) -> Ended:
         """Raises StepFailed if it cannot be started or does not end in time. Then nothing of it is left running."""
         try:
             code, heard = await run_async.run(
@@ -97,9 +126,9 @@ class Commands:
                 end_s=_END_S,
             )
         except TimeoutError:
-            raise StepFailed(f"{shown(command)} did not end within {within_s:.3g} s") from None
+            raise self._error(command, f"it did not end within {within_s:.3g} s", ours=ours) from None
         except OSError as error:
-            raise StepFailed(f"{shown(command[:1])} cannot be started: {error.strerror}") from None
+            raise StepFailed(f"{named(command)} cannot be started: {error.strerror}") from None
         return Ended(code, heard)
 
     async def talk(self, command: Command, **variables: str) -> asyncio.subprocess.Process:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from enforcer.model.escape import for_terminal
 from enforcer.workflow.preparing import sessions
-from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, shown
+from enforcer.workflow.preparing.commands import Command, Commands, StepFailed
 from enforcer.workflow.preparing.sessions import Portal
 
 EXISTS, NOT_FOUND = 15, 21  # iscsiadm(8), "EXIT STATUS"
@@ -70,13 +70,13 @@ class Login:
             login, logout = (command(name, str(portal), verb) for verb in ("--login", "--logout"))
             made(logout, True)
             try:
-                ended = await commands.run(login, within_s)
+                ended = await commands.run(login, within_s, ours=True)
             except StepFailed:
                 return False  # iscsid goes on trying
             if ended.code == EXISTS or (ended.code and not sessions.of(name, portal)):
                 made(logout, False)
             if ended.code not in {0, EXISTS}:
-                why[portal] = f"{shown(login)} failed: {ended.said or f'exit code {ended.code}'}"
+                why[portal] = str(commands.failure(login, ended))
             return ended.code not in {0, EXISTS}
 
         # iscsid recovers a session that has failed, and refuses a second login meanwhile.
@@ -111,9 +111,9 @@ class Login:
 
         iscsiadm compares the names of targets with case, although RFC 3722 does not.
         """
-        listed = await commands.run(_NODE, within_s, keep=_LOOK_BYTES)
+        listed = await commands.run(_NODE, within_s, keep=_LOOK_BYTES, ours=True)
         if listed.code not in {0, NOT_FOUND}:
-            raise StepFailed(f"{shown(_NODE)} failed: {listed.said or f'exit code {listed.code}'}")
+            raise commands.failure(_NODE, listed, ours=True)
         records = _RECORD.findall(os.fsdecode(listed.heard))
         names = [name for _, name in records if name.lower() == self.target.lower()]
         name = names[0] if names and self.target not in names else self.target

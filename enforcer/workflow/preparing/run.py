@@ -20,8 +20,8 @@ from typing import Protocol
 
 from enforcer.linux.systemd import Systemd
 from enforcer.workflow.preparing import logins
-from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, shown
-from enforcer.workflow.preparing.work import SESSION, Work
+from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, named
+from enforcer.workflow.preparing.work import SESSION, Work, is_ours
 
 log = logging.getLogger(__name__)
 _PAUSE_S = 0.5  # between two tries
@@ -37,6 +37,9 @@ class Undo:
     command: Command
     within_s: float
     sure: bool = False
+
+    def __str__(self) -> str:
+        return named(self.command, ours=is_ours(self.brings))
 
 
 class Others(Protocol):
@@ -67,6 +70,7 @@ class Run:
         self.undos: list[Undo] = []  # the last one is the first to be taken back
         self.units = set[str]()  # that the steps have started, with all that these need
         self.failure = ""
+        self.said = ""  # by the step that failed, for root alone
         self.warnings: list[str] = []  # of steps that did enough for the mount, but not all
         self.at, self._began_s = 0, time.monotonic()
 
@@ -80,6 +84,7 @@ class Run:
                         await self._do(work)
         except StepFailed as error:
             self.failure = f"step {self.at} of {len(self.works)} failed: {error}"
+            self.said = error.said
         except asyncio.CancelledError:
             self.failure = "it was stopped"
         except Exception as error:
@@ -141,7 +146,7 @@ class Run:
         end_s = time.monotonic() + work.within_s
         while True:
             try:
-                await self._commands.call(work.do, max(0.1, end_s - time.monotonic()))
+                await self._commands.call(work.do, max(0.1, end_s - time.monotonic()), ours=is_ours(work.brings))
                 return
             except StepFailed:
                 if not work.again or time.monotonic() + _PAUSE_S > end_s:
@@ -169,11 +174,11 @@ class Run:
                 if disk := self._others.still_used(undo):
                     raise StepFailed(f"{disk} is still in use")
                 gone = (logins.NOT_FOUND,) if undo.brings.startswith(SESSION) else ()
-                await self._commands.call(undo.command, undo.within_s, fine=gone)
+                await self._commands.call(undo.command, undo.within_s, fine=gone, ours=is_ours(undo.brings))
                 return ""
             except StepFailed as error:
                 if not rest:
-                    return f"{error}; by hand: {shown(undo.command)}" if undo.sure else ""
+                    return f"{error}; by hand: {undo}" if undo.sure else ""
             await asyncio.sleep(_PAUSE_S)
         return ""
 

@@ -213,7 +213,7 @@ class Runs:
         task.add_done_callback(self._undoing.discard)
 
     async def _take_back(self, prepared: Prepared) -> None:
-        facts = {"rule": prepared.rule, "steps": [" ".join(undo.command) for undo in reversed(prepared.run.undos)]}
+        facts = {"rule": prepared.rule, "steps": [str(undo) for undo in reversed(prepared.run.undos)]}
         left = await prepared.run.take_back()
         if left:
             sentence = f"what was prepared for {prepared.what} could not be taken back: {'; '.join(left)}"

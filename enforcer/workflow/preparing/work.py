@@ -12,14 +12,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from enforcer.model.left_out import without_login
 from enforcer.model.programs import untrusted
 from enforcer.policy.steps import OF_THE_MOUNT, Step, StepKind, filled
 from enforcer.storage import mounts
 from enforcer.storage.names import lvm_names
 from enforcer.workflow.preparing import logins
-from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, shown
+from enforcer.workflow.preparing.commands import Command, Commands, StepFailed, named, shown
 
 SESSION = "iscsi "  # how the names of what such a step brings begin
+_OF_THE_SITE = "run"  # the first word of what a program of the site brings
 _LOOK_S = 10.0  # for a command that only looks
 
 
@@ -49,11 +51,16 @@ class Work:
             return self.done()
         if not self.done_if:
             return False
-        ended = await commands.run(self.done_if, min(_LOOK_S, self.within_s))
+        ended = await commands.run(self.done_if, min(_LOOK_S, self.within_s), ours=is_ours(self.brings))
         return not ended.code and ended.said.startswith(self.says)
 
     def __str__(self) -> str:
-        return shown(self.do)
+        return named(self.do, ours=is_ours(self.brings))
+
+
+def is_ours(brings: str) -> bool:
+    """Tell whether we build the commands of a step. Those of a site may have a password as an argument."""
+    return not brings.startswith(f"{_OF_THE_SITE} ")
 
 
 def work_of(step: Step, names: Mapping[str, str]) -> Work:
@@ -83,7 +90,7 @@ def work_of(step: Step, names: Mapping[str, str]) -> Work:
             return Work(brings, up, down, step.within_s, lambda: _is_mounted(word))
         case StepKind.RUN:
             run, undo, done = (_program(words, names) for words in (step.words, step.undo, step.done))
-            return Work(shlex.join(("run", *run, *undo)), run, undo, step.within_s, done_if=done)
+            return Work(shlex.join((_OF_THE_SITE, *run, *undo)), run, undo, step.within_s, done_if=done)
 
 
 def _program(words: tuple[str, ...], names: Mapping[str, str]) -> Command:
@@ -91,7 +98,7 @@ def _program(words: tuple[str, ...], names: Mapping[str, str]) -> Command:
     if not words:
         return ()
     if what := untrusted(words[0]):
-        raise StepFailed(f"{shown(words[:1])} {what}")
+        raise StepFailed(f"{named(words)} {what}")
     try:
         return filled(words, names, _is_plain)
     except ValueError as error:
@@ -110,7 +117,7 @@ def _volume(source: str) -> str:
     group, slash, volume = source.removeprefix("/dev/").partition("/")
     if source.startswith("/dev/") and slash and "/" not in volume and _is_plain(group) and _is_plain(volume):
         return f"{group}/{volume}"
-    raise StepFailed(f"{shown((source,))} names no logical volume")
+    raise StepFailed(f"{shown((without_login(source),))} names no logical volume")
 
 
 def _is_mounted(target: str) -> bool:

@@ -18,6 +18,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
+from enforcer.model.left_out import without_login
 from enforcer.model.programs import PREPARED_FOR
 from enforcer.model.resource import UseKind
 from enforcer.policy.engine import Decision, PolicyVerdict
@@ -106,7 +107,7 @@ class Preparation:
             works = [work_of(step, names) for step in rule.prepare]
         except StepFailed as error:
             raise StepFailed(f"it cannot be prepared: {error}") from None
-        what = for_terminal(names["target"] or names["source"])
+        what = for_terminal(names["target"] or without_login(names["source"]))
         return self._runs.join(caller, rule.id, what, works, undo_after_use=bool(rule.undo_after_use))
 
     def after(self, request: Request, verdict: Verdict) -> None:
@@ -149,7 +150,7 @@ class Preparation:
             self._runs.leave(event)  # it goes on without a caller
             steps, bring = ("step", "brings") if len(prepared.run.works) == 1 else ("steps", "bring")
             said = f"{len(prepared.run.works)} {steps} of rule {rule.id} {bring} it here; try again"
-        await self.clearing.tell_caller(event.tid, f"enforcer: {intent.source}: {said}")
+        await self.clearing.tell_caller(event.tid, f"enforcer: {without_login(intent.source)}: {said}")
 
     def _works_for_a_run(self, unit: str, tid: int) -> bool:
         return self._runs.belongs(unit) or callers.works_for_a_step(unit, tid)

@@ -74,7 +74,7 @@ def refused(agent: FenceAgent, *, hangs: Callable[[], object] | None = None) -> 
     with pytest.raises(NotOff) as caught:
         run(agent, hangs=hangs)
     assert "[fencing.node-9]" in caught.value.hint or isinstance(caught.value, WasOff)
-    return str(caught.value)
+    return ": ".join(filter(None, (str(caught.value), caught.value.said)))
 
 
 def actions(tmp_path: Path) -> list[str]:

@@ -86,11 +86,11 @@ def test_a_rule_that_names_none_runs_none(site: Site) -> None:
     run(scenario())
 
 
-def test_a_command_that_fails_is_recorded_with_its_last_words(site: Site) -> None:
+def test_a_command_that_fails_is_recorded_without_its_output(site: Site) -> None:
     async def scenario() -> None:
         site.daemon("echo no such export >&2; exit 3").hear(GONE, DB)
         await until(lambda: site.failures)
-        assert site.failures == [f"rule san, sdb is gone: {site.where}/tell failed: no such export"]
+        assert site.failures == [f"rule san, sdb is gone: {site.where}/tell: exit code 3"]
 
     run(scenario())
 

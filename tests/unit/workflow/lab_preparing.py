@@ -10,6 +10,7 @@ from typing import Any
 from lab_court import Court, mount
 from lab_node import run
 
+from enforcer.audit.failures import Failures
 from enforcer.kernel import abi
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import decode
@@ -37,15 +38,17 @@ class Site:
     def __init__(self, where: Path, court: Court) -> None:
         self.where, self.court = where, court
         self.notices: list[str] = []
+        self.facts: list[object] = []
         self.start()
 
     def start(self) -> None:
         """A daemon of this boot."""
-        self.runs = self.court.runs = Runs(
-            self.where, self.notice, self.court.node.leases.uses.mounted_or_open, Commands(scopes=False)
-        )
+        commands = Commands(scopes=False, failures=Failures(self.where))
+        in_use = self.court.node.leases.uses.mounted_or_open
+        self.runs = self.court.runs = Runs(self.where, self.notice, in_use, commands)
 
-    def notice(self, _kind: str, sentence: str, _facts: object) -> None:
+    def notice(self, _kind: str, sentence: str, facts: object) -> None:
+        self.facts.append(facts)
         self.notices.append(sentence)
 
     def step(

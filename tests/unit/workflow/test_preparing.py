@@ -56,7 +56,8 @@ def test_a_step_that_fails_has_the_others_taken_back_and_the_caller_reads_why(si
     async def scenario() -> None:
         verdict = await site.mount()
         assert (verdict.effect, verdict.errno, verdict.source) == (Effect.REFUSE, errno.EBUSY, Source.PREPARE)
-        assert verdict.reason.startswith("step 2 of 3 failed") and "no route to the portal" in verdict.reason
+        assert verdict.reason.startswith("step 2 of 3 failed")
+        assert "no route to the portal" in (site.where / "failures.log").read_text()
         assert verdict.rule == "db" and not site.court.node.store.ours()
 
     play(site, scenario)

@@ -93,7 +93,7 @@ def test_a_portal_that_fails_is_a_warning_and_only_new_sessions_are_logged_out(i
     run = initiator.there_and_back()
     assert initiator.done == [f"--login {OTHER_PORT}", f"--login {SIX}", f"--logout {OTHER_PORT}"]
     refused, failed = run.warnings
-    assert not run.failure and SIX in refused and "iscsiadm: no" in refused and LOCAL in failed
+    assert not run.failure and SIX in refused and "--login: exit code" in refused and LOCAL in failed
 
 
 def test_a_portal_that_the_node_does_not_know_fails_with_the_remedy(initiator: Initiator) -> None:

@@ -94,7 +94,8 @@ def test_a_step_that_fails_has_the_login_taken_back_and_the_record_says_which(
     assert not one.run(f"mount -t ext4 {VOLUME} {HERE}").ok
     record = cluster.only_record(one, since)
     assert (record["source"], record["rule"]) == ("prepare", "prep")
-    assert "step 2 of 3 failed" in record["reason"] and f"no quorum in {HERE}" in record["reason"]
+    assert "step 2 of 3 failed" in record["reason"] and "no quorum" not in record["reason"]
+    assert f"no quorum in {HERE}" in one.run(f"cat {record['reason'].rpartition(' ')[2]}").out
     away()
 
 
