@@ -76,7 +76,7 @@ class Login:
             if ended.code == EXISTS or (ended.code and not sessions.of(name, portal)):
                 made(logout, False)
             if ended.code not in {0, EXISTS}:
-                why[portal] = str(commands.failure(login, ended))
+                why[portal] = str(commands.failure(login, ended, ours=True))
             return ended.code not in {0, EXISTS}
 
         # iscsid recovers a session that has failed, and refuses a second login meanwhile.
