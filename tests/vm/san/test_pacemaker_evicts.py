@@ -37,10 +37,7 @@ def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(rese
         node.put("/run/agents/fence_enforcer", AGENT, 0o755)
         node.put("/run/agents/metadata.xml", METADATA)
         node.run("mount -t overlay -o ro,lowerdir=/run/agents:/usr/sbin agents /usr/sbin", check=True)
-        node.run("""printf '[cluster]\\nview = "pacemaker"\\n' >>/etc/enforcer/enforcer.toml""", check=True)
-        san.stop_daemon(node)
-    for node, daemon in [(node, san.start_daemon(node)) for node in san.nodes]:
-        san.ready(node, daemon=daemon)
+    san.let_callers_wait()
     pacemaker.start(san.nodes, nice=15)  # on one emulated CPU, its many programs would starve the daemons
     slow = {name: "".join(SLOW.format(name, op) for op in ("start", "stop", "monitor")) for name in ("evict", "data")}
     san.nodes[0].put("/run/resources.xml", RESOURCES.format(stack=stack, **slow))
