@@ -16,7 +16,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from enforcer import settings
 from enforcer.cluster.identity import boot_id
@@ -26,11 +28,14 @@ from enforcer.cluster.sanlock.client import SOCKET, SanlockDaemon, Space, meanin
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
-from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.errors import EnforcerError
+from enforcer.storage.in_time import InTime
 
+T = TypeVar("T")
 _WAIT_S = 60.0  # after the drain, systemd may still end a service and unmount its filesystem
 _POLL_S = 0.5
 _ASK_S = 5.0
+_READ_S = 15.0
 _LEAVE_S = 30.0
 
 
@@ -52,6 +57,8 @@ class LockSpaces:
     def __init__(self, in_use: Callable[[], bool], socket: str = SOCKET) -> None:
         self._in_use = in_use
         self._daemon = SanlockDaemon(socket)
+        self._in_time = InTime(_READ_S)
+        self._unread: EnforcerError | None = None
 
     def leave(self) -> None:
         """Leave them, unless something is held. enforcerd must have stopped, or it would join again."""
@@ -62,6 +69,8 @@ class LockSpaces:
             if result not in (0, -errno.ENOENT, -errno.EINPROGRESS):
                 what = f"sanlock does not leave the lock space {space.name}: {meaning(result)}"
                 raise EnforcerError(what, hint=_by_hand(space))
+        if self._unread is not None:
+            raise self._unread
 
     def leave_at_shutdown(self, wait_s: float = _WAIT_S) -> None:
         """Wait for the last lease, stop enforcerd, and leave. Do nothing unless the system shuts down."""
@@ -81,33 +90,38 @@ class LockSpaces:
         """Ask sanlock and the disks, because the settings may have changed since enforcerd joined."""
         if not self._daemon.may_run():
             return []
-        return [space for space in asyncio.run(self._daemon.spaces(budget_s=_ASK_S)) if _is_ours(space)]
+        return [space for space in asyncio.run(self._daemon.spaces(budget_s=_ASK_S)) if self._is_ours(space)]
 
     def _holds(self, spaces: list[Space]) -> bool:
-        return self._in_use() or any(map(_has_lease, spaces))
+        return self._in_use() or any(map(self._has_lease, spaces))
 
     def _check_free(self, spaces: list[Space]) -> None:
         if spaces and self._holds(spaces):
             what = f"this node still holds leases, so it stays in sanlock's lock space {spaces[0].name}"
             raise EnforcerError(what, hint=f"once the shared disks are unused here, run {_by_hand(spaces[0])}")
 
+    def _is_ours(self, space: Space) -> bool:
+        """True if the disk has sanlock's lease on our records. Those of lvmlockd or libvirt have none."""
+        try:
+            return self._from_disk(space, Area.leader) is not None
+        except EnforcerError as error:  # one silent disk must not keep this node in another lock space
+            self._unread = error
+            return False
 
-def _is_ours(space: Space) -> bool:
-    """True if the disk has sanlock's lease on our records. Those of lvmlockd or libvirt have none."""
-    try:
-        Area(space.device, space.name).leader()
-    except StoreUnavailable:
-        return False
-    return True
+    def _has_lease(self, space: Space) -> bool:
+        """True if the records name this boot. Damaged ones give no other node a disk either."""
+        leases = self._from_disk(space, lambda area: records.load(area.read().body).leases)
+        return boot_id() in {lease.holder.boot_id for lease in leases or ()}
 
-
-def _has_lease(space: Space) -> bool:
-    """True if the records name this boot. Damaged ones give no other node a disk either."""
-    try:
-        leases = records.load(Area(space.device, space.name).read().body).leases
-    except EnforcerError:
-        return False
-    return boot_id() in {lease.holder.boot_id for lease in leases}
+    def _from_disk(self, space: Space, read: Callable[[Area], T]) -> T | None:
+        """None if the disk was read, and has something else. A disk that cannot be read proves nothing."""
+        try:
+            return self._in_time.ask(space.device, partial(read, Area(space.device, space.name)))
+        except (EnforcerError, TimeoutError) as error:
+            if not isinstance(error, TimeoutError) and not isinstance(error.__context__, OSError):
+                return None
+        what = f"{space.device} cannot be read, so this node stays in sanlock's lock space {space.name}"
+        raise EnforcerError(what, hint=f"if that is ours, and the shared disks are unused here, run {_by_hand(space)}")
 
 
 def _by_hand(space: Space) -> str:

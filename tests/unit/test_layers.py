@@ -53,7 +53,7 @@ MAY = {
         "ways_out",
     },
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
-    "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper", "client", "ways_out"},
+    "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper", "client", "storage", "ways_out"},
     "revoker": {"", "model", "settings", "lost"},
     "boot": {"model", "audit", "install", "cli"},
     "cli": {

@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import signal
+import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -135,3 +137,19 @@ def test_a_removal_goes_on_and_warns_if_it_cannot_leave(node: Node, monkeypatch,
     node.host.signal(signal.SIGSTOP)
     package.remove()
     assert "did not answer" in capsys.readouterr().err and node.is_in()
+
+
+def test_a_disk_that_is_silent_or_fails_proves_nothing_and_does_not_hold_a_removal_up(node, monkeypatch, capsys):
+    asyncio.run(node.join(boot_id(), lease=False))
+    answers = threading.Event()
+
+    def fails(*_):
+        raise OSError(errno.EIO, "Input/output error")
+
+    for method, instead, limit_s in (("_headers", fails, 30), ("_leader", lambda *_: answers.wait(120), 0.1)):
+        with monkeypatch.context() as patch:
+            patch.setattr(lock_space, "_READ_S", limit_s)
+            patch.setattr(Area, method, instead)
+            package.remove()
+        assert "cannot be read, so this node stays" in capsys.readouterr().err and node.is_in()
+    answers.set()
