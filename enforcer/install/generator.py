@@ -125,8 +125,10 @@ def _unlock_after_network(lines: Sequence[Line], early: Path) -> None:
         mask(early / "cryptsetup.target.requires" / line.unit)
         mask(early / "cryptsetup.target.wants" / line.unit)
         if "noauto" not in line.options:  # remote-cryptsetup.target is often not enabled
-            (early / "remote-fs.target.wants").mkdir(exist_ok=True)
-            (early / "remote-fs.target.wants" / line.unit).symlink_to(f"../{line.unit}")
+            link = early / "remote-fs.target.wants" / line.unit
+            link.parent.mkdir(exist_ok=True)
+            link.unlink(missing_ok=True)  # two lines may have one name
+            link.symlink_to(f"../{line.unit}")
 
 
 def _run(program: str, early: Path, **table: str) -> None:

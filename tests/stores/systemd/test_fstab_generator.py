@@ -127,6 +127,11 @@ def test_a_line_of_crypttab_that_needs_ours_waits_too(node: Node, line: str) -> 
     assert "Action: systemd-cryptsetup@b.service" in node.plan and not node.is_local("b.mount")
 
 
+def test_a_name_that_crypttab_has_twice_costs_no_line_of_fstab_its_steps(node: Node) -> None:
+    node.boot("/dev/sdz /srv/db ext4 x-enforcer", crypttab="db /dev/sdx none x-enforcer\ndb /dev/sdy none x-enforcer")
+    assert any(unit.startswith("enforcer-prepare@") for unit in node.of("srv-db.mount", "Requires"))
+
+
 def test_a_line_with_noauto_is_not_started(node: Node) -> None:
     node.boot("/dev/sdx /srv/db ext4 noauto,x-enforcer 0 2")
     assert f"Action: {PREPARE}" not in node.plan and "Action: srv-db.mount" not in node.plan
