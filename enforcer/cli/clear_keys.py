@@ -57,17 +57,15 @@ class ClearKeys:
         self._refuse_use()
         self._heed_daemon(others=bool(keys - own))
         self._output.line(_WARNING)
-        if keys - own:
+        if not all(self._leftovers.is_of_this_boot(self._keys.lun, key) for key in keys):
             self._output.line(_OF_OTHERS)
         if answers is not None:
             self._output.prompt(f"Remove {'these keys' if keys == report.keys else 'those of this node'}? [yes/no] ")
             if answers.readline().strip().lower() not in ("y", "yes"):
                 raise EnforcerError("no key was removed", hint="--yes answers the question for a script")
             self._refuse_use()
-            if self._report() != report:
-                raise EnforcerError(f"the keys of {self._name} have changed, so none was removed", hint="run it again")
         try:
-            after = self._keys.remove(keys, self._leftovers.node)
+            after = self._keys.remove(keys, self._leftovers.node, report)
         except OSError as error:
             raise self._failed(error) from None
         if stay := after.keys & keys | self._leftovers.own(self._keys.lun, after):
@@ -85,12 +83,15 @@ class ClearKeys:
             raise self._failed(error) from None
 
     def _failed(self, error: OSError) -> EnforcerError:
-        return EnforcerError(f"{self._name}: {error.strerror or 'no answer'}", hint="mend its paths, and run it again")
+        return EnforcerError(
+            f"{self._name}: {error.strerror or 'no answer'}", hint="look at its paths, and run it again"
+        )
 
     def _listed(self, report: Report, own: Collection[int]) -> Iterator[str]:
         yield f"{self._name} is reserved ({report.type_name})." if report.type else f"{self._name} is not reserved."
         for key in sorted(report.keys):
-            whose = "this node" if key in own else for_terminal(owner(key, self._nodes))
+            whose = "this node in an earlier boot, or a clone" if key in own else for_terminal(owner(key, self._nodes))
+            whose = "this node" if self._leftovers.is_of_this_boot(self._keys.lun, key) else whose
             yield f"  {key:#018x}  {whose}{', holds the reservation' if report.held_by(key) else ''}"
 
     def _refuse_foreign(self, report: Report) -> None:
@@ -111,7 +112,9 @@ class ClearKeys:
         for member in (key for lun in mappings(told, "reservations") for key in mappings(lun, "keys")):
             node = text(member, "node")
             off = fence_command(Holder(node, text(member, "boot_id"), ""))
-            if text(member, "role") == Role.WRITER and others and node != self._leftovers.node:
-                raise EnforcerError(f"the lease store has {node} as a writer of {self._name}", hint=off)
+            ours = node == self._leftovers.node
+            if text(member, "role") == Role.WRITER and (others or ours):
+                hint = "enforcer drain" if ours else off
+                raise EnforcerError(f"the lease store has {node} as a writer of {self._name}", hint=hint)
             if text(member, "role") in (Role.BARRED, Role.EVICTED):
                 self._output.advise(f"{node} was evicted, so a node with [lost] reservation reserves again; or {off}")

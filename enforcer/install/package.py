@@ -120,10 +120,18 @@ def _end_enforcement() -> None:
         raise EnforcerError(f"systemd would stop {', '.join(spreads_to)} together with mount-enforcer", hint=hint)
     _refuse_leases(uses)
     leftovers = Leftovers(chosen)
-    left = left_reservations.give_up(leftovers, Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name), _say)
-    for units in (DAEMONS[:1], (*DAEMONS[1:], "enforcer-metrics.timer")):
-        _refuse_leases(uses)  # a use may begin until enforcerd has ended
-        subprocess.call(["systemctl", "stop", *units])
+    left_reservations.check(leftovers, Path(chosen.paths.run_dir, Path(CONTROL_SOCKET).name), _say)
+    _refuse_leases(uses)
+    was_running = not subprocess.call(["systemctl", "-q", "is-active", DAEMONS[0]])
+    subprocess.call(["systemctl", "stop", DAEMONS[0]])
+    try:
+        _refuse_leases(uses)  # a use, or a takeover, may begin until enforcerd has ended
+        left = left_reservations.give_up(leftovers, _say)
+    except EnforcerError:
+        if was_running:  # without it, the gate would refuse every guarded disk
+            subprocess.call(["systemctl", "start", DAEMONS[0]])
+        raise
+    subprocess.call(["systemctl", "stop", *DAEMONS[1:], "enforcer-metrics.timer"])
     try:
         LockSpaces(uses.exist).leave()
     except EnforcerError as error:  # a silent sanlock must not keep the package for ever

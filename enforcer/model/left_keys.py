@@ -28,15 +28,26 @@ def clear_command(lun: str) -> str:
 
 
 def left_keys(
-    lun: str, report: Report | None, own: Collection[int], *, evicted: Collection[str] = (), use: str = ""
+    lun: str,
+    report: Report | None,
+    own: Collection[int],
+    *,
+    evicted: Collection[str] = (),
+    use: str = "",
+    trouble: str = "",
 ) -> LeftKeys:
-    """Say why the keys ``own`` stay. ``report`` is None if the storage is silent. ``use`` names a use on this node."""
+    """Say why the keys ``own`` stay. ``report`` is None if the storage is silent.
+
+    ``use`` names a use on this node. ``trouble`` says why keys that nothing needs could not be removed.
+    """
     clear = clear_command(lun)
     if report is None:
         return LeftKeys(lun, False, "the storage is silent, so this node may still reserve it", f"later: {clear}")
     if not any(map(report.held_by, own)):
         return LeftKeys(lun, False, "a key of this node stays, and shuts nobody out", f"to remove it: {clear}")
     stays = "this node's reservation stays and shuts other machines out"
+    if trouble:
+        return LeftKeys(lun, True, f"{stays}, because {trouble}", f"when that is mended: {clear}")
     if use:
         paths = "A write by a new path of this node fails too"
         return LeftKeys(lun, True, f"{stays}, because it is in use here ({use}). {paths}", f"after that use: {clear}")

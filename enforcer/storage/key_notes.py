@@ -44,6 +44,10 @@ class KeyNotes:
         self._file = (state_dir or run_dir) / _LUNS
         self._luns: frozenset[str] = frozenset()
         self._written: dict[str, KeyNote | None] = {}
+        self.load()
+
+    def load(self) -> None:
+        """Read the list of LUNs, which a running daemon may have changed."""
         with contextlib.suppress(OSError, ValueError):
             self._luns = frozenset(filter(None, self._file.read_text().splitlines()))
 

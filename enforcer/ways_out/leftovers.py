@@ -10,7 +10,7 @@ import os
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 
 from enforcer.lost.removals import read_removals
@@ -24,7 +24,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.key_notes import KeyNote, KeyNotes, withheld_paths
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.reservations import is_kept, key_of_node, same_node
-from enforcer.ways_out.lun_keys import LunKeys
+from enforcer.ways_out.lun_keys import LunKeys, is_foreign
 
 _AT_ONCE = 32  # LUNs; a silent array delays all of them only once
 _MULTIPATHD_S = 8.0
@@ -56,14 +56,21 @@ class Leftovers:
         names = [key_of_node(self.node), *([note.key] if note else [])]
         return {key for key in report.keys if any(same_node(key, name) for name in names)}
 
-    def give_up_keys(self) -> list[LeftKeys]:
-        """Remove the keys that nothing needs, and return the others."""
+    def is_of_this_boot(self, lun: str, key: int) -> bool:
+        """Tell whether a key is surely this machine's. Any other with its name may be a clone's."""
+        note = self._notes.read(lun)
+        return note is not None and note.key == key
+
+    def give_up_keys(self, *, only_look: bool = False) -> list[LeftKeys]:
+        """Remove the keys that nothing needs, and return the others. While enforcerd runs, ``only_look``."""
+        self._notes.load()
         masks, _ = spellings.masks(tuple(self._settings.lost.reservation))
         here = {r.lun for device in self.devices for r in device.resources} if masks else set()
         named = {lun for lun in here if any(fnmatchcase(lun, mask) for mask in masks)}
         with ThreadPoolExecutor(_AT_ONCE) as threads:
             luns = [self.keys_of(lun) for lun in sorted(named | self._notes.luns)]
-            return [left for left in threads.map(self._give_up, luns) if left is not None]
+            found = threads.map(partial(self._give_up, only_look=only_look), luns)
+            return [left for left in found if left is not None]
 
     def give_back_paths(self, lun: str, *, reserved: bool = False) -> Iterator[str]:
         """Give multipathd the paths that the daemon has kept out of a LUN's map, and name those that stay out.
@@ -84,19 +91,26 @@ class Leftovers:
         for file in sorted((self._run_dir / "read-only").glob("[0-9]*")):
             yield f"{file.name} stays read-only for a pod; after that use: blockdev --setrw /dev/block/{file.name}"
 
-    def _give_up(self, keys: LunKeys) -> LeftKeys | None:
-        note = self._notes.read(keys.lun)
-        use = ""
+    def _give_up(self, keys: LunKeys, *, only_look: bool) -> LeftKeys | None:
         try:
             report = keys.report()
-            own = self.own(keys.lun, report)
-            use = keys.use() if own else ""
-            if own and not use and not _may_hold_back(report, own, note):
-                report = keys.remove(own, self.node)
         except OSError as error:
             return None if error.errno == errno.ENOTSUP else left_keys(keys.lun, None, ())
+        if not (own := self.own(keys.lun, report)):
+            return None
+        use = keys.use()
+        note = self._notes.read(keys.lun)
+        if use or _may_hold_back(report, own, note):
+            return left_keys(keys.lun, report, own, evicted=note.evicted if note else (), use=use)
+        if only_look and not is_foreign(report):
+            return None
+        try:
+            report = keys.remove(own, self.node, report)
+            trouble = "the storage keeps it"
+        except OSError as error:
+            trouble = error.strerror or "the storage has not answered"
         own = self.own(keys.lun, report)
-        return left_keys(keys.lun, report, own, evicted=note.evicted if note else (), use=use) if own else None
+        return left_keys(keys.lun, report, own, trouble=trouble) if own else None
 
     def _added(self, disk: str) -> bool:
         if not (self._disks.root / "sys/block" / disk).exists():

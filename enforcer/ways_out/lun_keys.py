@@ -61,12 +61,14 @@ class LunKeys:
         except TimeoutError:
             return "the look at its uses has not ended"
 
-    def remove(self, keys: Collection[int], node: str) -> Report:
-        """Remove these keys, unless a foreign one is there, and return what the storage has then. Raises OSError."""
-        before = self.report()
-        if not is_foreign(before):
-            kind = Kind(before.type or Kind.WE)
-            self._by(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _MOVE_S)
+    def remove(self, keys: Collection[int], node: str, judged: Report) -> Report:
+        """Remove these keys if the storage still has what was ``judged``. Return what it has then. Raises OSError."""
+        if is_foreign(judged):
+            raise OSError(errno.EEXIST, "a key of another program is there")
+        if self.report() != judged:
+            raise OSError(errno.EAGAIN, "its keys have changed, so none was removed")
+        kind = Kind(judged.type or Kind.WE)
+        self._by(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _MOVE_S)
         return self.report()
 
     def _use(self) -> str:

@@ -239,8 +239,6 @@ class Reservations:
                     self._luns.later(lun)
                     return
                 self._luns.over(lun)
-                if not member.left_keys:
-                    self._luns.keys.remove(lun)
             except (OSError, EnforcerError) as error:
                 log.warning("%s: this node may still be registered there: %s", lun, why(error))
                 self._luns.later(lun)

@@ -153,6 +153,8 @@ class Membership:
                 self.seen = None
                 return roster, None
         self.left_keys = report is None or bool(self.own_keys(report).difference(keys))
+        if not self.left_keys:
+            self._luns.keys.remove(self.lun)
         return roster, report
 
     async def _do(self, step: Step, progress: Progress, replacing: Collection[int]) -> Progress:

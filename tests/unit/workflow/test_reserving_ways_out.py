@@ -21,7 +21,7 @@ from enforcer.cli.client import Client
 from enforcer.cli.main import main
 from enforcer.cli.output import Output
 from enforcer.daemon.reserving.left_verb import LeftVerb
-from enforcer.install import left_reservations
+from enforcer.install import layout, package
 from enforcer.model.errors import EnforcerError
 from enforcer.model.roster import boot_of
 from enforcer.settings import parse
@@ -147,6 +147,36 @@ async def test_the_note_knows_the_key_if_the_settings_do_not_know_the_node(world
     assert leftovers(one, "hostname").give_up_keys()[0].stands
 
 
+@story
+async def test_a_key_stays_if_it_gets_the_reservation_while_the_uses_are_looked_at(world):
+    one, two = world.node("one"), world.node("two")
+    assert not await one.mount()
+    two.luns.keys.add(LUN.lun)
+    who = two.links[0].who
+    world.array.keys[who] = key = new_key("two")
+    way = leftovers(two)
+    two.disks.uses = lambda: world.array.preempt(who, key, world.array.keys[one.links[0].who], 1, abort=True) and {}
+    assert way.give_up_keys() and not any(one.writes())
+
+
+@story
+async def test_a_foreign_key_is_named_as_the_reason(world):
+    one = world.node("one")
+    assert not await one.mount()
+    one.uses.clear()
+    world.array.keys["fence_scsi"] = 0xABC0001
+    assert "another program" in leftovers(one).give_up_keys(only_look=True)[0].why
+
+
+@story
+async def test_a_lun_that_was_left_and_then_unmapped_is_not_named(world):
+    one = world.node("one")
+    assert not await one.mount()
+    await one.umount()
+    one.links[0].down = True
+    assert leftovers(one).give_up_keys() == [] and await verb(one).give_up({}) == {"reservations_left": []}
+
+
 def test_a_node_that_has_never_reserved_asks_no_disk(world):
     assert leftovers(world.node("one")).give_up_keys() == [] and world.array.commands == []
 
@@ -221,25 +251,65 @@ async def test_a_node_without_the_setting_gives_its_keys_up_when_nothing_needs_t
 # -- the removal of the package --------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def removal(tmp_path, monkeypatch, capsys):
+    """Remove the package of a node. Returns the exit status, what it has said, and what it has told systemctl."""
+    (tmp_path / "systemctl").write_text('#!/bin/sh\necho "$*" >> "$0.log"\n')
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(package, "has_systemd", lambda: True)
+    monkeypatch.setattr(package, "LockSpaces", lambda _: SimpleNamespace(leave=lambda: None))
+    monkeypatch.setattr(package, "_ENABLED", tmp_path)
+    for name in ("EARLY", "ON_ZFS"):
+        monkeypatch.setattr(layout, name, str(tmp_path / "drop-ins/file"))
+    monkeypatch.setattr(package.os, "umask", int)
+
+    def remove(node):
+        paths = parse(f'[paths]\nrun_dir = "{node.run_dir}"\nbpffs = "{tmp_path}/pins"\n')
+        monkeypatch.setattr(package.settings, "for_repair", lambda: paths)
+        monkeypatch.setattr(package, "Leftovers", lambda _: leftovers(node))
+        (log := tmp_path / "systemctl.log").write_text("")
+        return package.main(["remove"]), capsys.readouterr().err, log.read_text()
+
+    return remove
+
+
 @story
-async def test_removal_refuses_while_a_reservation_stands_unless_it_is_overridden(world, tmp_path, monkeypatch):
+async def test_removal_refuses_while_a_reservation_stands_unless_it_is_overridden(world, removal, monkeypatch):
     one, two = await taken_over(world)
-    said = []
-    with pytest.raises(EnforcerError) as refused:
-        left_reservations.give_up(leftovers(two), tmp_path / "none", said.append)
-    assert "ENFORCER_KEEP_RESERVATIONS=1" in refused.value.hint and "one was evicted" in said[0]
+    code, said, told = removal(two)
+    assert code == 1 and "one was evicted" in said and "ENFORCER_KEEP_RESERVATIONS=1" in said and "stop" not in told
     monkeypatch.setenv("ENFORCER_KEEP_RESERVATIONS", "1")
-    assert left_reservations.give_up(leftovers(two), tmp_path / "none", said.append)
-    assert "sg_persist" in said[-1] and not any(one.writes())
+    code, said, _ = removal(two)
+    assert code == 0 and "sg_persist" in said and not any(one.writes())
 
 
 @story
-async def test_removal_only_warns_of_a_silent_array(world, tmp_path):
+async def test_removal_only_warns_of_a_silent_array(world, removal):
     _, two = await taken_over(world)
     two.links[0].down = True
-    said = []
-    left_reservations.give_up(leftovers(two), tmp_path / "none", said.append)
-    assert "the storage is silent" in said[0]
+    code, said, _ = removal(two)
+    assert code == 0 and "the storage is silent" in said
+
+
+@story
+async def test_removal_changes_no_key_before_the_daemon_has_stopped(world, removal, tmp_path):
+    one = world.node("one")
+    assert not await one.mount()
+    one.uses.clear()
+    stopped = []
+    world.array.first["register"] = lambda: stopped.append("stop" in (tmp_path / "systemctl.log").read_text())
+    assert removal(one)[:2] == (0, "") and stopped == [True] and world.array.keys == {}
+
+
+@story
+async def test_a_key_that_the_array_does_not_give_up_keeps_the_package_and_its_daemon(world, removal):
+    one = world.node("one")
+    assert not await one.mount()
+    one.uses.clear()
+    world.array.unknown |= {"register", "rekey"}
+    code, said, told = removal(one)
+    assert code == 1 and "reservation stays" in said and "evicted" not in said and told.endswith("start enforcerd\n")
 
 
 # -- enforcer reservation clear --------------------------------------------------------------------------------------
@@ -317,4 +387,13 @@ async def test_force_spares_a_writer_that_a_running_daemon_knows(world, tmp_path
     daemon = Daemon(tmp_path / "socket")
     daemon.replies["reservations"] = {"reservations": [{"keys": [{"node": "one", "boot_id": "b", "role": "writer"}]}]}
     assert "fence confirm one" in clear(two, force=True, socket=daemon.path)[1] and all(one.writes())
+    one.uses.clear()
+    assert "enforcer drain" in clear(one, socket=daemon.path)[1] and all(one.writes())
     daemon.close()
+
+
+@story
+async def test_clear_warns_that_a_key_of_another_boot_may_be_a_clones(world):
+    assert not await world.node("one").mount()
+    said, _ = clear(world.node("one", boot="of-the-clone"), "no\n")
+    assert "or a clone" in said and "can get write errors" in said
