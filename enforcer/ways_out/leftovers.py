@@ -48,7 +48,7 @@ class Leftovers:
         return all_devices(self._disks.root, self._settings)
 
     def keys_of(self, lun: str) -> LunKeys:
-        return LunKeys(lun, self.devices, self._disks)
+        return LunKeys(lun, self.devices, self._disks, Path(self._settings.paths.bpffs))
 
     def own(self, lun: str, report: Report) -> set[int]:
         """Pick this node's keys, of whichever boot. The note knows one even if the settings cannot be read."""

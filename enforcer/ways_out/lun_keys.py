@@ -6,16 +6,17 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import ports
-from enforcer.storage.claims import probe_exclusive
 from enforcer.storage.disk_access import PROCESSES, DiskAccess
 from enforcer.storage.in_time import InTime
 from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_key, key_of_node, new_key, same_node
+from enforcer.ways_out.claims import is_claimed
 
 T = TypeVar("T")
 _LOOK_S = 8.0  # for a path's answer; then the next path is asked
@@ -34,11 +35,12 @@ def owner(key: int, nodes: Iterable[str]) -> str:
 
 
 class LunKeys:
-    """``devices``: all of this machine. No method waits for ever."""
+    """``devices``: all of this machine. ``pins``: where a gate would be. No method waits for ever."""
 
-    def __init__(self, lun: str, devices: Iterable[Device], disks: DiskAccess) -> None:
+    def __init__(self, lun: str, devices: Iterable[Device], disks: DiskAccess, pins: Path) -> None:
         self.lun = lun
         self._disks = disks
+        self._pins = pins
         self._devices = [each for each in devices if any(r.lun == lun for r in each.resources)]
         whole = (each for each in self._devices if not any(r.path for r in each.resources))
         self._paths = [each.dev for each in whole if not each.below and not each.name.startswith("dm-")]
@@ -82,7 +84,7 @@ class LunKeys:
                 usage.holders = tuple(name for name in holders if name not in passive)
                 if said := usage.sentence():
                     return f"{device.name} is {said}"
-            if not holders and probe_exclusive(self._disks, device.dev) is not False:
+            if not holders and is_claimed(self._disks, self._pins, device.dev):
                 return f"{device.name} is claimed"
         return ""
 

@@ -19,13 +19,16 @@ def test_detach_keeps_a_reservation_under_a_use_and_gives_it_up_after_that(reser
     for node in san.nodes:
         san.stop_daemon(node)
     assert "reservation" not in detach(san, two)
-    assert detach(san, one).count("because it is in use here") == 2
     refused = one.run(san.cli(f"reservation clear {stacks[0].device} --yes"), 120)
     assert refused.rc == 1 and "is mounted at" in refused.err, refused
-    for stack, each in zip(stacks, running, strict=True):
+    # After a lazy umount no list shows the use: first only the gate's counts do, and then only its claim.
+    one.run(f"umount -l {stacks[0].place}", check=True)
+    assert "is claimed" in one.run(san.cli(f"reservation clear {stacks[0].device} --yes"), 120).err
+    assert detach(san, one).count("because it is in use here") == 2
+    for each in running:
         writes_on(each)
         end(each)
-        one.run(stack.umount, check=True)
+    one.run(stacks[1].umount, check=True)
 
     assert "reservation" not in detach(san, one)
     for stack in stacks:
