@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 
 from lab_reserved import fails, filesystems, paused, writer, writers
@@ -62,6 +63,9 @@ def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(rese
     with paused(holder):
         pace.until(300, lambda: mounted(other), lambda: state(other), every_s=5)
         other.run(f"grep -qx synced {stack.place}/f && echo new >{stack.place}/g && sync -f {stack.place}", check=True)
-        assert 'status="success"' in other.run("stonith_admin --history '*' --output-as=xml", 120).out
+        # The log, because the fencer forgets its history if a busy Pacemaker restarts it.
+        said = other.run(f"grep -iE 'fenc|stonith|terminated' {LOG} | grep -E 'notice|warning|error'").out
+        assert re.search(r"Peer node-. was terminated", said), said
+        assert any(each["kind"] == "evict" for each in san.records(other))
     fails(running)
     assert writers(san, san.lun, mark) == [holder.name, other.name]
