@@ -6,11 +6,13 @@ from __future__ import annotations
 import re
 import sys
 
+import pytest
 from lab_reserved import fails, filesystems, paused, writer, writers
 
 from enforcer.cli.fence_enforcer.metadata import METADATA
 from tools.lab import pace, pacemaker
 from tools.lab.images import CHECKOUT
+from tools.lab.san.reserved import ReservedSan
 
 # Pacemaker gives the metadata a few seconds, and asks again for ever. An emulated Python needs longer to start.
 AGENT = f"""#!/bin/sh
@@ -31,8 +33,14 @@ RESOURCES = """<resources>
 </resources>"""
 
 
-def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(reserved):
-    san = reserved
+@pytest.fixture
+def san(request):
+    """Pacemaker starves an emulated keeper for more than 10 s. Its fencing does not wait for the ttl."""
+    with ReservedSan(request.config.getoption("--kernel"), ttl_s=120, save=False) as made:
+        yield made
+
+
+def test_pacemaker_moves_a_filesystem_from_a_paused_node_with_nobody_typing(san):
     (stack,) = filesystems(san, san.lun)
     for node in san.nodes:
         node.put("/run/agents/fence_enforcer", AGENT, 0o755)
