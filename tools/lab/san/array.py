@@ -131,10 +131,11 @@ class Array:
 
     def hold(self, volume: Volume) -> None:
         """Keep each further command for a volume's data inside the array. The record has a write when it arrives."""
-        self._call(("hold", volume.name, True))
+        self.machine.run(f"dmsetup suspend --noflush --nolockfs --noudevsync {volume.name}", 120, check=True)
 
     def let_go(self, volume: Volume) -> None:
-        self._call(("hold", volume.name, False))
+        """End a hold. It imports nothing in the array, because a session may not survive seconds more."""
+        self.machine.run(f"dmsetup resume --noudevsync {volume.name}", 120, check=True)
 
     def namespaces(self) -> list[Volume]:
         """List the volumes that are shown by NVMe."""

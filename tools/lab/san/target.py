@@ -142,10 +142,6 @@ def enable_anew(numbers: list[int]) -> None:
     _ip(*(f"rule del pref 5 to {fabric.node_address(node)} blackhole" for node in fabric.NODES))
 
 
-def hold(name: str, on: bool) -> None:
-    _run("dmsetup", *(("suspend", "--noflush", "--nolockfs") if on else ("resume",)), "--noudevsync", name)
-
-
 def grow(name: str, transport: str, start: int, sectors: int) -> None:
     _run("dmsetup", "reload", name, "--table", f"0 {sectors} linear {POOL} {start}")
     _run("dmsetup", "resume", "--noudevsync", name)
