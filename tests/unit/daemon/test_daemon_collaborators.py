@@ -46,6 +46,7 @@ _DEFAULT_IS_REAL = {  # the default does the real work, and only tests pass some
     "Handovers.managers",
     "LeaseMode.stacks",
     "Multipathd.programs",
+    "NodeVerbs.clock",
     "OtherNames.neighbours",  # data, which the first round brings
     "Promises.root",
     "Reservations.multipathd",
