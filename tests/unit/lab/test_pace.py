@@ -36,10 +36,10 @@ def starved() -> Iterator[None]:
 
 def test_a_limit_is_over_after_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pace.Watch, "starved_s", lambda _: 0.0)
-    limit = pace.Limit(0.05)
-    assert 0 < limit.left_s() <= 0.05 and not limit.over()
+    long, short = pace.Limit(3600), pace.Limit(0.05)
     time.sleep(0.06)
-    assert limit.over()
+    assert 0 < long.left_s() < 3600 and not long.over()
+    assert short.over()
 
 
 def test_on_slower_cores_a_limit_is_longer() -> None:
