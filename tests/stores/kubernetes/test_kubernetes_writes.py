@@ -52,9 +52,11 @@ def test_crossing_sets_never_overlap_whatever_becomes_of_their_writes(kubernetes
         luns = chance.sample(LUNS, chance.randint(1, 2))
         if isinstance(answer := await node.take(*luns), Granted):
             assert using.keys().isdisjoint(luns), f"{node.holder.node} got {luns}, and {using} are in use"
-            assert all(answer.token > tokens.get(lun, 0) for lun in luns)
+            for token, holder in (tokens[lun] for lun in luns if lun in tokens):
+                # If the first release of a set fails, the node keeps the other lease, and may use that again.
+                assert answer.token > token or (answer.token, node.holder) == (token, holder), (answer, token, holder)
             using.update(dict.fromkeys(luns, node.holder.node))
-            tokens.update(dict.fromkeys(luns, answer.token))
+            tokens.update(dict.fromkeys(luns, (answer.token, node.holder)))
             while late:  # while the lease is in use
                 await late.pop(chance.randrange(len(late)))()
             there = [held.lease for lun in luns for held in await node.store.leases(lun)]
