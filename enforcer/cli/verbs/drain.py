@@ -62,13 +62,15 @@ def run(options: Namespace, output: Output) -> int:
             _advance(command, running, why)
         time.sleep(POLL_S)
     said = list(dict.fromkeys(why.values()))
-    reserved = _give_up_reservations(options.socket)
+    reserved, unknown = _give_up_reservations(options.socket)
     if options.json:
-        told = {"left": left, "trouble": trouble, "why": said, "reservations_left": reserved}
+        told = {"left": left, "trouble": trouble, "why": said, "reservations_left": None if unknown else reserved}
         output.json({"schema": 1, "ok": not left and not trouble, **told})
         return Exit.FAILURE if left or trouble else Exit.OK
     for each in reserved:
         output.advise(left_reservation(each))
+    if unknown:
+        output.line(f"whether a reservation stays is not known: {for_terminal(unknown, 1024)}")
     if trouble:
         raise EnforcerError(f"whether anything is left is not known: {trouble}", hint="enforcer status")
     if left:
@@ -77,16 +79,17 @@ def run(options: Namespace, output: Output) -> int:
             f"not given back within {options.wait:g} s: {', '.join(left)}{f' ({causes})' if causes else ''}",
             hint="fuser -vm shows who uses a filesystem; once this node is off, another needs enforcer fence confirm",
         )
-    output.line("no lease is held here" if reserved else "nothing is held here")
+    output.line("no lease is held here" if reserved or unknown else "nothing is held here")
     return Exit.OK
 
 
-def _give_up_reservations(socket: Path | str) -> list[Mapping[str, object]]:
-    """Return those that stay. An older daemon does not know the verb."""
+def _give_up_reservations(socket: Path | str) -> tuple[list[Mapping[str, object]], str]:
+    """Return those that stay, or why that is not known. An older daemon does not know the verb."""
     try:
-        return list(mappings(Client(socket, timeout=_GIVE_UP_S).ask("reservations-give-up"), "reservations_left"))
-    except EnforcerError:
-        return []
+        told = Client(socket, timeout=_GIVE_UP_S).ask("reservations-give-up")
+    except EnforcerError as error:
+        return [], "" if error.exit_code == Exit.USAGE else str(error)
+    return list(mappings(told, "reservations_left")), ""
 
 
 def held(data: Mapping[str, object]) -> list[str]:

@@ -113,3 +113,11 @@ def test_a_reservation_that_stays_is_named_and_is_no_failure(
     assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] == [left]
     daemon.replies["status"] = {"reservations_left": [left]}
     assert main(["status", "--socket", str(daemon.path)]) == 0 and "! wwn-a: it stays; wait" in capsys.readouterr().out
+
+
+def test_no_answer_about_reservations_is_not_nothing(daemon: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
+    daemon.replies = {"who": {**WHO, **ME}, "reservations-give-up": {"ok": False, "error": "late", "exit": 1}}
+    assert go(daemon) == 0 and "is not known: late\nno lease is held here" in capsys.readouterr().out
+    assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] is None
+    daemon.replies["reservations-give-up"] = {"ok": False, "error": "no such verb", "exit": 2}
+    assert go(daemon) == 0 and capsys.readouterr().out == "nothing is held here\n"
