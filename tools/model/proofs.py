@@ -83,7 +83,7 @@ class World(NamedTuple):
     def writing(self, **changes: object) -> World:
         """The world after one write to the store."""
         # each field has its own type, which **changes cannot say
-        return self._replace(store=self.store._replace(revision=self.store.revision + 1, **changes))  # type: ignore[arg-type]
+        return self._replace(store=self.store._replace(revision=self.store.revision + 1, **changes))  # type: ignore[arg-type]  # as above
 
     def spending(self, event: str) -> World:
         at = self.left.index(event)
