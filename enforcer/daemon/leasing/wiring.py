@@ -45,7 +45,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
     reservations = Reservations(devices, store, me, disks, base.reserved, uses.writing, notice=notice)
-    promises = Promises(devices, base.run_dir, store=base.store_state, reserved=reservations.promised)
+    promises = Promises(devices, base.run_dir, store=base.store_state, root=disks.root, reserved=reservations.promised)
     host = os.uname().nodename
     alone = base.settings.store.kind is StoreKind.SQLITE
     client = LeaseClient(
