@@ -199,10 +199,10 @@ ETCD_MUTANTS = (
         "lease-ends-with-the-session",
         "A lease's record outlives the session of its holder.",
         "enforcer/cluster/etcd/store.py",
-        "                    [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended],\n",
-        "                    [{k: {**v, 'lease': str(self._session().lease_id)} if k == 'request_put' else v\n"
+        "            ops = [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended]\n",
+        "            ops = [{k: {**v, 'lease': str(self._session().lease_id)} if k == 'request_put' else v\n"
         "                      for k, v in op.items()}\n"
-        "                     for op in grant_ops(self._layout, ruling, promised, facts, since, base)],\n",
+        "                     for op in grant_ops(self._layout, ruling, promised, facts, since, base)]\n",
         f"{ETCD}::test_a_lease_outlives_the_session_of_its_holder",
     ),
     Mutant(

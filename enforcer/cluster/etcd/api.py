@@ -75,7 +75,7 @@ def get_prefix(prefix: str) -> Json:
 
 
 def get_written(prefix: str, since: int, limit: int, *, after: str = "", revision: int = 0) -> Json:
-    """The first ``limit`` pairs below ``prefix`` that were written after the revision ``since``.
+    """The first ``limit`` pairs below ``prefix`` that were written after the revision ``since``; all for a limit of 0.
 
     ``after``: only keys behind this one. ``revision``: as everything stood then; 0 for now. The answer counts all keys
     of the range, whenever they were written: etcd filters after it has counted (executeRange, txn/range.go; in 3.4
@@ -104,6 +104,12 @@ def delete(key: str) -> Json:
 
 def delete_prefix(prefix: str) -> Json:
     return {"request_delete_range": {"key": _b64(prefix), "range_end": _b64(_prefix_end(prefix))}}
+
+
+def deleted_keys(ops: Sequence[Json]) -> list[str]:
+    """The keys that these operations delete. Of a range, only the first."""
+    deletions = (_object(op, "request_delete_range") for op in ops if "request_delete_range" in op)
+    return [_bytes(each, "key").decode("utf-8", "surrogateescape") for each in deletions]
 
 
 def if_created_at(key: str, revision: int) -> Json:

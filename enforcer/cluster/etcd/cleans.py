@@ -40,8 +40,15 @@ def read(lun: str, records: Iterable[KeyValue], turn: Iterable[KeyValue]) -> OnL
     """Read the answers to :func:`reads`."""
     with contextlib.suppress(StoreUnavailable):
         found = tuple(filter(None, (clean_release.read(read_value(pair)) for pair in records)))
-        return OnLun(lun, found, not found or any("base" in read_value(pair) for pair in turn))
+        return OnLun(lun, found, not found or are_valid(turn))
     return OnLun(lun, (), valid=False)
+
+
+def are_valid(turn: Iterable[KeyValue]) -> bool:
+    """Tell by the ``turn/`` record whether the last grant on a LUN was by a version that knows these records."""
+    with contextlib.suppress(StoreUnavailable):
+        return any("base" in read_value(pair) for pair in turn)
+    return False
 
 
 def taken(layout: Layout, found: Iterable[OnLun], claims: Collection[Claim]) -> tuple[list[CleanRelease], list[Json]]:

@@ -2,7 +2,7 @@
 """What etcd holds at one revision, in our words, read in one of two ways.
 
 ``around`` is for who wants to take or give back leases. It reads these LUNs, this node and the holders of leases on
-them, each time anew. So it costs the same in a cluster of three nodes and of a thousand.
+them (``lun_records.py``). So it costs the same in a cluster of three nodes and of a thousand.
 
 ``overview`` is for who wants to know everything. It goes by the copy in memory (``record_copy.py``), and answers with
 the very same objects as long as nothing changes: to read a thousand records costs more than to fetch them.
@@ -12,18 +12,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from itertools import chain
 from typing import Generic, TypeVar
 
 from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import Absences, Witness
-from enforcer.cluster.etcd import cleans
-from enforcer.cluster.etcd.api import Etcd, KeyValue, get, get_prefix
+from enforcer.cluster.etcd.api import GRPC_OUT_OF_RANGE, Etcd, KeyValue, get, get_prefix
 from enforcer.cluster.etcd.board import uses
 from enforcer.cluster.etcd.cleans import OnLun
+from enforcer.cluster.etcd.client import EtcdRefused, Json
+from enforcer.cluster.etcd.lun_records import LunCopies, LunRecords
 from enforcer.cluster.etcd.record_copy import RecordCopy, Records
 from enforcer.cluster.etcd.records import (
     Fence,
@@ -38,7 +40,7 @@ from enforcer.cluster.etcd.records import (
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
 from enforcer.model.errors import StoreUnavailable
-from enforcer.model.lease import HeldLease, Holder, Lease, NodeRecord
+from enforcer.model.lease import Claim, HeldLease, Holder, NodeRecord
 from enforcer.model.lease_names import is_name
 
 T = TypeVar("T")
@@ -57,6 +59,7 @@ class Snapshot:
     cleans: tuple[OnLun, ...] = ()
     more: tuple[KeyValue, ...] = ()  # other records that were asked for
     nodes: frozenset[str] = frozenset()  # those that ``around`` has asked about
+    luns: tuple[LunRecords, ...] = ()  # all that ``around`` has read of them
 
     @cached_property
     def sessions(self) -> Mapping[str, KeyValue]:
@@ -112,6 +115,7 @@ class Snapshots:
         """``node``: this one's name."""
         self._node = node
         self.attendance = Attendance(ttl_s)
+        self.copies = LunCopies(layout)
         self._etcd, self._layout, self._copy, self._deadlines = etcd, layout, copy, Deadlines(ttl_s)
         self._absences = Absences(lasts_ns=int(ttl_s * SECOND_NS))
         self._leases = _Kind(lambda pair: read_lease(layout, pair))
@@ -131,40 +135,63 @@ class Snapshots:
         to_grant: bool = False,
         nodes: Iterable[str] = (),
         keys: Sequence[str] = (),
+        claims: Collection[Claim] | None = None,
     ) -> Snapshot:
         """The leases on these LUNs, with what is known of their holders and of ``node``. Raises StoreUnavailable.
 
-        ``to_grant``: with the records of clean releases. ``nodes`` and ``keys``: what else to read.
+        ``to_grant``: with the records of clean releases. ``nodes`` and ``keys``: what else to read. ``claims``: records
+        that have nothing to do with these may be left out.
         """
         layout, who = self._layout, {node, *nodes}.union(*(self._holders.get(lun, ()) for lun in luns))
-        disks = [lun for lun in luns if to_grant and not is_name(lun)]
+        disks = {lun for lun in luns if to_grant and not is_name(lun)}
         end = asyncio.get_running_loop().time() + budget_s
         while True:  # until everybody who holds something is among those who were asked for
             names = sorted(who)
-            ops = [get(layout.node(name)) for name in names]
+            ops = [*map(get, keys), *(get(layout.node(name)) for name in names)]
             ops += [get_prefix(layout.fences_of(name)) for name in names]
-            ops += [get_prefix(layout.subtree(lun)) for lun in luns]
-            asked_ns, left_s = boot_ns(), max(0.0, end - asyncio.get_running_loop().time())
-            with self._attending(left_s):
-                answer = await self._etcd.read([*map(get, keys), *ops, *cleans.reads(layout, disks)], budget_s=left_s)
-            asked, ranges = tuple(_flat(answer.ranges[: len(keys)])), answer.ranges[len(keys) :]
-            sessions, fences, more = ranges[: len(names)], ranges[len(names) : 2 * len(names)], ranges[len(ops) :]
-            stored = tuple(read_lease(layout, pair) for pair in _flat(ranges[2 * len(names) : len(ops)]))
-            if who.issuperset(s.lease.holder.node for s in stored):
-                self._note_holders(luns, (s.lease for s in stored))
+            asked_ns = boot_ns()
+            answer = await self._read(luns, disks, ops, max(0.0, end - asyncio.get_running_loop().time()))
+            if answer is None:
+                self.copies.forget(luns)
+                continue
+            revision, on_luns, ranges = answer
+            asked, ranges = tuple(_flat(ranges[: len(keys)])), ranges[len(keys) :]
+            sessions, fences = ranges[: len(names)], ranges[len(names) :]
+            everything = {each.lun: each.leases() for each in on_luns}
+            holders = {lun: {s.lease.holder.node for s in stored} for lun, stored in everything.items()}
+            if all(map(who.issuperset, holders.values())):
+                self._note_holders(holders)
                 present = {pair: read_holder(layout, layout.nodes, pair) for pair in _flat(sessions)}
                 facts = [read_fence(layout, pair) for pair in _flat(fences)]
-                witness = self._witness(asked_ns, stored, present, facts)
-                released = tuple(map(cleans.read, disks, more[::2], more[1::2]))
-                return Snapshot(answer.revision, stored, present, witness, released, asked, frozenset(who))
-            who.update(s.lease.holder.node for s in stored)
+                witness = self._witness(asked_ns, chain(*everything.values()), present, facts)
+                near = tuple(chain.from_iterable(each.leases(claims) for each in on_luns))
+                released = tuple(each.released(claims) for each in on_luns if each.lun in disks)
+                return Snapshot(revision, near, present, witness, released, asked, frozenset(who), on_luns)
+            who.update(*holders.values())
 
-    def _note_holders(self, luns: Sequence[str], leases: Iterable[Lease]) -> None:
+    async def _read(
+        self, luns: Sequence[str], with_cleans: Collection[str], more: Sequence[Json], budget_s: float
+    ) -> tuple[int, tuple[LunRecords, ...], list[tuple[KeyValue, ...]]] | None:
+        """The revision, the records of the LUNs, and the answers to ``more``. None if a copy does not help."""
+        readings = self.copies.readings(luns, with_cleans)
+        ops = [op for each in readings for op in each.ops]
+        try:
+            with self._attending(budget_s):
+                answer = await self._etcd.read([*ops, *more], budget_s=budget_s)
+        except EtcdRefused as refused:
+            if refused.code == GRPC_OUT_OF_RANGE and any(each.by_copy for each in readings):
+                return None
+            raise
+        pages = iter(answer.pages)
+        found = tuple(filter(None, (each.records(pages, self._etcd.base, answer.revision) for each in readings)))
+        return (answer.revision, found, [page.pairs for page in pages]) if len(found) == len(luns) else None
+
+    def _note_holders(self, holders: Mapping[str, set[str]]) -> None:
         """Note whom the next read of these LUNs asks for at once. That only saves it a second request."""
-        for lun in luns:
+        for lun, nodes in holders.items():
             self._holders.pop(lun, None)
-        for lease in leases:
-            self._holders.setdefault(lease.resource.lun, set()).add(lease.holder.node)
+            if nodes:
+                self._holders[lun] = nodes
         while len(self._holders) > MOST_LUNS:
             del self._holders[next(iter(self._holders))]
 

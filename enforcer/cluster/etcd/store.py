@@ -26,9 +26,9 @@ an answer, or found without having been granted to or adopted by this process, i
 anew, which changes the revision that a late deletion compares. A late put cannot take from anybody, but it
 can leave a record that nobody here uses; ``leases`` shows it.
 
-**What is read.** Whether a lease can be taken is decided by what was read for it in that moment. What is asked about
-the whole cluster goes by a copy in memory, which each question brings up to date first (``record_copy.py``). If
-something is written because of that, the transaction compares what it goes by.
+**What is read.** Whether a lease can be taken is decided by what was read for it in that moment
+(``lun_records.py``). What is asked about the whole cluster goes by a copy in memory, which each question brings up to
+date first (``record_copy.py``). If something is written because of that, the transaction compares what it goes by.
 
 Nothing here waits for a node to expire: etcd does that, and a node that expired is stranded until it is
 proven silent.
@@ -45,6 +45,7 @@ from dataclasses import replace
 
 from enforcer.cluster.claims import (
     Ruling,
+    by_resource,
     check_fence,
     exclusive_only,
     fence_command,
@@ -59,6 +60,7 @@ from enforcer.cluster.etcd.api import (
     Etcd,
     delete,
     delete_prefix,
+    deleted_keys,
     get,
     if_created_at,
     if_modified_at,
@@ -189,10 +191,12 @@ class EtcdStore:
             return Denied(Standing.UNKNOWN, "nothing was asked for")
         luns = sorted({claim.resource.lun for claim in claims})
         subtrees = self._subtrees(luns)
+        wanted = by_resource(claims).values()
         clock = asyncio.get_running_loop().time
         end = clock() + budget_s
         for attempt in itertools.count():
-            now = await self._snapshots.around(luns, self.holder.node, budget_s=max(0.0, end - clock()), to_grant=True)
+            left_s = max(0.0, end - clock())
+            now = await self._snapshots.around(luns, self.holder.node, budget_s=left_s, to_grant=True, claims=wanted)
             self._reached()
             me = self._require_session(now)
             promised = exclusive_only(claims, self._guarantee(frozenset(claim.resource for claim in claims)))
@@ -212,12 +216,10 @@ class EtcdStore:
             since, answer, base = utc_now(), None, self._etcd.base
             for resource in ruling.mine:  # carried out late, this write could take sectors out of a lease
                 self._sure.pop(resource, None)
+            compares = [*unchanged, *me, *self._still_gone(ruling, now)]
+            ops = [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended]
             try:
-                answer = await self._etcd.write(
-                    [*unchanged, *me, *self._still_gone(ruling, now)],
-                    [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended],
-                    budget_s=end - clock(),
-                )
+                answer = await self._etcd.write(compares, ops, budget_s=end - clock())
             except EtcdUnusable:
                 raise  # its database is full, say: it answers reads, and would refuse this again and again
             except StoreUnavailable:
@@ -226,6 +228,9 @@ class EtcdStore:
                 if self._etcd.past is not None:
                     self._etcd.past.saw_grant(turn_key(self._layout, luns[0]), answer.revision)
                 leases = ruling.leases(base + answer.revision, since, promised, trim_facts(facts))
+                key = self._layout.resource(leases[0].resource, self.holder.node)
+                self._snapshots.copies.granted(now.luns, key, answer.revision)
+                self._snapshots.copies.deleted(deleted_keys(ops))
                 return replace(self._granted(ruling, base + answer.revision, leases), clean_before=tuple(clean_before))
             await asyncio.sleep(random.uniform(0, min(0.004 * (attempt + 1), 0.05)))
         raise AssertionError("count() does not end")
@@ -297,6 +302,7 @@ class EtcdStore:
 
     async def _delete(self, records: Mapping[str, int], end: float, also: Sequence[Json]) -> bool:
         """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable."""
+        self._snapshots.copies.deleted(records.keys())
         answer = await self._etcd.write(
             [if_modified_at(key, revision) for key, revision in records.items()],
             [*map(delete, records), *also],
@@ -437,6 +443,7 @@ class EtcdStore:
 
     async def _write_again(self, compares: Sequence[Json], ops: Sequence[Json]) -> bool:
         """A write whose caller reads again in any case. False, after a moment, if something has changed."""
+        self._snapshots.copies.deleted(deleted_keys(ops))
         answer = await self._etcd.write(compares, ops, budget_s=CALL_S)
         if not answer.succeeded:
             await asyncio.sleep(random.uniform(0, 0.02))
