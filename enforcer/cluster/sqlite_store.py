@@ -20,7 +20,7 @@ import json
 import os
 import sqlite3
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -150,8 +150,13 @@ class SqliteStore:
         return answer
 
     def _acquire(self, db: sqlite3.Connection, claims: frozenset[Claim], facts: Mapping[str, str]) -> Granted | Denied:
-        held = [found for lun in {c.resource.lun for c in claims} for found in self._held(db, lun)]
-        ruling = judge(claims, self.holder, held)
+        wanted = {claim.resource for claim in claims}
+        me = self.holder
+        witness = self._witness(db)
+        found = self._ours(db, wanted)  # the other leases of this boot are in nobody's way
+        for lun in {resource.lun for resource in wanted}:
+            found += _select(db, "where lun = ? and not (node = ? and boot_id = ?)", lun, me.node, me.boot_id)
+        ruling = judge(claims, me, (replace(witness.held(lease), namesake="") for lease in found))
         if ruling.blocking:
             return refusal(ruling.blocking)
         token = ruling.held_token
@@ -170,8 +175,7 @@ class SqliteStore:
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         def work(db: sqlite3.Connection) -> list[str]:
-            ours = {h.lease.resource: h.lease for h in self._held(db) if self._same_boot(h.lease.holder)}
-            mine = {r: ours[r] for r in resources if r in ours and ours[r].token == token}
+            mine = {lease.resource: lease for lease in self._ours(db, resources) if lease.token == token}
             for lease in mine.values():
                 _delete(db, lease)
             return [str(resource) for resource in sorted(resources - mine.keys())]
@@ -255,12 +259,15 @@ class SqliteStore:
         return await self._write(work)
 
     def _held(self, db: sqlite3.Connection, lun: str | None = None) -> list[HeldLease]:
-        columns = "lun, path, node, boot_id, session, mode, token, since, guarantee, facts"
-        where, values = ("", ()) if lun is None else ("where lun = ?", (lun,))
         witness = self._witness(db)
-        rows = db.execute(f"select {columns} from lease {where} order by lun, path, node", values).fetchall()
-        leases = [_lease(row) for row in rows]
+        leases = _select(db) if lun is None else _select(db, "where lun = ?", lun)
         return [replace(witness.held(lease), namesake="") for lease in leases]
+
+    def _ours(self, db: sqlite3.Connection, resources: Iterable[ResourceId]) -> list[Lease]:
+        """This boot's leases of these resources."""
+        where = "where lun = ? and path = ? and node = ? and boot_id = ?"
+        me = self.holder
+        return [lease for r in resources for lease in _select(db, where, r.lun, "/".join(r.path), me.node, me.boot_id)]
 
     def _witness(self, db: sqlite3.Connection) -> Witness:
         """Alive is what runs in the present boot of this machine; nothing can be known of anybody else."""
@@ -355,6 +362,11 @@ class SqliteStore:
         if self._db is not None:
             self._db.close()
             self._db = None
+
+
+def _select(db: sqlite3.Connection, where: str = "", *values: str) -> list[Lease]:
+    columns = "lun, path, node, boot_id, session, mode, token, since, guarantee, facts"
+    return [_lease(row) for row in db.execute(f"select {columns} from lease {where} order by lun, path, node", values)]
 
 
 def _lease(row: tuple[str, str, str, str, str, str, int, str, str, str]) -> Lease:
