@@ -19,6 +19,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -115,7 +116,19 @@ def read_deadline(run_dir: Path) -> Deadline | None:
 def write_promises(run_dir: Path, promises: tuple[Promise, ...], resets: tuple[str, ...] = ()) -> None:
     """Before anything may be written under them. ``resets``: resources whose leases promise the watchdog's, and that
     may be in use. Raises OSError."""
-    write(run_dir / PROMISED, {"promised": [asdict(promise) for promise in promises], "resets": list(resets)})
+    write_promise_texts(run_dir, map(promise_text, promises), resets)
+
+
+def promise_text(promise: Promise) -> str:
+    """A promise as it stands in the file."""
+    return json.dumps(
+        {"dev": promise.dev, "name": promise.name, "resources": promise.resources, "lowest": promise.lowest}
+    )
+
+
+def write_promise_texts(run_dir: Path, texts: Iterable[str], resets: tuple[str, ...]) -> None:
+    """The same as :func:`write_promises`, for a caller that keeps the texts of hundreds. Raises OSError."""
+    atomic_file.write(run_dir / PROMISED, f'{{"promised": [{", ".join(texts)}], "resets": {json.dumps(resets)}}}\n')
 
 
 def read_resets(run_dir: Path) -> tuple[str, ...]:

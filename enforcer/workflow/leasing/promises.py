@@ -20,8 +20,17 @@ from pathlib import Path
 
 from enforcer.cluster.identity import read_tiers
 from enforcer.lost import nvme
-from enforcer.lost.files import Promise, read_beat, read_promises, read_resets, revoker_trouble, write_promises
+from enforcer.lost.files import (
+    Promise,
+    promise_text,
+    read_beat,
+    read_promises,
+    read_resets,
+    revoker_trouble,
+    write_promise_texts,
+)
 from enforcer.model.guarantee import Offer, Ready, offer
+from enforcer.model.index import Index
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import METADATA, inside
@@ -58,9 +67,9 @@ class Promises:
         self._reserved = reserved
         self._held: Mapping[ResourceId, Held] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
-        self._resets: set[ResourceId] = set()  # what may be in use under the promise of a reset
-        self._promises: dict[DevNum, Promise] = {}
-        self._on_lun: dict[str, list[DevNum]] = {}  # the devices of which something was promised
+        self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
+        self._promises: dict[DevNum, str] = {}  # as the file has them
+        self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
         self._warned = False
         self._told: tuple[object, object] | None = None  # None: unknown what the file says
 
@@ -82,34 +91,35 @@ class Promises:
 
         ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
         """
-        self._held, everything = held, changed is None
-        if changed is None:
-            changed = held.keys() | self._cut | self._resets
-        cut = {r for r in changed if r in held and held[r].lease.guarantee is Guarantee.CUT}
-        resets = {  # of what is being given back, only what the kernel counts may be in use
-            r
-            for r in changed
-            if r in held and held[r].lease.guarantee is Guarantee.WATCHDOG and held[r].hold is Hold.LIVE
-        }
-        luns = {r.lun for r in changed if r in cut or r in self._cut}
-        if not (luns or everything) and resets == self._resets.intersection(changed) and self._told is not None:
-            return  # most leases promise nothing
-        self._cut = self._cut.difference(changed) | cut
-        self._resets = self._resets.difference(changed) | resets
-        for lun in luns:
-            self._promise(lun)
-        self._write()
+        self._held = held
+        news = changed is None or self._told is None
+        devices = set[DevNum]()
+        for resource in held.keys() | self._cut | self._resets.keys() if changed is None else changed:
+            now = held.get(resource)
+            cut = now is not None and now.lease.guarantee is Guarantee.CUT
+            # of what is being given back, only what the kernel counts may be in use
+            reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is Hold.LIVE
+            if cut or resource in self._cut:
+                devices.update(self._devices.meeting(resource), self._under.of(resource))
+                (self._cut.add if cut else self._cut.discard)(resource)
+            news |= reset != (self._resets.pop(resource, None) is not None)
+            if reset:
+                self._resets[resource] = str(resource)
+        for dev in devices:
+            self._promise(dev)
+        if news or devices:  # most leases promise nothing
+            self._write()
 
     def _write(self) -> None:
         before, self._told = self._told, None  # if this fails, it is done again
-        told = {promise.dev: promise for _, promise in sorted(self._promises.items())}
-        resets = set(map(str, self._resets))
+        told = self._promises
+        resets = set(self._resets.values())
         if not self._store.adopted:
-            told = {promise.dev: promise for promise in read_promises(self._run_dir)} | told
+            told = {DevNum.parse(promise.dev): promise_text(promise) for promise in read_promises(self._run_dir)} | told
             resets.update(read_resets(self._run_dir))
-        now = tuple(told.values()), tuple(sorted(resets))
+        now = [told[dev] for dev in sorted(told)], tuple(sorted(resets))
         if now != before:
-            write_promises(self._run_dir, *now)
+            write_promise_texts(self._run_dir, *now)
         self._told = now
 
     async def run(self) -> None:
@@ -133,25 +143,17 @@ class Promises:
             log.critical("leases of this node promise a cut, and nobody would make it: %s", trouble)
         self._warned = bool(trouble)
 
-    def _promise(self, lun: str) -> None:
-        """Find out what is promised of all devices that lie on a LUN, or did."""
-        here = [device.dev for device in self._devices.on_lun(lun)] if self._cut else []
-        for dev in {*here, *self._on_lun.pop(lun, ())}:
-            known = self._devices.known.get(dev)
-            promise = self._promised_of(known.device) if known is not None else None
-            if promise is None:
-                self._promises.pop(dev, None)
-            else:
-                self._promises[dev] = promise
-        if promised := [dev for dev in here if dev in self._promises]:
-            self._on_lun[lun] = promised
-
-    def _promised_of(self, device: Device) -> Promise | None:
-        mine = [r for r in device.resources if most_specific(self._cut, inside(r, METADATA)) is not None]
-        if not mine:
-            return None
+    def _promise(self, dev: DevNum) -> None:
+        """Find out what is promised of a device, which may have gone."""
+        known = self._devices.known.get(dev)
+        resources = known.device.resources if known is not None else ()
+        mine = {r: lease for r in resources if (lease := most_specific(self._cut, inside(r, METADATA))) is not None}
+        self._under.put(dev, mine.values())
+        if known is None or not mine:
+            self._promises.pop(dev, None)
+            return
         disks = dict.fromkeys(disk.name for lun in sorted({r.lun for r in mine}) for disk in self._disks(lun))
-        return Promise(str(device.dev), device.name, tuple(map(str, mine)), tuple(disks))
+        self._promises[dev] = promise_text(Promise(str(dev), known.device.name, tuple(map(str, mine)), tuple(disks)))
 
     def _disks(self, lun: str) -> list[Device]:
         """The ways to a LUN: its devices that stand on nothing, and its multipath maps."""

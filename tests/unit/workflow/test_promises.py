@@ -65,6 +65,15 @@ def told(run_dir: Path) -> dict[str, tuple[str, ...]]:
     return {promise.name: promise.lowest for promise in read_promises(run_dir)}
 
 
+def test_a_device_that_went_before_its_lease_is_not_promised_any_more(
+    node: Node, promises: Promises, tmp_path: Path
+) -> None:
+    promises.tell(held(leased(A1), leased(A2)), [A1, A2])
+    node.devices.catalogue.drop(PART)
+    promises.tell(held(leased(A2)), [A1])
+    assert [promise.dev for promise in read_promises(tmp_path)] == [str(PART2)]
+
+
 def test_the_disks_below_are_told_whatever_lies_on_them(node: Node, promises: Promises, tmp_path: Path) -> None:
     node.add(BOTH)
     promises.tell(held(leased(A1)))
