@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from enforcer.model.extents import union, within
 from enforcer.model.index import Index
@@ -68,7 +69,7 @@ class Holdings(dict[ResourceId, Held]):
         self.changed: set[ResourceId] = set()  # until that is published
         self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
         self.on_restated: Callable[[], None] = lambda: None
-        self._by_lun = Index[str, ResourceId]()
+        self._inside = Index[ResourceId, ResourceId]()  # a resource -> what is held of it
         self._by_pool = Index[ResourceId, ResourceId]()  # the members of each pool
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
 
@@ -80,7 +81,7 @@ class Holdings(dict[ResourceId, Held]):
         self.changed.add(resource)
         if life.phase is Phase.FREE:
             self.pop(resource, None)
-            self._by_lun.drop(resource)
+            self._inside.drop(resource)
         elif held is not None:
             held.life = life
             if lease is not None:
@@ -94,7 +95,7 @@ class Holdings(dict[ResourceId, Held]):
                 held.lease = replace(lease, mode=mode_known(held.lease.mode, lease.mode, fresh=fresh))
         elif lease is not None:
             self[resource] = Held(lease, life)
-            self._by_lun.put(resource, (resource.lun,))
+            self._inside.put(resource, resource.wholes())
         facts = self[resource].lease.facts if resource in self and not is_pool(resource.lun) else {}
         self._by_pool.put(resource, (pool.resource for pool in pools_in(facts)))
         return actions
@@ -125,7 +126,11 @@ class Holdings(dict[ResourceId, Held]):
 
     def on(self, *luns: str) -> tuple[ResourceId, ...]:
         """What is held of these LUNs."""
-        return tuple(resource for lun in luns for resource in self._by_lun.of(lun))
+        return tuple(chain.from_iterable(self._inside.of(ResourceId(lun)) for lun in luns))
+
+    def meeting(self, resource: ResourceId) -> list[ResourceId]:
+        """The leases that lie in a resource, or that it lies in. The others of its LUN are not looked at."""
+        return [*(whole for whole in resource.wholes()[:-1] if whole in self), *self._inside.of(resource)]
 
     def tighten(self, claim: Claim) -> None:
         """The store is about to get these terms. What they forbid is forbidden at once, for its answer may get lost."""
@@ -165,6 +170,17 @@ class Holdings(dict[ResourceId, Held]):
         """These were granted anew for somebody who is not permitted to use them."""
         for resource in granted:
             self[resource].refused = True
+
+
+@dataclass(frozen=True, slots=True)
+class Unbroken:
+    """Contains the resources whose leases are live here, and have not been out of this node's hands."""
+
+    holdings: Holdings
+
+    def __contains__(self, resource: object) -> bool:
+        held = self.holdings.get(resource) if isinstance(resource, ResourceId) else None
+        return held is not None and held.hold is Hold.LIVE and not held.stale
 
 
 def grows(before: Lease, after: Lease) -> bool:

@@ -34,7 +34,7 @@ from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.adoption import adopt
 from enforcer.workflow.leasing.foresight import foreseen
-from enforcer.workflow.leasing.holdings import Held, forgetful, grows
+from enforcer.workflow.leasing.holdings import Held, Unbroken, forgetful, grows
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -464,20 +464,17 @@ class Leases:
 
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
-        self._vetoes.granted(granted, self._others.on)
+        self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
         for resource in (r for r in granted if r.path[-1:] == (CHANGE,) or is_pool(r.lun)):  # it has no blocks
             self._held.happened(resource, lifecycle.Freshened())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}
-        touched = {each for lun in luns for each in self._devices.catalogue.tied_to(lun)}
-        near = {r: self._held[r] for r in self._held.on(*touched)}
-        ours = {r for r, held in near.items() if held.hold is Hold.LIVE and not held.stale}
         # what is in use here already has marks of our own, and a refusal would prevent nothing
         look = self._vetoes.look(stale if not in_use and not want.raw else ())
         marks = list[object]()
         for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
             more = look.questions if number == len(luns) else ()
-            trouble, marks = await self._freshness.renew(lun, granted, ours, more)
+            trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)
             if trouble:
                 return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
         shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))

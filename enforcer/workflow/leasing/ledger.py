@@ -34,7 +34,7 @@ class Ledger:
         """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""
         held, changed = self.held, self.held.changed
         self.tell(held, changed)
-        luns = self.others.changed | {r.lun for r in changed}
+        luns = self.others.changed | {r.lun for r in changed if self.others.meet(r)}
         # what we were granted is newer than what we had read of others
         mine = Resources(held.on(*(lun for lun in luns if self.others.on(lun))))
         others = {  # readers elsewhere do not keep a reader here from asking

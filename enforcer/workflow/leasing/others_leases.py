@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Container, Iterable, Mapping
 
 from enforcer.model.lease import HeldLease
-from enforcer.model.resource import Device, ResourceId
+from enforcer.model.resource import Device, ResourceId, Resources
 from enforcer.workflow.portions import in_portions
 
 OnLun = Mapping[ResourceId, HeldLease]
@@ -20,17 +20,25 @@ class OthersLeases:
 
     def __init__(self) -> None:
         self._leases: dict[str, dict[ResourceId, HeldLease]] = {}
+        self._resources: dict[str, Resources] = {}  # of those LUNs that were asked about since their last change
         self.changed: set[str] = set()
 
     def on(self, lun: str) -> OnLun:
         """What others hold of one LUN."""
         return self._leases.get(lun, {})
 
+    def meet(self, resource: ResourceId) -> bool:
+        """Tell whether one of their leases meets the resource."""
+        lun = resource.lun
+        if lun in self._leases and lun not in self._resources:
+            self._resources[lun] = Resources(self._leases[lun])
+        return lun in self._resources and self._resources[lun].meet(resource)
+
     def meeting(self, device: Device) -> tuple[HeldLease, ...]:
         """What others hold of what the device lies on."""
         met = {
             r: held
-            for lun in {own.lun for own in device.resources}
+            for lun in {own.lun for own in device.resources if self.meet(own)}
             for r, held in self.on(lun).items()
             if any(r.meets(own) for own in device.resources)
         }
@@ -40,7 +48,7 @@ class OthersLeases:
         """These were in the way."""
         for held in blocking:
             self._leases.setdefault(held.lease.resource.lun, {})[held.lease.resource] = held
-            self.changed.add(held.lease.resource.lun)
+            self._change(held.lease.resource.lun)
 
     async def replace(
         self, leases: Iterable[HeldLease], ours: Container[ResourceId]
@@ -59,5 +67,9 @@ class OthersLeases:
                 self._leases.pop(lun, None)
                 if there:
                     self._leases[lun] = there
-                self.changed.add(lun)
+                self._change(lun)
                 yield lun, before
+
+    def _change(self, lun: str) -> None:
+        self.changed.add(lun)
+        self._resources.pop(lun, None)

@@ -194,7 +194,7 @@ class Releases:
         """End the reservation, and then the lease. Raises EnforcerError, OSError."""
         cause, what = Cause.RESERVATION, "its reservation has not ended"
         try:
-            others = [self._held[r].lease for r in self._held.on(resource.lun) if r != resource]
+            others = (self._held[r].lease for r in self._held.on(resource.lun) if r != resource)
             if not is_pool(resource.lun):
                 await self._ledger.reservations.give_up(held.lease, others)
             cause, what = Cause.STORE, "the lease store has not taken it back"
@@ -235,7 +235,7 @@ class Releases:
 
     async def _part_strays(self, resource: ResourceId, held: Held) -> bool:
         """True if a part of it is held here, too, and lies elsewhere than its lease says. That uses the whole."""
-        trouble = await self._partitions.strayed(resource, self._held.on(resource.lun))
+        trouble = await self._partitions.strayed(resource, self._held.meeting(resource))
         if trouble:
             _keep(held, Kept(Cause.PARTITION, trouble))
         return bool(trouble)

@@ -77,9 +77,9 @@ class Sharing:
         """Say why a use cannot be, if what it touches is in use here by a cluster filesystem."""
         if want.mode is Mode.CW:
             return None
-        for resource in self._held.on(*{r.lun for r in device.resources}):
+        for resource in (each for r in device.resources for each in self._held.meeting(r)):
             held = self._held[resource]
-            if held.lease.mode is not Mode.CW or not any(resource.meets(r) for r in device.resources):
+            if held.lease.mode is not Mode.CW:
                 continue
             below = self._devices.counted_for(resource)
             own = want.counted if device.dev in below else 0

@@ -194,7 +194,7 @@ class Reservations:
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
         return step
 
-    async def give_up(self, lease: Lease, others: Collection[Lease] = ()) -> None:
+    async def give_up(self, lease: Lease, others: Iterable[Lease] = ()) -> None:
         """Leave the LUN of a lease that nothing uses any more, unless this node has ``others`` there.
 
         Raises StoreUnavailable: then the lease must stay.
