@@ -61,23 +61,18 @@ def map_of(volume: int) -> DevNum:
 
 
 class StillLoop(Loop):
-    """Its clock is ``now_s``. ``handed``: all that went to a thread. ``around`` is put around such work."""
+    """Its clock is ``now_s``. ``handed``: all that went to a thread."""
 
     def __init__(self) -> None:
         super().__init__()
         self.now_s = 0.0
         self.handed: list[asyncio.Future[Any]] = []
-        self.around: Callable[[], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
 
     def time(self) -> float:
         return self.now_s
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
-        def work() -> T:
-            with self.around():
-                return func(*args)
-
-        self.handed.append(super().run_in_executor(executor, work))
+        self.handed.append(super().run_in_executor(executor, func, *args))
         return self.handed[-1]
 
     async def settle(self) -> None:

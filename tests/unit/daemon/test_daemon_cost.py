@@ -2,6 +2,7 @@
 """What an activation and a first mount cost. Work is counted, and that is the same on a slow machine.
 
 The bounds are what the daemon does today. Lower one when the daemon does less.
+``tests/stores/etcd/test_etcd_first_uses.py`` counts the calls of a first use beside many leases.
 """
 
 from __future__ import annotations
@@ -9,22 +10,18 @@ from __future__ import annotations
 import builtins
 import io
 import os
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
 import pytest
 from lab_group import BLANK, Host, map_of, on_a_host
 
-import enforcer
 from enforcer.kernel.abi import GuardState
 from enforcer.workflow.disks import new_maps
 
-PRODUCT = str(Path(enforcer.__file__).parent)
 FEW, MANY = 5, 100
 FILE_CALLS = [(os, name) for name in ("open", "stat", "lstat", "access", "listdir", "scandir", "readlink")]
 
@@ -45,7 +42,6 @@ class Costs:
     looks: Work
     lun: Work
     volume: Work
-    steps: list[str]  # of the volume's mount: "call" for each call of the product's functions, "line" for each line
 
 
 @contextmanager
@@ -63,24 +59,6 @@ def counted(host: Host) -> Iterator[Work]:
     work.sysfs += sum(path.startswith(sysfs) for path in paths)
     work.opens += len(host.disks.were_opened) - opens
     work.threads += len(host.loop.handed) - threads
-
-
-@contextmanager
-def traced(steps: list[str]) -> Iterator[None]:
-    """In this thread."""
-
-    def note(frame: FrameType, what: str, _argument: object) -> object:
-        if not frame.f_code.co_filename.startswith(PRODUCT):
-            return None
-        steps.append(what)
-        return note
-
-    before = sys.gettrace()
-    sys.settrace(note)
-    try:
-        yield
-    finally:
-        sys.settrace(before)
 
 
 async def activation(host: Host, volume: int) -> Work:
@@ -102,13 +80,10 @@ def costs(where: Path, volumes: int) -> Costs:
         assert {host.state(map_of(volume)) for volume in range(volumes)} == {GuardState.FREE}
         with counted(host) as lun:
             assert await host.mount(BLANK)
-        steps = list[str]()
-        host.loop.around = lambda: traced(steps)
-        with counted(host) as volume, traced(steps):
+        with counted(host) as volume:
             assert await host.mount(map_of(0))
-        host.loop.around = nullcontext
         assert host.state(BLANK) is host.state(map_of(0)) is GuardState.LIVE
-        return Costs(activations, looks, lun, volume, steps)
+        return Costs(activations, looks, lun, volume)
 
     return on_a_host(where, scenario, volumes=volumes)
 
@@ -149,10 +124,3 @@ def test_the_first_mount_of_a_volume_does_little(few: Costs) -> None:
 def test_a_first_mount_reads_no_more_beside_many_volumes(few: Costs, many: Costs) -> None:
     assert (many.lun, many.volume) == (few.lun, few.volume)
     assert min(vars(many.volume).values()) > 0, "each kind of work is seen"
-
-
-@pytest.mark.parametrize("step", ["call", "line"])
-def test_the_first_mount_of_a_volume_does_nothing_for_each_other_volume(few: Costs, many: Costs, step: str) -> None:
-    """A few steps more are allowed: so many names push each other out of the cache of the rules."""
-    assert few.steps.count(step) > 0
-    assert many.steps.count(step) - few.steps.count(step) < MANY - FEW
