@@ -25,6 +25,7 @@ from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT as CHECKOUT
 from tools.lab.images import digest
 from tools.lab.lab import Lab
+from tools.lab.restarts import STARTS, Restarts
 from tools.lab.saved import WHOLE, SavedState, StateError, alone
 from tools.lab.vm import CommandFailed, GuestError, LostVM, Node, Spawned
 
@@ -75,8 +76,7 @@ protect = false  # the cases kill and stop the daemons
 policy_dirs = ["/run/policy.d"]
 [keeper]
 restart = ["/bin/bash", "/run/start-enforcerd"]
-progress_timeout = "8s"
-"""
+{keeper}"""
 LOST = '[lost]\nreservation = ["wwn-0x6001405*"]\n'  # refused with sqlite
 
 
@@ -117,6 +117,7 @@ class Cluster:
     """
 
     lost = LOST
+    keeper = 'progress_timeout = "8s"\n'  # further lines of that section; the default is for real CPUs
 
     def __init__(
         self,
@@ -133,6 +134,7 @@ class Cluster:
         save: bool = True,
     ) -> None:
         self.store, self.policy, self.ttl_s = store, policy, ttl_s
+        self.restarts = Restarts()
         self._save = save
         self._state: SavedState | None = None
         self._boots: dict[str, bytes] = {}  # by node: a guest's files end with its boot, but these must not
@@ -251,6 +253,7 @@ class Cluster:
         self.switch_off()
         self.lab.clear()
         self._boots.clear()
+        self.restarts = Restarts()
         if self._state is not None:
             self._go_on(self._state)
         else:
@@ -266,7 +269,9 @@ class Cluster:
         """Write settings, policy and start scripts of one node."""
         endpoints = f"endpoints = {json.dumps(self.lab.etcd_urls)}" if self.store == "etcd" else ""
         name = node.name.replace("node", "node-")
-        settings = SETTINGS.format(name=name, kind=self.store, endpoints=endpoints, ttl_s=self.ttl_s)
+        settings = SETTINGS.format(
+            name=name, kind=self.store, endpoints=endpoints, ttl_s=self.ttl_s, keeper=self.keeper
+        )
         node.put("/etc/enforcer/enforcer.toml", settings + (self.lost if self.store == "etcd" else ""), 0o644)
         node.put("/run/policy.d/10-san.toml", self.policy, 0o644)
         if node.name in self._boots:
@@ -275,6 +280,7 @@ class Cluster:
             node.put(  # nice as in their units
                 f"/run/start-{program}",
                 f"renice -n {nice} $$ >/dev/null; cd {CHECKOUT}\n"
+                f"echo {program} $$ >>{STARTS}\n"
                 f"exec {sys.executable} -m enforcer.{part}.main >>/run/{program}.log 2>&1 </dev/null\n",
                 0o755,
             )
@@ -293,6 +299,7 @@ class Cluster:
     def stop_daemon(self, node: Node, signal: str = "TERM") -> None:
         """End enforcerd alone, and wait for that. Raises CommandFailed."""
         lock = "/run/enforcer/enforcerd.lock"
+        self.restarts.expect(node, "enforcerd")
         node.run(f"kill -{signal} $(cat {lock}) && flock {lock} true", 60, check=True)
 
     def ready(self, node: Node, timeout_s: float = 120, daemon: Spawned | None = None) -> float:

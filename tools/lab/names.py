@@ -15,6 +15,7 @@ def restart_as(cluster: Cluster, node: Node, name: str, *, clone_of: Node | None
     A clone knows the boots of its original, as with a copy of the state directory, and keeps its own hardware.
     """
     cluster.stop_daemon(node)
+    cluster.restarts.expect(node, "keeper")
     node.run(f"{STOP_KEEPER}; sed -i 's/^name = .*/name = \"{name}\"/' /etc/enforcer/enforcer.toml", 120, check=True)
     if clone_of is not None:
         node.put(BOOTS, clone_of.get(BOOTS), 0o600)
