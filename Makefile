@@ -51,8 +51,8 @@ model: packages-build tested ## Every order of events for two nodes, one store a
 mutants: root packages-all tested ## Break one thing after the other and watch its test fail; MUTANTS="NAME..." for some
 	@exec $(VENV)/bin/python -m tools.mutants $(MUTANTS)
 
-chaos: root packages-all tested ## Faults at random in virtual machines, and who wrote when; SEED=N STEPS=N; SAN=1 for faults of paths, with RESERVE=1 for takeovers
-	@exec $(VENV)/bin/python -m tools.chaos $(if $(filter-out 0 no,$(SAN)),--san) $(if $(filter-out 0 no,$(RESERVE)),--reserve) $(if $(SEED),--seed $(SEED)) $(if $(STEPS),--steps $(STEPS))
+chaos: root packages-all tested ## Faults at random in virtual machines, and who wrote when; SEED=N STEPS=N BUSY=N; SAN=1 for faults of paths, with RESERVE=1 for takeovers
+	@exec $(VENV)/bin/python -m tools.chaos $(if $(filter-out 0 no,$(SAN)),--san) $(if $(filter-out 0 no,$(RESERVE)),--reserve) $(if $(SEED),--seed $(SEED)) $(if $(STEPS),--steps $(STEPS)) $(if $(BUSY),--busy $(BUSY))
 
 bench: root tested ## What a verdict costs, beside its counterpart of the same run; FLEET=1 for a thousand nodes on etcd and on Kubernetes
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(FLEETS),build stores)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.chaos [--san [--reserve] | --proofs] [--seed N] [--steps N]``: a run of chaos, and its verdict.
+"""``python -m tools.chaos [--san [--reserve] | --proofs] [--seed N] [--steps N] [--busy N]``: a run and its verdict.
 
-Exit code 0 if every write was the holder's and every cell was reached, 1 if not, 2 if a virtual machine was lost or
-the host's clock was set meanwhile: then nothing is proven either way.
+Exit code 0 if every write was the holder's, every cell was reached and no daemon ended unasked, 1 if not, 2 if a
+virtual machine was lost or the host's clock was set meanwhile: then nothing is proven either way.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from tools.lab.san.record import RecordError
 from tools.lab.vm import LostVM
 
 STEPS = len(cells(FAULTS))
+_MOST_BUSY = 256  # they go before everything else on the host, so a slip of the finger would lock its user out
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -38,11 +39,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     faults = list(reserve_plan.FAULTS)
     only = f"with --reserve: no other faults than these, of {', '.join(faults)}"
     parser.add_argument("--only", nargs="+", default=(), choices=faults, metavar="FAULT", help=only)
+    busy = "busy processes on this host during the steps, each with the priority of a machine (default: 0)"
+    parser.add_argument("--busy", type=int, default=0, metavar="N", help=busy)
     parser.add_argument("--kernel", default="6.12", help="series of the guests' kernel (default: 6.12)")
     parser.add_argument("--list", action="store_true", help="print the plan and do nothing")
     options = parser.parse_args(arguments)
     if (options.reserve and not options.san) or (options.only and not options.reserve):
         parser.error("--reserve needs --san, and --only needs --reserve")
+    if not 0 <= options.busy <= _MOST_BUSY:
+        parser.error(f"--busy takes a number from 0 to {_MOST_BUSY}")
     seed = random.randrange(1 << 20) if options.seed is None else options.seed
     if options.steps is None:
         options.steps = san_plan.STEPS if options.san else proofs.STEPS if options.proofs else STEPS
@@ -59,16 +64,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     def say(line: str) -> None:
         print(f"[{time.monotonic() - began:6.1f} s] {line}", flush=True)
 
-    say(f"seed {seed}, {options.steps} steps")
+    say(f"seed {seed}, {options.steps} steps" + (f", beside {options.busy} busy processes" if options.busy else ""))
     try:
         if options.reserve:
-            problems = reserve_session.run(seed, options.steps, options.kernel, say, options.only)
+            problems = reserve_session.run(seed, options.steps, options.kernel, say, options.only, options.busy)
         elif options.san:
-            problems = san_session.run(seed, options.steps, options.kernel, say)
+            problems = san_session.run(seed, options.steps, options.kernel, say, options.busy)
         elif options.proofs:
-            problems = proofs.run(seed, options.steps, options.kernel, say)
+            problems = proofs.run(seed, options.steps, options.kernel, say, options.busy)
         else:
-            result, lines = session.run(seed, options.steps, options.kernel, say)
+            result, lines = session.run(seed, options.steps, options.kernel, say, options.busy)
             print("\n".join(["", report.summary(result), *lines]), flush=True)
             problems = result.problems()
     except (LostVM, RecordError, session.Inconclusive) as error:

@@ -35,6 +35,24 @@ def _signal(number: str, whom: str) -> Callable[[Scene], None]:
     return send
 
 
+def _kill(program: str, whom: str) -> Callable[[Scene], None]:
+    def kill(scene: Scene) -> None:
+        scene.cluster.restarts.expect(scene.node, program)
+        _signal("KILL", whom)(scene)
+
+    return kill
+
+
+def _stop_daemon(scene: Scene) -> None:
+    scene.cluster.restarts.allow(scene.node, "enforcerd")
+    _signal("STOP", DAEMON)(scene)
+
+
+def _power_off(scene: Scene) -> None:
+    scene.cluster.restarts.check([scene.node], "the step of its power-off")  # its notes end with its boot
+    scene.node.power_off()
+
+
 def _start_daemon(scene: Scene) -> None:
     scene.node.run("rm -f /run/enforcer/control.sock")
     scene.cluster.start_daemon(scene.node)
@@ -55,13 +73,13 @@ def _nothing(_scene: Scene) -> None:
 
 Act = Callable[[Scene], None]
 ACTS: dict[str, tuple[Act, Act]] = {
-    "kill-enforcerd": (_signal("KILL", DAEMON), _start_daemon),
-    "stop-enforcerd": (_signal("STOP", DAEMON), _signal("CONT", DAEMON)),
-    "kill-keeper": (_signal("KILL", KEEPER), _start_keeper),
+    "kill-enforcerd": (_kill("enforcerd", DAEMON), _start_daemon),
+    "stop-enforcerd": (_stop_daemon, _signal("CONT", DAEMON)),
+    "kill-keeper": (_kill("keeper", KEEPER), _start_keeper),
     "stop-keeper": (_signal("STOP", KEEPER), _signal("CONT", KEEPER)),
     "kill-leader": (_kill_leader, lambda scene: scene.etcd.start()),
     "freeze-etcd": (lambda scene: scene.etcd.pause(), lambda scene: scene.etcd.resume()),
     "cut-link": (lambda scene: scene.node.link(False), lambda scene: scene.node.link(True)),
     "pause-node": (lambda scene: scene.node.pause(), lambda scene: scene.node.resume()),
-    "power-off": (lambda scene: scene.node.power_off(), _nothing),
+    "power-off": (_power_off, _nothing),
 }

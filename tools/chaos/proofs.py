@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tools.chaos import session, uses
+from tools.chaos.busy import busy_processes
 from tools.chaos.faults import ACTS, Scene
 from tools.chaos.plan import Use
 from tools.chaos.runner import MORE_DISKS, TTL_S
@@ -52,9 +53,9 @@ def plan(seed: int, steps: int) -> list[Step]:
     return found
 
 
-def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> list[str]:
+def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], busy: int = 0) -> list[str]:
     """Return the problems. Raises LostVM."""
-    with session.pair(kernel, say) as cluster:
+    with session.pair(kernel, say) as cluster, busy_processes(busy):
         for node in cluster.nodes:
             ways.bring(node, ways.build(cluster.lab.workdir, "stamp"))
         for step in plan(seed, steps):
@@ -64,9 +65,10 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> list[
             except (CommandFailed, pace.TooLate) as error:
                 problem = str(error)
             say(f"{step.number:4} {step} ({problem or 'one writer'}; {time.monotonic() - began:.0f} s)")
+            cluster.restarts.check(cluster.nodes, f"step {step.number}")
             if problem:
-                return [f"step {step.number}, {step}: {problem}"]
-    return []
+                return [f"step {step.number}, {step}: {problem}", *cluster.restarts.problems]
+    return cluster.restarts.problems
 
 
 def _play(cluster: Cluster, step: Step) -> str:

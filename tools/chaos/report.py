@@ -29,6 +29,7 @@ class Result:
     failed: str = ""
     faults: Sequence[Fault] = FAULTS
     given_up: Sequence[str] = ()  # why steps were not done
+    restarts: Sequence[str] = ()  # ends of daemons that the plan did not ask for
 
     def problems(self) -> list[str]:
         """Why it is no good run; empty if it is.
@@ -41,6 +42,7 @@ class Result:
             found.append("a node wrote nothing, so nothing is proven")
         if self.failed:
             found.append(self.failed)
+        found += self.restarts
         whole = self.planned >= len(cells(self.faults))
         if not self.verdict.violations and (whole or (self.seed == CI_SEED and self.planned >= CI_STEPS)):
             planned = {step.cell for step in plan(self.seed, self.planned, self.faults)}

@@ -127,6 +127,7 @@ class Runner:
         for step in steps:
             self._one(step)
             self.tally.steps += 1
+            self.cluster.restarts.check([m.node for m in self.machines.values() if m.up], f"step {step.number}")
             if (step.outlasts or step.number % CHECK_EVERY == 0) and not well():
                 return
         for machine in self.machines.values():

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tools.chaos import check, report
+from tools.chaos.busy import busy_processes
 from tools.chaos.history import Clock, Tenure, Write, tenures
 from tools.chaos.plan import plan
 from tools.chaos.runner import JOBS, MORE_DISKS, POLICY, TTL_S, Runner
@@ -57,15 +58,21 @@ class Evidence:
         return not check.check(*self.read()).violations
 
 
+class _Pair(Cluster):
+    keeper = ""  # the default, or the run would not see the kills that a site gets
+
+
 def pair(kernel: str, say: Callable[[str], None]) -> Cluster:
     """The nodes and disks of a run, still switched off."""
-    return Cluster(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say)
+    return _Pair(kernel, policy=POLICY, disks=(*MORE_DISKS, JOBS), ttl_s=TTL_S, say=say)
 
 
-def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple[report.Result, list[str]]:
+def run(
+    seed: int, steps: int, kernel: str, say: Callable[[str], None], busy: int = 0
+) -> tuple[report.Result, list[str]]:
     """The result, and the time line of each violation. Raises LostVM, Inconclusive."""
     began, offset_s, failed = time.monotonic(), time.time() - time.monotonic(), ""
-    with pair(kernel, say) as cluster:
+    with pair(kernel, say) as cluster, busy_processes(busy):
         assert cluster.lab.etcd is not None
         with Watch(cluster.lab.etcd) as watch, Runner(cluster, say) as runner:
             evidence = Evidence(runner, watch)
@@ -96,6 +103,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None]) -> tuple
         verdict=check.check(held, writes, clock),
         failed=failed,
         given_up=tuple(tally.given_up),
+        restarts=tuple(cluster.restarts.problems),
     )
     lines: list[str] = []
     for violation in result.verdict.violations[:3]:

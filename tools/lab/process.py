@@ -56,8 +56,13 @@ def _serve() -> None:
             future.set_exception(error)
 
 
-def start(command: Sequence[str], log: Path, place: Path | None = None) -> subprocess.Popen[bytes]:
-    """Start a process, in the directory ``place``, whose output goes to ``log`` and that dies with this process."""
+def start(
+    command: Sequence[str], log: Path, place: Path | None = None, *, watched: bool = True
+) -> subprocess.Popen[bytes]:
+    """Start a process, in the directory ``place``, whose output goes to ``log`` and that dies with this process.
+
+    ``watched``: the limits of ``pace`` grow while it waits for a CPU.
+    """
     global _starter
     with _starter_lock:
         if _starter is None:
@@ -67,7 +72,8 @@ def start(command: Sequence[str], log: Path, place: Path | None = None) -> subpr
     future: Future[subprocess.Popen[bytes]] = Future()
     _jobs.put((list(command), log, place, future))
     started = future.result()
-    pace.watch(started)
+    if watched:
+        pace.watch(started)
     return started
 
 

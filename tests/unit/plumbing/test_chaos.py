@@ -212,6 +212,10 @@ def result(steps: int = 45, *, planned: int = 45, takeovers: int = 12, idle: str
     return Result(seed, planned, steps, 300.0, reached, Counter(refused=40), (), verdict)
 
 
+def test_a_restart_that_the_plan_did_not_ask_for_fails_a_run() -> None:
+    assert replace(result(), restarts=("keeper ended",)).problems() == ["keeper ended"]
+
+
 def test_a_good_run_prints_every_figure() -> None:
     good = result()
     assert not good.problems()

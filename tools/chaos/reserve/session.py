@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator
 from statistics import median
 
 from tools.chaos import check
+from tools.chaos.busy import busy_processes
 from tools.chaos.history import tenures
 from tools.chaos.reserve import judge, renewals
 from tools.chaos.reserve.faults import ACTS
@@ -31,9 +32,11 @@ echo '==> kernel <=='; dmesg | tail -n 15; grep /run/san /proc/mounts; timeout 2
 _FAILURES = (NotLive, pace.TooLate, CommandFailed, GuestError)
 
 
-def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Collection[str] = ()) -> list[str]:
+def run(
+    seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Collection[str] = (), busy: int = 0
+) -> list[str]:
     """Do the steps up to the first that fails, and return what is wrong. Raises LostVM, and RecordError."""
-    with ReservedChaosSan(kernel, say) as san:
+    with ReservedChaosSan(kernel, say) as san, busy_processes(busy):
         assert san.lab.etcd is not None
         for node in san.nodes:
             ways.bring(node, ways.build(san.lab.workdir, "stamp"))
@@ -46,6 +49,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Co
                 try:
                     ACTS[step.fault](scene)
                     scene.close()
+                    san.restarts.check(san.nodes, f"step {step.number}")
                 except (*_FAILURES, KeyboardInterrupt) as error:  # what was done is judged all the same
                     problems.append(f"{notes[-1][1]}: {str(error) or 'interrupted'}")
                     say("\n".join([f"FAILED: {problems[-1]}", repr(step), *_state(scene)]))
@@ -60,6 +64,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Co
     for violation in verdict.violations[:3]:
         say("\n".join([f"VIOLATION on {violation.lun}:", *check.time_line(violation, held, writes, clock, notes)]))
     again = f" --only {' '.join(only)}" if only else ""
+    again += f" --busy {busy}" if busy else ""
     say(f"again: python -m tools.chaos --san --reserve --seed {seed} --steps {steps}{again}")
     say(f"evictions {judge.evictions(changes)}; {dict(tally.events)}")
     if took := tally.takeovers_s:
@@ -70,7 +75,7 @@ def run(seed: int, steps: int, kernel: str, say: Callable[[str], None], only: Co
     problems += hasty[:5] if renewed else ["no renewal was seen, so the evictions are not judged"]
     if len(verdict.writes) < len(san.nodes):
         problems.append("a node wrote nothing, so nothing is proven")
-    return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *problems]
+    return [*(f"{each.lun}: {each.what}" for each in verdict.violations[:5]), *san.restarts.problems, *problems]
 
 
 def _state(scene: Scene) -> Iterator[str]:

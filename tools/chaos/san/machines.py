@@ -12,7 +12,7 @@ from tools.lab.san.cluster import San
 from tools.lab.san.fabric import ISCSI, NVME
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.stacks import Stack
-from tools.lab.vm import Node
+from tools.lab.vm import Node, Spawned
 
 PORTALS = (1, 2)  # of both transports: each further path costs udev seconds at every login
 SPARE = 9  # LUN number and namespace ID
@@ -21,6 +21,8 @@ MIB = 64
 
 class ChaosSan(San):
     """The stacks are made before the machines are saved."""
+
+    keeper = ""  # the default, or the run would not see the kills that a site gets
 
     def __init__(self, kernel: str, say: Callable[[str], None]) -> None:
         super().__init__(kernel, say=say)
@@ -40,6 +42,11 @@ class ChaosSan(San):
     def volumes(self) -> list[Volume]:
         """List the volumes that the nodes should see now."""
         return [*(stack.volume for stack in self.stacks), *(pair[0] for pair in self.spares.values())]
+
+    def start(self, node: Node) -> Spawned:
+        """Start the revoker too, as a site does. It promises nothing here, but the keeper watches it."""
+        node.spawn("exec /bin/bash /run/start-revoker")
+        return super().start(node)
 
     def _begin(self) -> None:
         super()._begin()

@@ -22,7 +22,6 @@ from tools.lab.vm import Node, Spawned
 HURT_S = 2.0  # both faults last so long at least
 PERIOD_MS = 300
 RENEW_S = 2.0
-_NEW_DAEMON = ("kill-enforcerd", "stop-enforcerd", POWER_OFF)  # faults after which the node may have another one
 # As under systemd, only after the last thread has ended. If one hangs in a disk, the keeper must start the daemon.
 _RESTART = """
 while grep -qs '^State:.[^Z]' /proc/{killed}/task/*/status; do sleep 2; done
@@ -45,7 +44,6 @@ class Runner:
         self.rivals = Counter[str]()
         self.waits_s: list[float] = []  # of each check of liveness
         self.problems: list[str] = []  # after which the run can go on
-        self._daemons = {node: _daemon(node) for node in san.nodes}
         for node in san.nodes:
             ways.bring(node, self._stamp)
 
@@ -75,8 +73,6 @@ class Runner:
             self.boots[node.name].append(time.time())
             self._san.boot(node)
             ways.bring(node, self._stamp)
-        if step.second in _NEW_DAEMON:
-            self._daemons[node] = _daemon(node)
         self._check_daemons(f"step {step.number}")
 
     def everything_moves(self) -> None:
@@ -90,9 +86,7 @@ class Runner:
 
     def _check_daemons(self, when: str) -> None:
         """The keeper replaces a daemon that hangs. That must not be how a LUN became usable."""
-        before, self._daemons = self._daemons, {node: _daemon(node) for node in self._san.nodes}
-        restarted = (node for node in before if before[node] != self._daemons[node])
-        self.problems += [f"enforcerd of {node.name} was restarted during {when}" for node in restarted]
+        self._san.restarts.check(self._san.nodes, when)
 
     def _begin(self, node: Node, stack: Stack) -> Spawned:
         self._can(node, stack.mount, str(stack))
@@ -126,10 +120,11 @@ class Runner:
             return
         inflict, lift = second_faults.ACTS[name]
         theirs = second_faults.Scene(self._san, scene.node, self._etcd)
+        killed = _daemon(scene.node) if name == "kill-enforcerd" else 0
         inflict(theirs)
         yield
-        if name == "kill-enforcerd":
-            scene.node.spawn(_RESTART.format(killed=self._daemons[scene.node]))
+        if killed:
+            scene.node.spawn(_RESTART.format(killed=killed))
             self._san.ready(scene.node)
             time.sleep(HURT_S)
         elif name != POWER_OFF:

@@ -204,8 +204,8 @@ class Array:
 
     def _booted_s(self) -> float:
         """The host's time at the guest's boot, by the quickest of some round trips."""
-        trips = []
-        for _ in range(3):
+        trips = list[tuple[float, float]]()
+        while len(trips) < 3 or (min(trips)[0] > 0.1 and len(trips) < 30):  # on a busy host few are quick
             asked_s = time.time()
             up_s = int(self.machine.ask({"ping": 1}, 60)["boot_ns"]) / 1e9
             took_s = time.time() - asked_s
