@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from itertools import islice
 
 from enforcer.model.resource import DevNum
 from enforcer.storage.uevents import UeventSocket
@@ -71,8 +72,8 @@ class Hotplug:
             self._due.clear()
             await self._devices.look_again()
             self.looked_at(self._devices.known)
-        while due := [dev for dev in self._due if dev not in self._devices.new_maps]:
-            some = {dev: self._due.pop(dev) for dev in due[:TOGETHER]}
+        while due := list(islice((dev for dev in self._due if dev not in self._devices.new_maps), TOGETHER)):
+            some = {dev: self._due.pop(dev) for dev in due}
             await self._devices.look_at(some)
             self.looked_at(some)
             for dev in (dev for dev, added in some.items() if added):

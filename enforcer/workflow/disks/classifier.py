@@ -74,7 +74,8 @@ class Classifier:
             self._judge(dev, known.found or known.own)
 
     def _judge(self, dev: DevNum, found: Device) -> Known:
-        device = replace(found, in_use=self._uses.noted(dev) or found.in_use)
+        noted = self._uses.noted(dev)
+        device = replace(found, in_use=noted) if noted else found
         before = self._catalogue.known.get(dev)
         moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
         if before is not None and self._uses.in_use(dev) and not moved:
