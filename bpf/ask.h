@@ -123,7 +123,7 @@ static __always_inline void report_no_answer(struct enf_ask *a, int error)
 	e->flags = a->flags & ENF_ASK_DENIED ? ENF_EVENT_DENIED : 0;
 	e->syscall_nr = a->syscall_nr;
 	__builtin_memcpy(e->fstype, a->fstype, sizeof(e->fstype));
-	bpf_ringbuf_submit(e, 0);
+	bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 }
 
 #endif

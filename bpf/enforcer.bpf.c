@@ -4,6 +4,7 @@
  *   note    fentry/fexit vfs_get_tree, fexit lookup_bdev     what a mount is about, per task and nesting level
  *   gate    lsm.s sb_mount, sb_alloc_security, file_open,    sleeps until the daemon has answered; the only place
  *           file_ioctl                                       from which a lease can be acquired
+ *   local   within the gate                                  passes the mount of a local disk without a question
  *   guard   cgroup/dev, fentry/fexit bdev_file_open_by_dev   knows exact dev_t, never sleeps, trusts only the table
  *   ledger  file_open, file_free_security, superblocks       what is in use, so that a lease outlives the use
  *   protect bpf, pins, mounts, signals, the tracing switch   keeps accidents from taking the gate out of force
@@ -39,3 +40,4 @@ struct enf_constants {
 const struct enf_constants *abi_constants __attribute__((unused));
 const struct enf_event *abi_event __attribute__((unused)); /* keeps the ring buffer's record in the BTF */
 const struct enf_missing *abi_missing __attribute__((unused));
+const struct enf_passed *abi_passed __attribute__((unused));

@@ -14,6 +14,8 @@
 #define ENF_OPENS 4         /* block device opens nest: a driver's open that opens its lower device */
 #define ENF_EARLY 16        /* members of one filesystem that are opened before its ask */
 #define ENF_PARAMS 8        /* options of one mount that name devices; btrfs may list members */
+#define ENF_TOUCHING 16     /* devices through which a local disk can be written */
+#define ENF_SOURCE_BYTES 128 /* a longer path of a local disk is asked about */
 #define ENF_SELVES 4        /* enforcerd, keeper, revoker, upcall anchor */
 #define ENF_REOPEN_MS 1000  /* for so long after its close, an open by ZFS is the same use */
 #define ENF_UNLOCK_S 86400  /* the protection is never off for longer */
@@ -51,6 +53,7 @@ enum enf_guard_flag {
 	ENF_GUARD_WAIVER = 256, /* the deadline does not count while the device is ENF_GUARD_WRITTEN */
 	ENF_GUARD_WRITTEN = 512, /* a writable use goes on; stands in the entry only for a use that nobody has counted */
 	ENF_GUARD_POOL = 1024,  /* md and ZFS may open it: this node has the lease of its pool, or it needs none */
+	ENF_GUARD_LOCAL = 2048, /* UNGUARDED, and no rule needs to see its mounts; never inherited */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */
@@ -74,7 +77,7 @@ enum enf_event_kind {
 	ENF_EV_GUARD_REFUSED = 1, /* the guard said no without, or against, an ask */
 	ENF_EV_GUARD_WOULD = 2,   /* the same for a device in audit mode */
 	ENF_EV_USE_BEGIN = 3, /* a file inside the kernel now has it open */
-	ENF_EV_USE_END = 4, /* the last counted open of a dev_t ended */
+	ENF_EV_USE_END = 4, /* the last counted open of a dev_t ended, or a writer of an unguarded one */
 	ENF_EV_DEVICE_ADDED = 5,
 	ENF_EV_DEVICE_CHANGED = 6, /* a loop device is about to get another backing file */
 	ENF_EV_MOUNT_DONE = 7,     /* vfs_get_tree returned; error holds its return value */
@@ -85,6 +88,7 @@ enum enf_event_kind {
 	ENF_EV_NO_DEVICE = 12, /* the source of a mount is not there; struct enf_missing */
 	ENF_EV_PROTECTED = 13, /* somebody was kept from harming the gate; mode holds enum enf_part_kind */
 	ENF_EV_UNLOCKED = 14,  /* the protection is off for "mode" seconds */
+	ENF_EV_PASSED = 15,    /* the mount of a local disk was not asked about; struct enf_passed; mode: it is read-only */
 };
 
 enum enf_part_kind { /* what is protected, and what its id is */
@@ -111,6 +115,7 @@ enum enf_event_flag {
 	ENF_EVENT_JOINED = 16, /* the mount found a superblock that was live already */
 	ENF_EVENT_DENIED = 32, /* no answer, because of ENF_ASK_DENIED */
 	ENF_EVENT_POOL = 64,   /* md or ZFS wanted a device that lacks ENF_GUARD_POOL */
+	ENF_EVENT_PASSED = 128, /* the mount stayed as ENF_EV_PASSED has told it: nobody was asked, and nothing refused */
 };
 
 struct enf_reply { /* value of the extended attribute that answers an ask */
@@ -191,6 +196,27 @@ struct enf_event {
 struct enf_missing {
 	struct enf_event event;
 	char source[ENF_PATH_BYTES];
+};
+
+struct enf_passed {
+	struct enf_event event;
+	__u64 exe_ino;
+	__u64 exe_bytes;
+	char source[ENF_SOURCE_BYTES];
+	char target[512];
+	char exe[256];
+	char cgroup[512]; /* its names, the innermost first, each with its end; an empty one follows */
+};
+
+struct enf_changes { /* written by the kernel only */
+	__u32 count;    /* grows whenever the content of the device may begin or cease to change */
+	__s32 programs; /* that have it open for writing */
+};
+
+struct enf_local { /* written by user space; the kernel removes it when it has proved wrong */
+	__u32 single;  /* the device holds a filesystem that names no other device */
+	__u32 changes; /* the sum of the counts of "touching" before it was read; with another sum, this says nothing */
+	__u32 touching[ENF_TOUCHING]; /* the device, those below it, and partitions that overlap it; then 0 */
 };
 
 struct enf_guard { /* written by user space, except that the kernel forgets or copies it at birth of a device */
@@ -316,9 +342,11 @@ enum enf_frame_flag {
 	ENF_FRAME_OPENS_EARLY = 16, /* a type that may open its members before it can ask */
 	ENF_FRAME_CLUSTER = 32, /* permitted as the mount of a cluster filesystem */
 	ENF_FRAME_READER = 64,  /* permitted as a reader */
+	ENF_FRAME_PASSED = 128, /* of a local disk, without a question */
 };
 
 enum enf_permit_flag {
+	ENF_PERMIT_PASSED = 16, /* no permit yet: its source has the name of a local disk */
 	ENF_PERMIT_READER = 8,  /* of a reader */
 	ENF_PERMIT_CLUSTER = 4, /* of a cluster filesystem */
 	ENF_PERMIT_NO_ANSWER = 1, /* sb_mount asked and nobody answered: the guard decides */

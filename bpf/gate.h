@@ -4,6 +4,7 @@
 #define GATE_H
 
 #include "ledger.h"
+#include "local.h"
 #include "loops.h"
 #include "places.h"
 #include "pools.h"
@@ -64,9 +65,10 @@ static __always_inline void leave_permit(const char *fstype, __u64 intent, __u32
  * element of "params" with the key "fc". */
 static __always_inline int judge_mount(const char *dev_name, const struct path *path, const char *type, unsigned long flags, void *data, __u64 fc)
 {
-	char fstype[ENF_FSTYPE_BYTES] = {};
+	char fstype[ENF_FSTYPE_BYTES] __attribute__((aligned(8))) = {};
 	struct enf_ask *a;
-	__u32 how;
+	__u64 intent;
+	__u32 how, dev;
 	int error = 0, answer;
 	long n;
 
@@ -84,6 +86,12 @@ static __always_inline int judge_mount(const char *dev_name, const struct path *
 	how = fs_handling(fstype);
 	if (how == ENF_FS_PASS)
 		return 0; /* the same, with a long name, or with one of a type and a subtype */
+	dev = is_plain_type(fstype) ? local_by_name(dev_name) : 0;
+	intent = dev && !names_device(data, fc) ? report_passed(dev, fstype, dev_name, path, flags & MS_RDONLY) : 0;
+	if (intent) {
+		leave_permit(fstype, intent, 0, ENF_PERMIT_PASSED);
+		return 0; /* a local disk by its name; gate_sb_alloc asks if it is none */
+	}
 	a = new_ask(ENF_OP_SB_MOUNT);
 	if (!a)
 		return how ? -EBUSY : 0; /* no room to ask: the guard stands behind this hook, but not for a type without a device */
@@ -134,7 +142,7 @@ static __always_inline bool permit_fresh(struct enf_task *t)
 static __always_inline bool take_permit(struct enf_task *t, struct enf_frame *f)
 {
 	bool dead = t->permit_flags & ENF_PERMIT_NO_ANSWER;
-	bool same = permit_fresh(t) && (dead || t->permit_dev == f->dev);
+	bool same = permit_fresh(t) && !(t->permit_flags & ENF_PERMIT_PASSED) && (dead || t->permit_dev == f->dev);
 
 #pragma unroll
 	for (int i = 0; i < ENF_FSTYPE_BYTES / 8; i++)
@@ -228,12 +236,16 @@ int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 			return -EBUSY; /* it has opened a device that is not leased; the guard could not refuse it yet */
 		return 0; /* sb_mount has asked for this very mount; the guard checks each dev_t */
 	}
+	if (has_dev && passes_as_local(f))
+		return 0; /* the daemon would permit it; the guard checks each dev_t */
 	a = new_ask(ENF_OP_SB_ALLOC);
 	if (!a) {
 		f->flags |= ENF_FRAME_ASKED;
 		return has_dev ? 0 : -EBUSY; /* no room to ask: the guard decides, and where there is none, refuse */
 	}
 	fc = (void *)f->fc;
+	if (f->intent && !(f->flags & ENF_FRAME_ASKED))
+		a->intent = f->intent; /* sb_mount has taken it for a local disk; it stays one intent */
 	f->intent = a->intent;
 	__builtin_memcpy(a->fstype, f->fstype, sizeof(a->fstype));
 	n = bpf_probe_read_kernel_str(a->source, sizeof(a->source), BPF_CORE_READ(fc, source));

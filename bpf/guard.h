@@ -32,7 +32,7 @@ int BPF_PROG(unmark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const
 				count_writer(bpf_map_lookup_elem(&uses, &key));
 			if (o->claim == ENF_CLAIM_ZFS && mode & BLK_OPEN_WRITE)
 				note_look(device_of_file(ret), dev);
-			report_use(ENF_EV_USE_BEGIN, dev, mode, (__u64)ret, holder);
+			report_use(ENF_EV_USE_BEGIN, dev, mode, (__u64)ret, holder, !(f && f->flags & ENF_FRAME_PASSED));
 		}
 		add_inflight(dev, -1); /* skipped: it stays up, and the lease with it, until user space has looked */
 	}
@@ -59,7 +59,7 @@ static __always_inline void report_guard(__u32 kind, __u32 dev, const struct enf
 		   (unanswered ? ENF_EVENT_FAIL_MODE : 0) | (q->pool && !(q->guard_flags & ENF_GUARD_POOL) ? ENF_EVENT_POOL : 0);
 	if (f)
 		__builtin_memcpy(e->fstype, f->fstype, sizeof(e->fstype));
-	bpf_ringbuf_submit(e, 0);
+	bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 }
 
 SEC("cgroup/dev")
@@ -121,8 +121,13 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 	q.pool = zfs_opens(o) || md_opens();
 	q.reopen = zfs_opens(o) && zfs_reopens(dev);
 	what = enf_decide(&q);
-	if (what == ENF_WOULD_REFUSE && !(f && q.asked && !(f->flags & ENF_FRAME_NO_ANSWER)))
+	if (what == ENF_WOULD_REFUSE && !(f && q.asked && !(f->flags & (ENF_FRAME_NO_ANSWER | ENF_FRAME_PASSED))))
 		report_guard(ENF_EV_GUARD_WOULD, dev, &q, t, f, 0, write);
+	if (what != ENF_PASS && f && f->flags & ENF_FRAME_PASSED) { /* it is no local filesystem: the next attempt asks */
+		f->flags &= ~ENF_FRAME_PASSED;
+		slot = f->dev;
+		bpf_map_delete_elem(&locals, &slot);
+	}
 	if (what == ENF_PASS_BEFORE_ASK && f) {
 		f->flags |= ENF_FRAME_OPENED;
 		slot = f->early_used++;

@@ -38,11 +38,18 @@ struct vfsmount { struct super_block *mnt_sb; };
 struct path { struct vfsmount *mnt; struct dentry *dentry; };
 struct nameidata { struct path path; }; /* fs/namei.c */
 struct mount { struct vfsmount mnt; int mnt_id; __u64 mnt_id_unique; }; /* fs/mount.h */
-struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; struct super_block *i_sb; void *i_private; };
+struct inode { umode_t i_mode; dev_t i_rdev; unsigned long i_ino; long long i_size; struct super_block *i_sb; void *i_private; };
 struct bdev_inode { struct block_device bdev; struct inode vfs_inode; }; /* block/bdev.c */
 struct xarray { unsigned int xa_flags; };
 struct address_space { struct inode *host; struct xarray i_pages; };
-struct file { fmode_t f_mode; unsigned int f_flags; struct inode *f_inode; struct address_space *f_mapping; void *private_data; };
+struct file {
+	fmode_t f_mode;
+	unsigned int f_flags;
+	struct inode *f_inode;
+	struct address_space *f_mapping;
+	void *private_data;
+	struct path f_path;
+};
 struct fdtable { unsigned int max_fds; struct file **fd; };
 struct files_struct { struct fdtable *fdt; };
 struct fs_context { struct file_system_type *fs_type; struct dentry *root; const char *source; unsigned int sb_flags; };
@@ -60,6 +67,10 @@ struct user_namespace { struct user_namespace *parent; };
 struct cred { kernel_cap_t cap_effective; struct user_namespace *user_ns; };
 struct kernel_cap_struct { __u32 cap[2]; };
 struct cred___old { struct kernel_cap_struct cap_effective; }; /* before Linux 6.3 */
+struct cgroup;
+struct cgroup_subsys_state { struct cgroup *cgroup; struct cgroup_subsys_state *parent; };
+struct cgroup { struct cgroup_subsys_state self; struct kernfs_node *kn; };
+struct css_set { struct cgroup *dfl_cgrp; };
 struct thread_info { __u32 status; unsigned long flags; };
 struct task_struct {
 	struct thread_info thread_info;
@@ -77,6 +88,7 @@ struct task_struct {
 	struct nsproxy *nsproxy;
 	const struct cred *cred;
 	struct nameidata *nameidata;
+	struct css_set *cgroups;
 };
 #ifdef __TARGET_ARCH_x86
 struct pt_regs { unsigned long ax, orig_ax, di, si, dx; };

@@ -5,7 +5,7 @@
 
 #include "verdict.h"
 
-static __always_inline void report_use(__u32 kind, __u32 dev, __u32 mode, __u64 file, bool holder)
+static __always_inline void report_use(__u32 kind, __u32 dev, __u32 mode, __u64 file, bool holder, bool wakes)
 {
 	struct enf_event *e = new_event(kind);
 
@@ -15,7 +15,7 @@ static __always_inline void report_use(__u32 kind, __u32 dev, __u32 mode, __u64 
 	e->mode = mode;
 	e->object = file;
 	e->flags = holder ? ENF_EVENT_HOLDER : 0;
-	bpf_ringbuf_submit(e, 0);
+	bpf_ringbuf_submit(e, wakes ? BPF_RB_FORCE_WAKEUP : BPF_RB_NO_WAKEUP);
 }
 
 /* A path that is down cannot be opened, so the daemon cannot write its cache back.  It must know whether there is anything
@@ -39,6 +39,13 @@ static __always_inline void forget_file(struct file *file, __u32 dev)
 		return; /* it was not counted */
 	__sync_fetch_and_add(&l->uses, -1);
 	__sync_fetch_and_add(&l->unpermitted, -1);
+}
+
+static __always_inline bool is_unguarded(__u32 dev)
+{
+	struct enf_guard *g = bpf_map_lookup_elem(&guard, &dev);
+
+	return g && g->state == ENF_UNGUARDED;
 }
 
 SEC("lsm/file_free_security")
@@ -71,8 +78,8 @@ int BPF_PROG(uncount_file, struct file *file)
 	last = __sync_fetch_and_add(&l->uses, -1) <= 1;
 	if (use.flags & ENF_USE_UNPERMITTED)
 		__sync_fetch_and_add(&l->unpermitted, -1);
-	if (last)
-		report_use(ENF_EV_USE_END, use.dev, use.mode, key, use.has_holder);
+	if (last || (use.flags & ENF_USE_WRITER && is_unguarded(use.dev))) /* a local disk is read after each writer */
+		report_use(ENF_EV_USE_END, use.dev, use.mode, key, use.has_holder, true);
 	return 0;
 }
 
@@ -103,10 +110,12 @@ int take_over_count(struct enf_handover *old)
 	}
 	__sync_fetch_and_add(&l->uses, 1);
 	error = bpf_map_update_elem(&uses, &file, &use, BPF_NOEXIST);
-	if (error)
+	if (error) {
 		__sync_fetch_and_add(&l->uses, -1);
-	else if (use.flags & ENF_USE_WRITER)
+	} else if (use.flags & ENF_USE_WRITER) {
 		__sync_fetch_and_add(&w->files, 1);
+		note_change(use.dev, use.flags & ENF_USE_BY_PROGRAM ? 1 : 0);
+	}
 	return -error; /* EEXIST: both gates have counted it */
 }
 
@@ -121,18 +130,20 @@ int BPF_PROG(forget_at_birth, struct block_device *bdev, dev_t dev)
 	bpf_map_delete_elem(&unwritten, &number);
 	bpf_map_delete_elem(&readers, &number);
 	bpf_map_delete_elem(&closes, &number);
+	note_change(number, 0);
 	if (whole && whole != bdev) {
 		disk = BPF_CORE_READ(whole, bd_dev);
 		g = bpf_map_lookup_elem(&guard, &disk);
 		if (g) {
 			inherited = *g;
 			inherited.token = 0;
+			inherited.flags &= ~ENF_GUARD_LOCAL; /* a rule may name the partition */
 			if (inherited.state == ENF_LIVE || inherited.state == ENF_CLOSING)
 				inherited.state = ENF_FREE; /* the disk's lease is not the partition's: a gate asks */
 			bpf_map_update_elem(&guard, &number, &inherited, BPF_ANY);
 		}
 	}
-	report_use(ENF_EV_DEVICE_ADDED, number, 0, 0, false);
+	report_use(ENF_EV_DEVICE_ADDED, number, 0, 0, false, true);
 	return 0;
 }
 

@@ -38,13 +38,14 @@ static __always_inline void note_loop(struct file *file, unsigned int cmd, unsig
 
 	if (!is_loop(file) || !(attaches(cmd) || cmd == LOOP_CLR_FD))
 		return; /* what lies below stays */
+	note_change(dev, 0);
 	if (!stays_unguarded(dev, cmd, arg))
 		bpf_map_delete_elem(&guard, &dev); /* unknown until it is classified again */
 	e = new_event(ENF_EV_DEVICE_CHANGED);
 	if (!e)
 		return; /* counted as lost; the kernel's uevent follows */
 	e->dev = dev;
-	bpf_ringbuf_submit(e, 0);
+	bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 }
 
 /* The verdict about a loop device that gets a file: 0 or -errno.  waits: this hook can sleep until the daemon has

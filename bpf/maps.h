@@ -17,8 +17,11 @@
 	} name_ SEC(".maps")
 
 #define MARKED 4096
+#define RING_BYTES (1 << 20)
 
 struct enf_fstype_key { char name[ENF_FSTYPE_BYTES]; };
+
+struct enf_source_key { char path[ENF_SOURCE_BYTES]; };
 
 struct enf_writers { /* of one device; user space does not read it */
 	__s64 files;      /* open for writing, with a permit; those of mounts are not among them */
@@ -40,6 +43,9 @@ TABLE(writers, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_writers);	/* by dev_t
 TABLE(closes, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_close);	/* by dev_t */
 TABLE(unwritten, BPF_MAP_TYPE_HASH, 32768, __u32, __u32);		/* by dev_t: its last close left dirty pages; the value says nothing */
 TABLE(readers, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_reader);	/* by dev_t: only read-only mounts may have it */
+TABLE(changes, BPF_MAP_TYPE_HASH, 32768, __u32, struct enf_changes);	/* by dev_t */
+TABLE(locals, BPF_MAP_TYPE_HASH, 4096, __u32, struct enf_local);	/* by dev_t */
+TABLE(local_names, BPF_MAP_TYPE_HASH, 8192, struct enf_source_key, __u32); /* the dev_t that a path had last */
 TABLE(uses, BPF_MAP_TYPE_HASH, 32768, __u64, struct enf_use);		/* by struct file * */
 TABLE(supers, BPF_MAP_TYPE_HASH, 8192, __u64, struct enf_super);	/* by struct super_block * */
 TABLE(fstypes, BPF_MAP_TYPE_HASH, 1024, struct enf_fstype_key, __u32);	/* enum enf_fs_handling */
@@ -55,9 +61,11 @@ TABLE(blank_params, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_params);
 TABLE(blank_ask, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_ask);		/* zeroes; too large for the stack */
 TABLE(blank_task, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_task);
 
+/* The mount of a local disk does not wake the daemon, which would take the CPU from the caller.  It looks every second.
+ * By itself the kernel wakes nobody for a record behind an unread one, so all others force that. */
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
-	__uint(max_entries, 1 << 20);
+	__uint(max_entries, RING_BYTES);
 } events SEC(".maps");
 
 static __always_inline struct enf_config *the_config(void)

@@ -33,6 +33,13 @@ int BPF_PROG(note_get_tree, struct fs_context *fc)
 	name = *(__u64 *)f->fstype;
 	if (name == WORD('b', 't', 'r', 'f', 's', 0, 0, 0) || name == WORD('b', 'c', 'a', 'c', 'h', 'e', 'f', 's'))
 		f->flags |= ENF_FRAME_OPENS_EARLY;
+	if (t->permit_ns && t->permit_flags & ENF_PERMIT_PASSED && !walks_path()) {
+		t->permit_ns = 0;
+		if (judged_by_sb_mount()) { /* here, because a mount that joins a superblock passes no other gate */
+			f->intent = t->permit_intent;
+			f->flags |= ENF_FRAME_PASSED;
+		}
+	}
 	return 0;
 }
 
@@ -61,7 +68,7 @@ static __noinline int report_missing(struct fs_context *fc, struct enf_frame *f)
 	__builtin_memcpy(m->event.fstype, f->fstype, sizeof(m->event.fstype));
 	if (bpf_probe_read_kernel_str(m->source, sizeof(m->source), fc->source) < 0)
 		m->source[0] = 0;
-	bpf_ringbuf_submit(m, 0);
+	bpf_ringbuf_submit(m, BPF_RB_FORCE_WAKEUP);
 	return 0;
 }
 
@@ -96,9 +103,9 @@ int BPF_PROG(note_got_tree, struct fs_context *fc, int ret)
 			e->dev = made.dev ? made.dev : f->dev;
 			e->error = ret;
 			e->object = (__u64)sb;
-			e->flags = f->flags & ENF_FRAME_ASKED ? 0 : ENF_EVENT_JOINED;
+			e->flags = f->flags & ENF_FRAME_PASSED ? ENF_EVENT_PASSED : f->flags & ENF_FRAME_ASKED ? 0 : ENF_EVENT_JOINED;
 			__builtin_memcpy(e->fstype, f->fstype, sizeof(e->fstype));
-			bpf_ringbuf_submit(e, 0);
+			bpf_ringbuf_submit(e, f->flags & ENF_FRAME_PASSED ? BPF_RB_NO_WAKEUP : BPF_RB_FORCE_WAKEUP);
 		}
 		if (ret == -ENOENT && !f->dev)
 			report_missing(fc, f);
@@ -124,6 +131,7 @@ static __always_inline bool matters(const char *key)
 	       word == WORD('l', 'o', 'c', 'k', 'p', 'r', 'o', 't') || word == WORD('l', 'o', 'c', 'k', 't', 'a', 'b', 'l') ||
 	       word == WORD('h', 'o', 's', 't', 'd', 'a', 't', 'a') || word == WORD('n', 'o', 'c', 'l', 'u', 's', 't', 'e') ||
 	       word == WORD('h', 'e', 'a', 'r', 't', 'b', 'e', 'a') ||
+	       word == WORD('s', 'b', 0, 0, 0, 0, 0, 0) || /* another superblock may name another journal */
 	       (word == WORD('j', 'o', 'u', 'r', 'n', 'a', 'l', '_'));
 }
 

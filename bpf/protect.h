@@ -30,7 +30,7 @@ static __noinline bool keeps(__u32 kind, __u32 dev, __u64 id)
 	e = new_event(ENF_EV_PROTECTED);
 	if (e) {
 		e->mode = kind;
-		bpf_ringbuf_submit(e, 0);
+		bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 	}
 	return true;
 }
@@ -47,7 +47,7 @@ int unlock(__u32 *wanted_s)
 		*until_ns = bpf_ktime_get_boot_ns() + seconds * NSEC_PER_SEC;
 	if (e) {
 		e->mode = seconds;
-		bpf_ringbuf_submit(e, 0);
+		bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 	}
 	return 0;
 }

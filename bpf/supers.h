@@ -130,7 +130,7 @@ int BPF_PROG(note_umount, struct vfsmount *mnt, int flags, int ret)
 		e->intent = new_intent();
 		e->mode = flags;
 		bpf_probe_read_kernel_str(e->fstype, sizeof(e->fstype), BPF_CORE_READ(sb, s_type, name));
-		bpf_ringbuf_submit(e, 0);
+		bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 	}
 	return 0; /* an umount is never refused for want of an answer */
 }
@@ -146,7 +146,7 @@ int BPF_PROG(note_super_gone, struct super_block *sb)
 		return 0; /* never mounted, or without a device */
 	dev = s->dev;
 	bpf_map_delete_elem(&supers, &key);
-	report_use(ENF_EV_SB_GONE, dev, 0, key, false);
+	report_use(ENF_EV_SB_GONE, dev, 0, key, false, true);
 	return 0;
 }
 

@@ -61,7 +61,7 @@ static __always_inline void alarm(__u32 what, __u32 dev)
 		return;
 	e->mode = what;
 	e->dev = dev;
-	bpf_ringbuf_submit(e, 0);
+	bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 }
 
 /* A number for the system call that this task is in, from its arguments; 0 outside of one.  Two calls in a row may have

@@ -20,6 +20,23 @@ static __always_inline struct enf_writers *writers_of(__u32 dev)
 	return bpf_map_lookup_elem(&writers, &dev);
 }
 
+/* The content of a device may change from now on, or may have changed.  That outdates all that the daemon has read of it, and
+ * of the devices that it touches (local.h).  Not static: the verifier goes through a global function once. */
+__noinline int note_change(__u32 dev, int programs)
+{
+	struct enf_changes *c = bpf_map_lookup_elem(&changes, &dev), none = {};
+
+	if (!c) {
+		bpf_map_update_elem(&changes, &dev, &none, BPF_NOEXIST);
+		c = bpf_map_lookup_elem(&changes, &dev);
+	}
+	if (!c)
+		return 0; /* no room */
+	__sync_fetch_and_add(&c->programs, programs);
+	__sync_fetch_and_add(&c->count, 1);
+	return 0;
+}
+
 /* "use": an element of "uses" that is open for writing, with its permit. */
 static __always_inline void count_writer(struct enf_use *use)
 {
@@ -29,6 +46,7 @@ static __always_inline void count_writer(struct enf_use *use)
 		return; /* no room */
 	use->flags |= ENF_USE_WRITER;
 	__sync_fetch_and_add(&w->files, 1);
+	note_change(use->dev, use->flags & ENF_USE_BY_PROGRAM ? 1 : 0);
 }
 
 /* A mount has claimed a device.  That is no writer yet, because btrfs opens its members before it asks.  Nor does the mode
@@ -78,8 +96,10 @@ static __always_inline void forget_writer(__u64 file, const struct enf_use *use)
 
 	if (!w)
 		return; /* it never had one */
-	if (use->flags & ENF_USE_WRITER)
+	if (use->flags & ENF_USE_WRITER) {
 		__sync_fetch_and_add(&w->files, -1);
+		note_change(dev, use->flags & ENF_USE_BY_PROGRAM ? -1 : 0);
+	}
 	if (w->mount_file == file)
 		w->mount_file = 0;
 }

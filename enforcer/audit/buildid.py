@@ -18,6 +18,8 @@ import struct
 import threading
 import time
 from collections import OrderedDict
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -107,18 +109,31 @@ class BuildIds:
     def __init__(self, *, patience: float = 0.25, capacity: int = 64, proc: Path = _PROC) -> None:
         self._patience = patience
         self._proc = proc
-        self._queue: queue.Queue[tuple[int, Pending] | None] = queue.Queue(capacity)
+        self._queue: queue.Queue[tuple[Callable[[], str], Pending] | None] = queue.Queue(capacity)
         self._known: OrderedDict[tuple[int, ...], str] = OrderedDict()
         self._thread: threading.Thread | None = None
 
     def request(self, pid: int) -> Pending:
         """Begin to read, and return at once. Ask while the caller waits: after its verdict it may be gone."""
+        return self._begin(partial(self._read, self._proc / str(pid) / "exe"))
+
+    def request_file(self, path: bytes, inode: int, size: int) -> Pending:
+        """The same for a caller that has not waited. In a container, its path may have meant another file."""
+
+        def read() -> str:
+            here = Path(os.fsdecode(path))
+            stat = here.stat()
+            return self._read(here) if (stat.st_ino, stat.st_size) == (inode, size) else ""
+
+        return self._begin(read)
+
+    def _begin(self, read: Callable[[], str]) -> Pending:
         pending = Pending(self._patience)
         if self._thread is None:
             self._thread = threading.Thread(target=self._work, name="build-ids", daemon=True)
             self._thread.start()
         try:
-            self._queue.put_nowait((pid, pending))
+            self._queue.put_nowait((read, pending))
         except queue.Full:
             pending.settle("")
         return pending
@@ -130,14 +145,14 @@ class BuildIds:
 
     def _work(self) -> None:
         while (job := self._queue.get()) is not None:
-            pid, pending = job
+            read, pending = job
             try:
-                pending.settle(self._read(pid))
+                pending.settle(read())
             except Exception:  # the caller is gone, or its program cannot be read
                 pending.settle("")
 
-    def _read(self, pid: int) -> str:
-        fd = os.open(self._proc / str(pid) / "exe", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
+    def _read(self, program: Path) -> str:
+        fd = os.open(program, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOCTTY)
         try:
             stat = os.fstat(fd)
             key = (stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)

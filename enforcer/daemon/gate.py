@@ -125,10 +125,11 @@ class Gate:
         }
 
     async def watch(self) -> None:
-        """For ever: start the anchor anew if it is gone."""
+        """For ever: read the events that wake nobody, and start the anchor anew if it is gone."""
         pins = self._attached.pinned
         while True:
             await tick(WATCH_S)
+            await self._events.catch_up()
             self._introduce_revoker()
             if pins is not None and not os.access(pins, os.F_OK):
                 log.critical("%s is gone; mount bpffs again, and restart enforcerd", pins)

@@ -131,7 +131,8 @@ class Replaying:
 
     def decision(self, line: Line, judged: Judged) -> Decision:
         """What the policy says of one record."""
-        kind = "" if line.source in _BY_THE_KERNEL else line.kind
+        passed = judged.verdict == "permit"  # the mount of a local disk
+        kind = "" if line.source in _BY_THE_KERNEL and not passed else line.kind
         mount = (line.fstype, line.source_path, line.target if self._by_target else "")
         by = line.caller
         who = (by.uid, by.comm, by.exe, "", by.cgroup, by.unit) if self._by_caller else (0, "", "", "", "", "")

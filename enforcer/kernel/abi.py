@@ -9,11 +9,13 @@ import ctypes as C
 from enum import IntEnum, IntFlag
 from typing import Any
 
-from enforcer.kernel.libbpf import library
+from enforcer.kernel.btf import BTF_KIND_ENUM, BTF_KIND_STRUCT, Btf, BtfEnum, BtfMember
 
 ABI = 14
 PATH_BYTES, FSTYPE_BYTES, COMM_BYTES, FRAMES, OPENS, SELVES, PARAMS, EARLY = 1024, 32, 16, 4, 4, 4, 8, 16
 SHORT_TYPES = 1024
+TOUCHING = 16
+SOURCE_BYTES = 128
 UNLOCK_S = 86400
 REOPEN_MS = 1000
 DAEMON, KEEPER, REVOKER, ANCHOR = range(SELVES)  # places in the table selves
@@ -56,6 +58,7 @@ class GuardFlag(IntFlag):
     WAIVER = 256
     WRITTEN = 512
     POOL = 1024
+    LOCAL = 2048
 
 
 class ReplyFlag(IntFlag):
@@ -103,6 +106,7 @@ class EventKind(IntEnum):
     NO_DEVICE = 12
     PROTECTED = 13
     UNLOCKED = 14
+    PASSED = 15
 
 
 class PartKind(IntEnum):
@@ -129,6 +133,7 @@ class EventFlag(IntFlag):
     JOINED = 16
     DENIED = 32
     POOL = 64
+    PASSED = 128
 
 
 class Reply(C.Structure):
@@ -180,6 +185,23 @@ class Event(C.Structure):
 
 class Missing(C.Structure):
     _fields_ = (("event", Event), ("source", C.c_ubyte * PATH_BYTES))
+
+
+class Passed(C.Structure):
+    _fields_ = (
+        ("event", Event),
+        *((n, _u64) for n in ("exe_ino", "exe_bytes")),
+        *((n, C.c_ubyte * size) for n, size in (("source", SOURCE_BYTES), ("target", 512), ("exe", 256))),
+        ("cgroup", C.c_ubyte * 512),
+    )
+
+
+class Changes(C.Structure):
+    _fields_ = (("count", _u32), ("programs", _s32))
+
+
+class Local(C.Structure):
+    _fields_ = (("single", _u32), ("changes", _u32), ("touching", _u32 * TOUCHING))
 
 
 class Guard(C.Structure):
@@ -345,6 +367,9 @@ MIRRORS: dict[str, type[C.Structure]] = {
     "enf_params": Params,
     "enf_event": Event,
     "enf_missing": Missing,
+    "enf_passed": Passed,
+    "enf_changes": Changes,
+    "enf_local": Local,
     "enf_guard": Guard,
     "enf_ledger": Ledger,
     "enf_close": Close,
@@ -375,62 +400,16 @@ ENUMS: dict[str, tuple[type[IntEnum] | type[IntFlag], str]] = {
 }
 
 
-class _BtfType(C.Structure):
-    """struct btf_type, include/uapi/linux/btf.h."""
-
-    _fields_ = (("name_off", _u32), ("info", _u32), ("size", _u32))
-
-
-class _BtfMember(C.Structure):
-    """struct btf_member, include/uapi/linux/btf.h: ``offset`` is in bits."""
-
-    _fields_ = (("name_off", _u32), ("type", _u32), ("offset", _u32))
-
-
-class _BtfEnum(C.Structure):
-    """struct btf_enum, include/uapi/linux/btf.h."""
-
-    _fields_ = (("name_off", _u32), ("value", _s32))
-
-
-_BTF_KIND_STRUCT, _BTF_KIND_ENUM = 4, 6
-
-
 def c_text(raw: Any) -> bytes:
     """The bytes of a C string field up to its NUL."""
     return bytes(raw).split(b"\0", 1)[0]
 
 
-class _Btf:
-    """The BTF of one object file, as far as the mirrors need it."""
-
-    def __init__(self, object_path: str) -> None:
-        self._lib = library()
-        what = f"{object_path} holds no BTF"
-        self._btf = self._lib.pointer("btf__parse", object_path.encode(), None, what=what)
-
-    def close(self) -> None:
-        self._lib.call("btf__free", self._btf)
-
-    def find(self, name: str, kind: int, item: type[C.Structure]) -> tuple[int, dict[str, Any]] | None:
-        """(size in bytes, members by name) of a struct or enum, or None if the object does not use it."""
-        number = self._lib.call("btf__find_by_name_kind", self._btf, name.encode(), kind)
-        if number < 0:
-            return None
-        address = self._lib.pointer("btf__type_by_id", self._btf, number, what=name)
-        head = _BtfType.from_address(address)
-        members = {}
-        for index in range(head.info & 0xFFFF):
-            member: Any = item.from_address(address + C.sizeof(_BtfType) + index * C.sizeof(item))
-            members[self._lib.call("btf__name_by_offset", self._btf, member.name_off).decode()] = member
-        return int(head.size), members
-
-
 def field_names(path: str, struct: str) -> set[str]:
     """The fields of a struct in an object or a kernel; none if it has no such struct. Raises KernelError."""
-    btf = _Btf(path)
+    btf = Btf(path)
     try:
-        found = btf.find(struct, _BTF_KIND_STRUCT, _BtfMember)
+        found = btf.find(struct, BTF_KIND_STRUCT, BtfMember)
         return set(found[1]) if found else set()
     finally:
         btf.close()
@@ -450,11 +429,11 @@ def mismatches(object_path: str) -> list[str]:
 
     Raises KernelError if the file holds no BTF.
     """
-    btf = _Btf(object_path)
+    btf = Btf(object_path)
     wrong: list[str] = []
     try:
         for name, mirror in MIRRORS.items():
-            struct = btf.find(name, _BTF_KIND_STRUCT, _BtfMember)
+            struct = btf.find(name, BTF_KIND_STRUCT, BtfMember)
             if struct is None:
                 wrong.append(f"struct {name} is not in the object")
                 continue
@@ -465,7 +444,7 @@ def mismatches(object_path: str) -> list[str]:
             mine = {field[0]: getattr(mirror, field[0]).offset for field in mirror._fields_}
             wrong += _differences(f"struct {name}.", offsets, mine)
         for name, (numbers, prefix) in ENUMS.items():
-            enum = btf.find(name, _BTF_KIND_ENUM, _BtfEnum)
+            enum = btf.find(name, BTF_KIND_ENUM, BtfEnum)
             if enum is not None:  # clang describes an enum only where a type or a variable has it
                 values = {constant: int(member.value) for constant, member in enum[1].items()}
                 known = {prefix + key: int(number) for key, number in numbers.__members__.items()}

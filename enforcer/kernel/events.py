@@ -10,6 +10,7 @@ import asyncio
 import ctypes as C
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import takewhile
 
 from enforcer.kernel import abi
 from enforcer.kernel.libbpf import library, on_ring_record
@@ -19,6 +20,17 @@ AT_ONCE = 32  # events between two turns of the loop: thousands pile up while no
 RING_BYTES = 1 << 20  # bpf/maps.h
 
 _KNOWN_FLAGS = sum(abi.EventFlag)
+
+
+@dataclass(frozen=True, slots=True)
+class PassedMount:
+    """The facts that the daemon would have read in /proc, had the caller waited."""
+
+    target: bytes
+    cgroup: bytes
+    exe: bytes
+    exe_ino: int
+    exe_bytes: int
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
@@ -42,7 +54,8 @@ class KernelEvent:
     comm: bytes
     fstype: bytes
     object: int = 0  # the kernel's address of a file or superblock: names it, and nothing else
-    source: bytes = b""  # of a mount whose device is not there
+    source: bytes = b""  # of a mount whose device is not there, or that has passed
+    passed: PassedMount | None = None
 
 
 def decode(data: bytes) -> KernelEvent | None:
@@ -72,15 +85,21 @@ def decode(data: bytes) -> KernelEvent | None:
         abi.c_text(raw.comm),
         abi.c_text(raw.fstype),
         raw.object,
-        _source(kind, data),
+        *_of_mount(kind, data),
     )
 
 
-def _source(kind: abi.EventKind, data: bytes) -> bytes:
-    """What a mount named whose device is not there."""
-    if kind is not abi.EventKind.NO_DEVICE or len(data) < C.sizeof(abi.Missing):
-        return b""
-    return abi.c_text(abi.Missing.from_buffer_copy(data).source)
+def _of_mount(kind: abi.EventKind, data: bytes) -> tuple[bytes, PassedMount | None]:
+    """The source, and all else that follows the event in its record."""
+    if kind is abi.EventKind.NO_DEVICE and len(data) >= C.sizeof(abi.Missing):
+        return abi.c_text(abi.Missing.from_buffer_copy(data).source), None
+    if kind is not abi.EventKind.PASSED or len(data) < C.sizeof(abi.Passed):
+        return b"", None
+    raw = abi.Passed.from_buffer_copy(data)
+    names = list(takewhile(bool, bytes(raw.cgroup).split(b"\0")))
+    cgroup = b"/" + b"/".join(reversed(names))
+    passed = PassedMount(abi.c_text(raw.target), cgroup, abi.c_text(raw.exe), raw.exe_ino, raw.exe_bytes)
+    return abi.c_text(raw.source), passed
 
 
 class EventStream:
@@ -98,6 +117,10 @@ class EventStream:
         """Hand each event to ``handle``, on the running loop; what happened before is delivered first."""
         self._handle = handle
         asyncio.get_running_loop().add_reader(self._epoll, self.drain)
+        await self.catch_up()
+
+    async def catch_up(self) -> None:
+        """Deliver all events that are there. Those of a local disk's mount wake nobody."""
         for _ in range(RING_BYTES // C.sizeof(abi.Event) // AT_ONCE):
             if self.drain():
                 break

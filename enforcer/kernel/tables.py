@@ -62,7 +62,9 @@ class Table(Generic[T]):
             yield key
 
 
-class _U32(C.Structure):
+class Number(C.Structure):
+    """A value of 32 bits."""
+
     _fields_ = (("value", C.c_uint32),)
 
 
@@ -90,9 +92,12 @@ class Tables:
         self.closes = Table(maps.get("closes", -1), abi.Close, "closes")
         self.unwritten = Table(maps.get("unwritten", -1), Present, "unwritten")  # nor this one
         self.readers = Table(maps.get("readers", -1), abi.Reader, "readers")  # since ABI 13; the keeper only lists it
+        self.changes = Table(maps.get("changes", -1), abi.Changes, "changes")  # these three since ABI 14
+        self.locals = Table(maps.get("locals", -1), abi.Local, "locals")
+        self.local_names = Table(maps.get("local_names", -1), Number, "local_names", abi.SOURCE_BYTES)
         self.uses = Table(maps["uses"], abi.Use, "uses", 8)
         self.supers = Table(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
-        self.fstypes = Table(maps["fstypes"], _U32, "fstypes", abi.FSTYPE_BYTES)
+        self.fstypes = Table(maps["fstypes"], Number, "fstypes", abi.FSTYPE_BYTES)
         self.short_types = Table(maps.get("short_types", -1), _Name, "short_types")  # the same is true for this one
         self.tasks = Table(maps["tasks"], abi.Task, "tasks")
         self.params = Table(maps["params"], abi.Params, "params", 8)
@@ -118,7 +123,7 @@ class Tables:
         if handling is None:
             self.fstypes.delete(key)
         else:
-            self.fstypes.put(key, _U32(handling))
+            self.fstypes.put(key, Number(handling))
 
     def _pass_at_once(self, name: int, passes: bool) -> None:
         """Keep the table of short names in step. Of two names with one place, the later one has it."""

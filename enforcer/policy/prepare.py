@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from enforcer.model.intent import Intent
 from enforcer.model.resource import Device, DevNum, UseKind
-from enforcer.policy.match import Answer, match_rule, rules_about
+from enforcer.policy.match import Answer, match_device, match_rule, rules_about, rules_about_device
 from enforcer.policy.rules import Policy, Rule
 from enforcer.policy.spellings import around
 
@@ -32,6 +32,15 @@ def _decided_before(policy: Policy, intent: Intent, rule: Rule) -> bool:
         if match_rule(earlier, intent) is Answer.YES:
             return True
     return False
+
+
+def must_see_mounts(policy: Policy, device: Device) -> bool:
+    """True if a rule may have steps for a mount of the device, or may tell its mounts apart by their targets.
+
+    A rule about sources never means a device.
+    """
+    by_target = (rule for rule in rules_about_device(policy, device) if rule.match.target)
+    return any(match_device(rule, device) is not Answer.NO for rule in (*policy.index.preparing.values(), *by_target))
 
 
 def clearing(policy: Policy, intent: Intent) -> Rule | None:

@@ -88,6 +88,20 @@ def xfs_external_log(data: bytes) -> bool:
     return len(data) >= XFS_SIZE and data.startswith(b"XFSB") and data[48:56] == bytes(8)
 
 
+# ---- any of them, or FAT
+
+HEAD_SIZE = EXT4_UNIT + EXT4_SIZE
+_FAT = ((82, b"FAT32   "), (54, b"FAT1"), (3, b"EXFAT   "))  # struct fat_boot_sector, and boot_sector of exFAT
+
+
+def is_single(head: bytes) -> bool:
+    """True if these first HEAD_SIZE bytes show an ext2, ext3, ext4, XFS or FAT, and name no other device."""
+    ext = ext4(head[EXT4_UNIT:])
+    if xfs_external_log(head) or (ext is not None and ext.has_journal and not ext.journal_inode):
+        return False
+    return ext is not None or head.startswith(b"XFSB") or any(head.startswith(magic, at) for at, magic in _FAT)
+
+
 # ---- btrfs
 
 BTRFS_AT, BTRFS_SIZE = 65536, 4096  #: BTRFS_SUPER_INFO_OFFSET, BTRFS_SUPER_INFO_SIZE

@@ -7,6 +7,7 @@ from tools.mutants.row import Mutant
 
 OPENS, ENDS = "tests/vm/gate/test_kernel_opens.py", "tests/vm/uses/test_ends.py"
 LOOPS = "tests/vm/gate/test_loop_devices.py"
+LOCAL = "tests/vm/gate/test_local_disks.py"
 
 MUTANTS = (
     Mutant(
@@ -56,6 +57,14 @@ MUTANTS = (
         "!(g->flags & ENF_GUARD_LOOP)",
         "g->flags & ENF_GUARD_LOOP",
         f"{LOOPS}::test_a_rule_refuses_loop_devices_and_nothing_else",
+    ),
+    Mutant(
+        "writers-of-local-disks-unseen",
+        "The kernel forgets at a write-open that a local disk holds a filesystem of one device.",
+        "bpf/local.h",
+        "\treturn sum == l->changes;\n",
+        "\treturn sum >= l->changes;\n",
+        f"{LOCAL}::test_a_write_open_makes_the_kernel_forget_until_the_writer_has_gone",
     ),
     Mutant(
         "upgrade-detaches-first",

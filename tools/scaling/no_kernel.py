@@ -17,6 +17,8 @@ NAMES = (
     "closes",
     "unwritten",
     "readers",
+    "changes",
+    "locals",
     "tasks",
     "params",
     "asks",
@@ -46,12 +48,26 @@ class DictTable(dict[int, Any]):
             yield key.to_bytes(8, "little")
 
 
+class NameTable(dict[bytes, Any]):
+    """The same with names as keys."""
+
+    def put(self, key: bytes, value: Any) -> None:
+        self[key] = value
+
+    def delete(self, key: bytes) -> bool:
+        return self.pop(key, None) is not None
+
+    def each_key(self) -> Iterator[bytes]:
+        return iter(list(self))
+
+
 class DictTables(Tables):
     """All that a daemon reads and writes."""
 
     def __init__(self) -> None:
         for name in NAMES:
             setattr(self, name, DictTable())
+        self.local_names = cast(Any, NameTable())
         self.types: dict[str, object] = {}
 
     def fstype(self, name: str, handling: object) -> None:

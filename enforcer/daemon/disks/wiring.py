@@ -25,6 +25,7 @@ from enforcer.storage.map_memory import MapMemory
 from enforcer.storage.system import SystemSearch
 from enforcer.workflow.disks.cut_recovery import WayBack
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.local_disks import LocalDisks
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,12 +71,14 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
     back = WayBack(
         devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice, reconfigure=multipathd.at_once
     )
+    local = LocalDisks(devices.table, devices.catalogue, core.tables, base.disks)
     with closing(Hotplug(devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again)) as hotplug:
         yield Disks(
             hotplug=hotplug,
             acting={"veto-clear": VetoVerb(leases.cleans, notice).clear},
             status=(naming.status,),
+            on_kernel_event=(local.hear,),
             on_verdict=(multipathd.hear,),
             early_loops=(hotplug.run, naming.run),  # disks come and change while the first round waits for the store
-            loops=(back.run, leases.paths.run, multipathd.run),
+            loops=(back.run, leases.paths.run, multipathd.run, local.run),
         )

@@ -11,6 +11,7 @@ from functools import partial
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.gate import Gate
+from enforcer.daemon.judging.passed_mounts import PassedMounts
 from enforcer.daemon.judging.reactions import Reactions
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
@@ -96,7 +97,7 @@ async def wired(
                 recorder.tally.status,
                 kernel.status,
             ),
-            on_kernel_event=(reactions.handle,),
+            on_kernel_event=(PassedMounts(devices, policy, recorder, base.store.name).hear, reactions.handle),
             loops=(kernel.watch,),
         )
     finally:

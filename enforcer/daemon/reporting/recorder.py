@@ -59,6 +59,10 @@ class Recorder:
         """Begin to read the build id of a caller that waits."""
         return self._builds.request(tid)
 
+    def noticed_program(self, path: bytes, inode: int, size: int) -> Pending:
+        """Begin to read the build id of a caller that may be gone."""
+        return self._builds.request_file(path, inode, size)
+
     def verdict(
         self, intent: Intent, verdict: Verdict, began: int | None = None, extra: object = None
     ) -> Future[bool] | None:

@@ -4,7 +4,7 @@ hold. Entries are made here and nowhere else, so the kernel and the daemon canno
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardFlag, GuardState
@@ -12,6 +12,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.model.resource import Device, DevNum, ResourceId, Resources
 from enforcer.model.volumes import METADATA, inside
 from enforcer.policy.match import rules_about_device
+from enforcer.policy.prepare import must_see_mounts
 from enforcer.storage.usage import READ_ONLY
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
@@ -20,6 +21,8 @@ from enforcer.workflow.disks.pool_members import PoolMembers
 from enforcer.workflow.disks.scratch import ENTRIES, Scratch
 
 _NOTHING = Resources()
+_LOCAL = int(GuardFlag.LOCAL)
+_NEAR = frozenset({"local"})  # not SAS: an array can put another LUN behind a disk, and only a look at it tells
 
 
 class GuardTable:
@@ -31,6 +34,8 @@ class GuardTable:
         self.grips: dict[ResourceId, Grip] = {}
         self.pools = PoolMembers(self.grips)
         self.metadata: set[ResourceId] = set()  # of ``grips``, the metadata of groups
+        self.local: dict[DevNum, Device] = {}  # whose entries have the flag LOCAL
+        self.on_local: Callable[[DevNum], None] = lambda _: None  # hears of each change in ``local``
         self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
 
@@ -73,11 +78,29 @@ class GuardTable:
         if device.name.startswith("dm-") and not device.size_bytes and not device.below:
             self.delete(device.dev)  # a map without a table is nothing yet
             return
-        self._tables.guard.put(device.dev.to_kernel(), self.entry(known))
+        entry = self.entry(known)
+        self._tables.guard.put(device.dev.to_kernel(), entry)
+        if not entry.flags & _LOCAL:
+            self._not_local(device.dev)
+        elif self.local.get(device.dev) != device:
+            self.local[device.dev] = device
+            self.on_local(device.dev)
 
     def delete(self, dev: DevNum) -> None:
         """Whatever has this number is unknown from now on."""
         self._tables.guard.delete(dev.to_kernel())
+        self._not_local(dev)
+
+    def _not_local(self, dev: DevNum) -> None:
+        if self.local.pop(dev, None) is not None:
+            self.on_local(dev)
+
+    def _is_local(self, known: Known) -> bool:
+        """True for an unguarded device that only this node writes, and whose mounts no rule needs to see."""
+        device = known.device
+        if device.problem or device.carrier or known.facts.seen_by or not device.all_transports <= _NEAR:
+            return False
+        return device.size_bytes > 0 and not must_see_mounts(self._policy.now, device)
 
     def guards(self, dev: DevNum) -> bool:
         """True if the table has the device as guarded now."""
@@ -90,7 +113,8 @@ class GuardTable:
             return ENTRIES[effect]
         guarding = known.guarding
         if not guarding.guarded and not (known.device.system and self._closing(known)):
-            return abi.Guard(state=GuardState.UNGUARDED, generation=self._policy.now.generation)
+            local = _LOCAL if self._is_local(known) else 0
+            return abi.Guard(state=GuardState.UNGUARDED, flags=local, generation=self._policy.now.generation)
         flags = (GuardFlag.AUDIT if guarding.audit else GuardFlag(0)) | (
             GuardFlag.DEADLINE if self._deadline else GuardFlag(0)
         )

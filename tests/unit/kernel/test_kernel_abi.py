@@ -61,6 +61,8 @@ def test_constants() -> None:
         "REOPEN_MS": abi.REOPEN_MS,
         "EARLY": abi.EARLY,
         "SHORT_TYPES": abi.SHORT_TYPES,
+        "SOURCE_BYTES": abi.SOURCE_BYTES,
+        "TOUCHING": abi.TOUCHING,
     }
 
 

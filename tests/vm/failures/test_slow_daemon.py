@@ -40,7 +40,7 @@ def late(node: Node, command: str) -> int:
 
 
 def test_an_unguarded_disk_is_mounted(cluster: Cluster, two: Node, local: str) -> None:
-    assert late(two, f"mount -t ext4 {local} /run/at") == 0
+    assert late(two, f"mount -t ext4 -o sb=1 {local} /run/at") == 0, "this option makes the gate ask"
     two.run("umount /run/at", check=True)
     assert "the kernel decides as without enforcerd" in two.run("cat /run/enforcerd.log").out
     pace.until(10, lambda: any("nobody answered" in each["reason"] for each in cluster.records(two)), "no record")
