@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells a slow process from a stuck one, by what the kernel has counted for its threads.
+
+The main thread decides, because it is the one that owes the answer. It is slow if it computes, waits for a CPU or waits
+for pages. It is slow as well if it waits for Python's global lock while another thread does one of these. It is stuck
+if it is stopped, frozen or asleep, whatever the other threads do.
+
+An endless loop looks like work. So every caller has an upper limit.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from enforcer.linux.process import PROC, status_field
+from enforcer.linux.small_file import content
+
+SLOW_S = 60.0  # the usual upper limit: systemd gives a mount 90 s
+_GIL_NS = 5_000_000  # a thread that waits for the global lock wakes this often (sys.getswitchinterval)
+_WAKE_CPU_NS = 1_000_000  # more than a mere wake-up takes, even on an emulated CPU
+_WAKE_QUEUED_NS = 50_000_000  # a thread that waits this long for a CPU after each sleep is starved
+# Kernel functions that wait for a page, for free memory, or for room in a disk's queue. State D alone says too little:
+# a frozen thread has it, and so has one that waits for a lock of a caller who waits for us.
+_PAGING = re.compile(rb"folio|page|swap|reclaim|shrink|mem_cgroup|rq_qos_wait|blk_mq_get_tag")
+
+
+class Thread(NamedTuple):
+    """The state of a thread, and its counters since it began."""
+
+    runnable: bool = False
+    paging: bool = False
+    cpu_ns: int = 0
+    queued_ns: int = 0  # runnable, but without a CPU
+    sleeps: int = 0
+    major_faults: int = 0
+    transfers: int = 0  # system calls that read or write
+
+
+def read_threads(pid: int, proc: str = PROC) -> dict[int, Thread]:
+    """Read all threads of a process, by their ids. A process that is gone has none."""
+    found = {}
+    with contextlib.suppress(OSError):
+        for name in os.listdir(f"{proc}/{pid}/task"):  # noqa: PTH208, only the names are needed
+            with contextlib.suppress(OSError, ValueError, IndexError):  # it has just ended
+                found[int(name)] = _read_thread(f"{proc}/{pid}/task/{name}")
+    return found
+
+
+def _read_thread(task: str) -> Thread:
+    """Read proc_pid_stat(5), proc_pid_io(5) and schedstat (Documentation/scheduler/sched-stats.rst)."""
+    stat = content(f"{task}/stat").rpartition(b")")[2].split()
+    times = _optional(f"{task}/schedstat").split()
+    io = _optional(f"{task}/io")
+    return Thread(
+        runnable=stat[0] == b"R",
+        paging=stat[0] == b"D" and bool(_PAGING.search(_optional(f"{task}/wchan"))),
+        cpu_ns=int(times[0]) if times else (int(stat[11]) + int(stat[12])) * 10**9 // os.sysconf("SC_CLK_TCK"),
+        queued_ns=int(times[1]) if times else 0,
+        sleeps=int(status_field(content(f"{task}/status"), b"voluntary_ctxt_switches")),
+        major_faults=int(stat[9]),
+        transfers=sum(int(status_field(io, name) or 0) for name in (b"syscr", b"syscw")),
+    )
+
+
+def _optional(path: str) -> bytes:
+    """Read a file that a kernel may be built without."""
+    try:
+        return content(path)
+    except OSError:
+        return b""
+
+
+class Activity:
+    """A series of looks at one process."""
+
+    def __init__(
+        self,
+        pid: int,
+        read: Callable[[int], dict[int, Thread]] = read_threads,
+        clock_ns: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        self.pid = pid
+        self._read = read
+        self._clock_ns = clock_ns
+        self._threads: dict[int, Thread] = {}
+        self._looked_ns = 0
+
+    def works(self) -> bool:
+        """Say whether the process has worked since the last look. The first look knows only the moment."""
+        before = self._threads
+        began_ns = self._looked_ns
+        self._threads = self._read(self.pid)
+        self._looked_ns = self._clock_ns()
+        if self.pid not in self._threads:
+            return False
+        since = {tid: _since(before.get(tid, now), now) for tid, now in self._threads.items()}
+        main = since[self.pid]
+        if _busy(main) or main.transfers:
+            return True
+        passed_ns = self._looked_ns - began_ns
+        if not before or main.sleeps * _GIL_NS + main.queued_ns + main.cpu_ns < passed_ns / 4:
+            return False  # it does not wake as one that waits for the global lock
+        # Threads that pass the lock around in short turns are busy only together.
+        return any(map(_busy, since.values())) or sum(each.cpu_ns for each in since.values()) > passed_ns / 2
+
+
+def _since(before: Thread, now: Thread) -> Thread:
+    """Return the state of now, with the growth of each counter."""
+    grown = (new - old for old, new in zip(before[2:], now[2:], strict=True))
+    return Thread(now.runnable, now.paging, *grown)
+
+
+def _busy(since: Thread) -> bool:
+    """Say whether a thread has done more than to wake and sleep again."""
+    return (
+        since.paging
+        or since.major_faults > 0
+        or (since.runnable and not since.sleeps)
+        or since.cpu_ns > max(since.sleeps, 1) * _WAKE_CPU_NS
+        or since.queued_ns > max(since.sleeps, 1) * _WAKE_QUEUED_NS
+    )
