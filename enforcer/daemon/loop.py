@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from enforcer.daemon.workers import END_S
+from enforcer.linux import priority
 
 T = TypeVar("T")
 _LOOK_S = 0.01
@@ -50,6 +51,7 @@ class Loop(asyncio.SelectorEventLoop):
             self._jobs.put(None)
 
     def _work(self) -> None:
+        priority.resume()  # the loop may have made this thread just after it started a child
         while job := self._jobs.get():
             self._do(*job)
             del job  # or it would keep its answer until the next job comes

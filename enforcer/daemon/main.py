@@ -102,8 +102,10 @@ def _start(options: Namespace, starting: Starting) -> int:
     with quiet_interrupt():
         from enforcer.daemon.policies import load_policy
         from enforcer.kernel import prerequisites
+        from enforcer.linux import priority
     load_policy(chosen, 0, audit_only=False)  # its mistakes are told on any machine
     prerequisites.require()
+    priority.go_first("enforcerd")
     with quiet_interrupt():
         import asyncio
 

@@ -75,10 +75,12 @@ def _serve(config: Path | None) -> None:
         from pathlib import Path
 
         from enforcer.keeper.duties import Keeper, serve
+        from enforcer.linux import priority
         from enforcer.lost.memory import lock_memory
 
     keeper = Keeper(chosen)
     single_instance.lock(NAME, Path(chosen.paths.run_dir) / "keeper.lock")
+    priority.go_first(NAME)
     lock_memory(logging.getLogger(NAME))  # a keeper that waits for a page from a hung disk cannot renew
     asyncio.run(serve(keeper))
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from subprocess import DEVNULL
 from subprocess import TimeoutExpired as TimeoutExpired
 
+from enforcer.linux import priority
 from enforcer.linux.descriptors import memfd_create
 
 
@@ -16,9 +17,17 @@ def run(
     command: Sequence[str], within_s: float, *, env: Mapping[str, str] | None = None, pass_fds: Sequence[int] = ()
 ) -> subprocess.CompletedProcess[bytes]:
     """Run a command in ``/`` and collect its output. Raises OSError, or TimeoutExpired once it is killed and gone."""
-    return subprocess.run(
-        command, stdin=DEVNULL, capture_output=True, timeout=within_s, env=env, cwd="/", pass_fds=pass_fds
-    )
+    with priority.ordinary() as own_session:
+        return subprocess.run(
+            command,
+            stdin=DEVNULL,
+            capture_output=True,
+            timeout=within_s,
+            env=env,
+            cwd="/",
+            pass_fds=pass_fds,
+            start_new_session=own_session,
+        )
 
 
 def run_unkilled(command: Sequence[str], within_s: float, *, env: Mapping[str, str], keep: int) -> tuple[int, bytes]:
@@ -26,7 +35,7 @@ def run_unkilled(command: Sequence[str], within_s: float, *, env: Mapping[str, s
 
     Raises OSError, or TimeoutExpired while the command goes on. It writes to a file, so it gets no SIGPIPE then.
     """
-    with open(memfd_create("said"), "w+b") as said:
+    with open(memfd_create("said"), "w+b") as said, priority.ordinary():
         child = subprocess.Popen(
             command, stdin=DEVNULL, stdout=said, stderr=said, env=env, cwd="/", start_new_session=True
         )

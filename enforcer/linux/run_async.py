@@ -9,7 +9,9 @@ import os
 import signal
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
+from enforcer.linux import priority
 from enforcer.linux.descriptors import memfd_create
 
 ENDLESS = 1 << 62
@@ -73,6 +75,13 @@ def kill_group(child: Process) -> None:
         os.killpg(child.pid, signal.SIGKILL)
 
 
+async def start(*command: str, own_session: bool, **how: Any) -> Process:
+    """Start a program with the ordinary priority. ``how`` is for ``asyncio.create_subprocess_exec``. Raises OSError."""
+    with priority.ordinary() as apart:
+        asyncio.get_running_loop().call_soon(priority.resume)  # the child is made before the first wait
+        return await asyncio.create_subprocess_exec(*command, start_new_session=own_session or apart, **how)
+
+
 async def run(
     command: Sequence[str],
     within_s: float,
@@ -104,7 +113,7 @@ async def run(
         with contextlib.ExitStack() as for_child:
             for_child.callback(os.close, theirs)
             os.set_blocking(ours, False)
-            child = await asyncio.create_subprocess_exec(
+            child = await start(
                 *command,
                 stdin=DEVNULL if reads is None else _in_memory(reads, for_child),
                 stdout=theirs,
@@ -112,7 +121,7 @@ async def run(
                 env=env,
                 cwd="/",
                 umask=umask,
-                start_new_session=own_session,
+                own_session=own_session,
             )
         heard = Heard(ours, keep, most)
         stack.callback(heard.stop)

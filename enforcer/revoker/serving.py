@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import logging
 import os
@@ -12,6 +11,7 @@ import threading
 import time
 from pathlib import Path
 
+from enforcer.linux import priority
 from enforcer.lost.memory import STACK_BYTES, lock_memory
 from enforcer.revoker.cut import Revoker
 
@@ -22,6 +22,7 @@ log = logging.getLogger(NAME)
 def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
     """Until SIGTERM or SIGINT. ``trigger`` and ``kernel_log``: open for writing, for the worst case."""
     threading.stack_size(STACK_BYTES)
+    priority.go_first(NAME)
 
     def say(sentence: str) -> None:
         os.write(kernel_log, f"<2>enforcer-revoker: {sentence}\n".encode(errors="backslashreplace")[:900])
@@ -41,7 +42,6 @@ def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
 
     revoker, told = Revoker(run_dir, reset, say=say), threading.Event()
     lock_memory(log)
-    _go_before_other_sessions()
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
@@ -53,13 +53,6 @@ def serve(run_dir: Path, trigger: int, kernel_log: int) -> None:
             log.exception("a turn failed")
             if revoker.overdue():
                 revoker.give_up(str(error))
-
-
-def _go_before_other_sessions() -> None:
-    """With autogroups, the unit's nice value counts only inside this session (sched(7)). So give it to the session."""
-    if os.getsid(0) == os.getpid():
-        with contextlib.suppress(OSError):
-            Path("/proc/self/autogroup").write_text(str(os.getpriority(os.PRIO_PROCESS, 0)))
 
 
 def _keeper_runs(run_dir: Path) -> bool:

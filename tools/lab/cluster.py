@@ -276,10 +276,10 @@ class Cluster:
         node.put("/run/policy.d/10-san.toml", self.policy, 0o644)
         if node.name in self._boots:
             node.put(BOOTS, self._boots[node.name], 0o600)
-        for program, part, nice in (("enforcerd", "daemon", 0), ("keeper", "keeper", -10), ("revoker", "revoker", -15)):
-            node.put(  # nice as in their units
+        for program, part in ("enforcerd", "daemon"), ("keeper", "keeper"), ("revoker", "revoker"):
+            node.put(
                 f"/run/start-{program}",
-                f"renice -n {nice} $$ >/dev/null; cd {CHECKOUT}\n"
+                f"cd {CHECKOUT}\n"
                 f"echo {program} $$ >>{STARTS}\n"
                 f"exec {sys.executable} -m enforcer.{part}.main >>/run/{program}.log 2>&1 </dev/null\n",
                 0o755,

@@ -133,13 +133,13 @@ class Commands:
 
     async def talk(self, command: Command, **variables: str) -> asyncio.subprocess.Process:
         """Start a program that reads lines and answers. Raises OSError."""
-        child = await asyncio.create_subprocess_exec(
+        child = await run_async.start(
             *await self._in_a_scope(command),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env={**self._environment, **variables},
             cwd="/",
-            start_new_session=True,
+            own_session=True,
             umask=_UMASK,
         )
         _expose_to_oom_killer(child)
