@@ -4,7 +4,12 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import logging
+import os
 import signal
+import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -13,9 +18,12 @@ from enforcer.daemon.gate import in_force
 from enforcer.daemon.notify import notify
 from enforcer.daemon.service import Service
 from enforcer.linux import hangup
+from enforcer.linux.activity import Activity
+from enforcer.lost.memory import lock_memory
 from enforcer.settings import Settings
 
-HUNG_S = 30.0  # well within the 90 s that systemd gives a mount
+log = logging.getLogger(__name__)
+HUNG_S = 30.0  # a slow loop gets twice as long, which is within the 90 s that systemd gives a mount
 
 
 async def serve(chosen: Settings, *, pinned: bool, audit_only: bool, ready: Callable[[], None] = lambda: None) -> None:
@@ -24,6 +32,7 @@ async def serve(chosen: Settings, *, pinned: bool, audit_only: bool, ready: Call
     def began() -> None:
         ready()
         feed_watchdog(max(HUNG_S, 2 * chosen.keeper.progress_timeout_s))
+        loop.run_in_executor(None, functools.partial(lock_memory, log, as_used=True))  # it may wait for the disk
 
     gate = in_force(
         Path(chosen.paths.bpffs) if pinned else None, Path(chosen.paths.run_dir), protect=chosen.daemon.protect
@@ -39,12 +48,31 @@ async def serve(chosen: Settings, *, pinned: bool, audit_only: bool, ready: Call
 
 
 def feed_watchdog(limit_s: float) -> None:
-    """Have systemd end this daemon if its loop stands still. Early in a boot there is no keeper yet to do that."""
+    """Have systemd end this daemon if its loop stands still. Early in a boot there is no keeper yet to do that.
+
+    A thread feeds the watchdog for a loop that is only slow, for one more ``limit_s`` at most.
+    """
+    if "NOTIFY_SOCKET" not in os.environ:
+        return
     loop = asyncio.get_running_loop()
+    meal_s = limit_s / 6
+    fed_s = time.monotonic()
 
     def feed() -> None:
+        nonlocal fed_s
+        fed_s = time.monotonic()
         notify("WATCHDOG=1")
-        loop.call_later(limit_s / 6, feed)
+        loop.call_later(meal_s, feed)
+
+    def stand_in() -> None:
+        activity = Activity(os.getpid())
+        while not loop.is_closed():
+            time.sleep(meal_s)
+            if not 2 * meal_s < time.monotonic() - fed_s < limit_s + meal_s:
+                activity = Activity(os.getpid())  # what the loop did before it was late does not count
+            elif activity.works():
+                notify("WATCHDOG=1")
 
     notify(f"WATCHDOG_USEC={int(limit_s * 1e6)}")
     feed()
+    threading.Thread(target=stand_in, name="watchdog", daemon=True).start()

@@ -1,18 +1,55 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A process that must act while disks hang keeps all of itself in memory (mlockall(2))."""
+"""A process that must act while disks hang keeps itself in memory (mlockall(2))."""
 
 from __future__ import annotations
 
 import ctypes
 import logging
 import os
+import resource
+from pathlib import Path
 
-_MCL_CURRENT, _MCL_FUTURE = 1, 2
+_MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 STACK_BYTES = 256 << 10  # of a thread; glibc's 8 MiB would be locked, and so taken, whole
 
 
-def lock_memory(log: logging.Logger) -> None:
-    """Lock what is there and what will be. Says so if it cannot."""
+def lock_memory(log: logging.Logger, *, as_used: bool = False) -> None:
+    """Lock what is there and what will be. Says so if it cannot.
+
+    ``as_used``: lock the code whole, and any other page from its first use on. A thread then costs only as much stack
+    as it has needed, so a process with many threads can leave them their usual room.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE):
+    if not _unlimited(libc):
+        log.warning("memory could not be locked: that needs CAP_IPC_LOCK, or LimitMEMLOCK=infinity")
+        return
+    if hasattr(libc, "malloc_trim"):  # only glibc has it
+        libc.malloc_trim(0)  # what the start has freed could not be given back later
+    if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | (_MCL_ONFAULT if as_used else 0)):
         log.warning("memory could not be locked: %s", os.strerror(ctypes.get_errno()))
+    elif as_used:
+        for start, end in _code():
+            libc.mlock(ctypes.c_void_p(start), ctypes.c_size_t(end - start))  # if it fails, the first use locks it
+
+
+def _unlimited(libc: ctypes.CDLL) -> bool:
+    """Say whether any amount may be locked. Under a limit, a locked process would fail to allocate once it grows."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+    if hard == resource.RLIM_INFINITY:
+        resource.setrlimit(resource.RLIMIT_MEMLOCK, (hard, hard))
+        return True
+    # With a limit of 0, only the capability lets the call pass (can_do_mlock in mm/mlock.c). /proc/self/status would
+    # also show one that counts only in a user namespace.
+    resource.setrlimit(resource.RLIMIT_MEMLOCK, (0, hard))
+    try:
+        return not libc.mlock(None, ctypes.c_size_t(0))
+    finally:
+        resource.setrlimit(resource.RLIMIT_MEMLOCK, (soft, hard))
+
+
+def _code() -> list[tuple[int, int]]:
+    """List the addresses of the program and its libraries, with their constants (proc_pid_maps(5))."""
+    rows = [line.split(maxsplit=5) for line in Path("/proc/self/maps").read_bytes().splitlines()]
+    programs = {row[5] for row in rows if b"x" in row[1] and row[4] != b"0"}
+    ranges = (row[0].split(b"-") for row in rows if row[-1] in programs and row[1].startswith(b"r"))
+    return [(int(start, 16), int(end, 16)) for start, end in ranges]

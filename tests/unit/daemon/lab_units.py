@@ -192,6 +192,17 @@ def hung_daemon(where: Path) -> str:
     return f"{show(DAEMON, 'Result')} {show(DAEMON, 'ExecMainStatus')}"
 
 
+def ready_daemons(where: Path) -> dict[str, int]:
+    """The nice value of each, once it has locked its memory."""
+    _mount()
+    systemctl("start", *ALL)
+    wait_for(_serve)
+    pids = {unit: int(show(unit, "MainPID")) for unit in ALL}
+    for pid in pids.values():
+        wait_for(lambda pid=pid: re.search(r"VmLck:\s+[1-9]", Path(f"/proc/{pid}/status").read_text()))
+    return {unit: os.getpriority(os.PRIO_PROCESS, pid) for unit, pid in pids.items()}
+
+
 def reloads(where: Path) -> dict[str, object]:
     _mount()
     (where / "hup").touch()

@@ -12,7 +12,7 @@ from typing import Any
 import lab_systemd
 import lab_units
 import pytest
-from lab_units import ALL, DAEMON, REVOKER, SHIPPED
+from lab_units import ALL, DAEMON, KEEPER, REVOKER, SHIPPED
 
 pytestmark = [pytest.mark.thorough, pytest.mark.skipif(not lab_systemd.possible(), reason="needs root and systemd")]
 
@@ -34,6 +34,10 @@ def test_a_hung_start_ends(tmp_path: Path) -> None:
 
 def test_a_hung_daemon_is_killed_without_a_keeper(tmp_path: Path) -> None:
     assert play("hung_daemon", tmp_path, "Restart=no") == "watchdog 9"
+
+
+def test_all_three_lock_their_memory_and_raise_their_priority_by_themselves(tmp_path: Path) -> None:
+    assert play("ready_daemons", tmp_path) == {DAEMON: -10, KEEPER: -15, REVOKER: -15}
 
 
 def test_a_reload_ends_nothing_that_starts_and_the_keeper_counts_as_alive(tmp_path: Path) -> None:
