@@ -8,6 +8,10 @@ import contextlib
 import logging
 import os
 import signal
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,11 +20,11 @@ from enforcer.cluster.identity import forget_session, holder, node_name, promise
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
 from enforcer.keeper.progress import Progress
-from enforcer.keeper.revoker import end_if_hung
+from enforcer.keeper.revoker import Patience, end_if_hung
 from enforcer.keeper.watchdog_hold import Lifeline
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
-from enforcer.linux import hangup
+from enforcer.linux import hangup, priority
 from enforcer.lost.files import write_deadline
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
@@ -37,6 +41,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("enforcer-keeper")
 RETRY_S = 1.0
+_LOOK_S = 1.0
+_EAGER_S = 0.2  # between two looks, if news must not wait
+_WEIGH_S = 30.0
 
 
 class Keeper:
@@ -73,7 +80,7 @@ class Keeper:
 
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
-        duties = [asyncio.ensure_future(self._watch_daemon()), asyncio.ensure_future(self._watch_revoker())]
+        duties = [asyncio.ensure_future(duty()) for duty in (self._watch_daemon, self._watch_revoker, _keep_weights)]
         if self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
             try:
                 promise_nothing(self._run_dir)  # what the keeper before us could, this one perhaps cannot
@@ -169,7 +176,8 @@ class Keeper:
                 if self._lifeline.tiers != self._promised:
                     self._write_session(session.facts, self._lifeline.tiers)
                 self._lifeline.tell()
-            await asyncio.sleep(min(0.2, pause_s))
+            eager = not self._pinned_as or self._tiers.watchdog_s  # for a gate, or for news of the watchdog
+            await asyncio.sleep(min(_EAGER_S if eager else _LOOK_S, (end_ns - boot_ns()) / 1e9))
 
     def _write_session(self, facts: SessionFacts | None, tiers: Tiers, trouble: str = "") -> None:
         """Tell the daemon. If that fails, it is left without a session and grants nothing, but the renewals go on."""
@@ -194,7 +202,7 @@ class Keeper:
 
     def _gate_inode(self) -> int:
         try:
-            return (self._pins / "maps" / "deadline").stat().st_ino
+            return os.stat(f"{self._pins}/maps/deadline").st_ino  # noqa: PTH116, a Path takes longer than the call
         except OSError:
             return 0
 
@@ -229,17 +237,54 @@ class Keeper:
             self._tables, self._pinned_as = tables, inode
 
     async def _watch_daemon(self) -> None:
-        while True:
-            await asyncio.sleep(1.0)
+        loop = asyncio.get_running_loop()
+
+        def meet_gate() -> None:
             with contextlib.suppress(EnforcerError, OSError):  # it is being replaced: the next turn finds the new one
-                self._meet_gate()  # with any store, or it would keep us from ending the daemon
-            if not await asyncio.to_thread(self._progress.check):
-                await asyncio.to_thread(self._progress.rescue)
+                self._meet_gate()
+
+        def watch(over: threading.Event) -> None:
+            pause_s = _LOOK_S
+            while not over.wait(pause_s):
+                began_s = time.monotonic()
+                if self._gate_inode() != self._pinned_as:  # with any store, or it would keep us from ending the daemon
+                    loop.call_soon_threadsafe(meet_gate)
+                if not self._progress.check() and not over.is_set():
+                    self._progress.rescue()
+                    began_s = time.monotonic()
+                pause_s = began_s + _LOOK_S - time.monotonic()  # a late daemon is watched without a break
+
+        await _in_own_thread(watch)
 
     async def _watch_revoker(self) -> None:
-        while True:
-            await asyncio.sleep(1.0)
-            await asyncio.to_thread(end_if_hung, self._run_dir)
+        def watch(over: threading.Event) -> None:
+            patience = Patience(self._run_dir)
+            spared = False
+            while not over.wait(_LOOK_S):
+                spared = patience.spares()
+                if not spared:
+                    end_if_hung(self._run_dir)
+            if spared:
+                end_if_hung(self._run_dir)  # from now on nobody would replace it in time
+
+        await _in_own_thread(watch)
+
+
+async def _in_own_thread(watch: Callable[[threading.Event], None]) -> None:
+    """Run a watch that keeps its own time, so that the loop sleeps on. The event tells it to end."""
+    over = threading.Event()
+    thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="watch")  # the loop's few are for names of hosts
+    try:
+        await asyncio.get_running_loop().run_in_executor(thread, watch, over)
+    finally:
+        over.set()
+        thread.shutdown(wait=False)
+
+
+async def _keep_weights() -> None:
+    while True:
+        await asyncio.sleep(_WEIGH_S)
+        await asyncio.to_thread(priority.weigh_units)  # the lock of all control groups may be taken for long
 
 
 async def serve(keeper: Keeper) -> None:

@@ -2,6 +2,9 @@
 """Is enforcerd making progress? Read the probe attribute through its own upcall mount: the very loop that answers
 asks must answer it. If it does not, callers sleep in the kernel; so the connection is aborted, which gives each of
 them the fail-mode answer, and the daemon is ended and started again.
+
+A daemon that is only slow is spared, because another start would be slower. Its callers sleep on meanwhile: the kernel
+has no time limit for them, and an abort would end the daemon too. So slowness has an upper limit.
 """
 
 from __future__ import annotations
@@ -16,10 +19,14 @@ import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from queue import Empty, SimpleQueue
 
 from enforcer.kernel import upcall_mount
 from enforcer.kernel.abi import PROBE, UPCALL
+from enforcer.linux import priority
+from enforcer.linux.activity import SLOW_S, Activity
 from enforcer.linux.descriptors import pidfd_open, pidfd_send_signal
+from enforcer.linux.small_file import content
 from enforcer.lost import lingering
 from enforcer.lost.files import read_starting
 from enforcer.model.clock import boot_ns
@@ -27,6 +34,16 @@ from enforcer.model.left_out import only_program
 
 log = logging.getLogger(__name__)
 STARTING_NS = 20_000_000_000  # how long a start may go without progress while it leaves callers waiting
+_LOOKS = 5  # in one time-out. They are counted, so a pause of the keeper itself costs the daemon nothing.
+
+
+class _Wait:
+    """The wait for one answer of one daemon."""
+
+    def __init__(self, pid: int) -> None:
+        self.activity = Activity(pid)
+        self.since_s = time.monotonic()
+        self.idle_looks = 0  # in a row
 
 
 class Progress:
@@ -34,36 +51,81 @@ class Progress:
 
     def __init__(self, run_dir: Path, restart: Sequence[str], timeout_s: float) -> None:
         self._run_dir, self._restart, self._timeout_s = run_dir, list(restart), timeout_s
-        self._answered = threading.Event()
-        self._asking: threading.Thread | None = None
+        self._most_s = max(SLOW_S, 4 * timeout_s)
+        self._anchor = run_dir / UPCALL / "anchor"
+        self._questions = SimpleQueue[int]()
+        self._answers = SimpleQueue[bool]()
+        self._asker: threading.Thread | None = None
+        self._asking = False
+        self._wait: _Wait | None = None
+        self._slow_at_s = float("-inf")
         self.restarts = 0
         self._served_by = 0  # pid of the daemon that has answered before
 
     def check(self) -> bool:
-        """One probe; True if it was answered in time or there is no daemon to ask. Blocks up to the time-out."""
+        """Probe once. Returns False if the daemon has to be replaced. Blocks up to the time-out."""
         pid = self.daemon_pid()
-        if self._asking is None or not self._asking.is_alive():
-            self._answered.clear()
-            self._asking = threading.Thread(target=self._ask, name="probe", daemon=True)
-            self._asking.start()
-        if self._answered.wait(self._timeout_s):
+        if self._wait is None or self._wait.activity.pid != pid:
+            self._wait = _Wait(pid)
+        wait = self._wait
+        if self._answered(wait):
+            self._wait = None
             return True
         progress_ns = read_starting(self._run_dir, pid)
         if progress_ns is not None and boot_ns() - progress_ns < STARTING_NS:
+            self._wait = None
             return True  # another start would take as long
+        if wait.idle_looks < _LOOKS and time.monotonic() - wait.since_s < self._most_s:
+            self._tell_slow(pid)
+            return True
+        self._wait = None
         # It was stopped, or another one has begun. The service manager does not see the end of one that lingers.
         return pid != self.daemon_pid() or not (self._running() or lingering.threads(pid))
 
-    def _ask(self) -> None:
+    def _answered(self, wait: _Wait) -> bool:
+        """Wait for an answer, and note meanwhile whether the daemon works on it."""
+        if self._asker is None:
+            self._asker = threading.Thread(target=self._serve, name="probe", daemon=True)
+            self._asker.start()
+        if self._asking and not self._answers.empty():  # it came between two checks, perhaps for another daemon
+            self._asking = False
+            if self._answers.get():
+                return True
+        if not self._asking:
+            self._asking = True
+            self._questions.put(wait.activity.pid)
+        for _ in range(_LOOKS):
+            with contextlib.suppress(Empty):
+                answered = self._answers.get(timeout=self._timeout_s / _LOOKS)
+                self._asking = False
+                if answered:
+                    return True
+                time.sleep(self._timeout_s / _LOOKS)
+            # No work brings a lost connection back. And if the lock file names this process, its looks are no work.
+            works = self._asking and wait.activity.pid != os.getpid() and wait.activity.works()
+            wait.idle_looks = 0 if works else wait.idle_looks + 1
+            if wait.idle_looks >= _LOOKS:
+                break
+        return False
+
+    def _tell_slow(self, pid: int) -> None:
+        """Log once for each spell of slowness, however many probes it delays."""
+        if time.monotonic() - self._slow_at_s > 2 * self._most_s:
+            log.warning("enforcerd (pid %d) is slow, but at work: it gets up to %g s for an answer", pid, self._most_s)
+        self._slow_at_s = time.monotonic()
+
+    def _serve(self) -> None:
+        while True:
+            self._answers.put(self._ask(self._questions.get()))
+
+    def _ask(self, pid: int) -> bool:
         """An error is no answer once this daemon has given one: its connection is gone, and it serves nobody."""
-        pid = self.daemon_pid()
         try:
-            os.getxattr(self._run_dir / UPCALL / "anchor", PROBE)
-            self._served_by = pid
+            os.getxattr(self._anchor, PROBE)
         except OSError:
-            if pid and pid == self._served_by and self._running():
-                return
-        self._answered.set()
+            return not (pid and pid == self._served_by and self._running())
+        self._served_by = pid
+        return True
 
     def _running(self) -> bool:
         """True if somebody holds the daemon's lock (flock(2))."""
@@ -83,7 +145,7 @@ class Progress:
     def daemon_pid(self) -> int:
         """The pid in enforcerd's lock file, 0 if there is none."""
         try:
-            return int((self._run_dir / "enforcerd.lock").read_text().strip() or 0)
+            return int(content(f"{self._run_dir}/enforcerd.lock").strip() or 0)
         except (OSError, ValueError):
             return 0
 
@@ -109,6 +171,7 @@ class Progress:
         self.restarts += 1
         if self._restart:
             try:
-                subprocess.Popen(self._restart, stdin=subprocess.DEVNULL, start_new_session=True)
+                with priority.ordinary():
+                    subprocess.Popen(self._restart, stdin=subprocess.DEVNULL, start_new_session=True)
             except OSError as error:
                 log.error("enforcerd cannot be restarted: %s: %s", only_program(self._restart[0]), error.strerror)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -14,8 +15,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lab_subjects import COMPUTES, STUCK, subject
 from lab_waiting import HANG_S, LONG_S, wait_for
 
+from enforcer.keeper import progress
 from enforcer.keeper.progress import STARTING_NS, Progress
 from enforcer.kernel import upcall_mount
 from enforcer.kernel.upcall import PROBE
@@ -111,6 +114,60 @@ def test_a_silent_daemon_is_spared_while_its_start_makes_progress(
     write_starting(tmp_path, boot_ns() - STARTING_NS)
     assert not watch.check()
     answer.set()
+
+
+@pytest.fixture
+def silent(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    answer = threading.Event()
+    monkeypatch.setattr(os, "getxattr", lambda _path, _name: answer.wait(HANG_S))
+    yield
+    answer.set()
+
+
+@pytest.mark.usefixtures("silent")
+def test_a_slow_daemon_is_spared_and_logged_once_until_it_is_stopped(
+    tmp_path: Path, lock: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with subject(COMPUTES) as slow:
+        lock.write_text(str(slow.pid))
+        watch = Progress(tmp_path, (), 0.05)
+        assert all(watch.check() for _ in range(4))
+        assert caplog.text.count("is slow") == 1
+        slow.send_signal(signal.SIGSTOP)
+        os.waitpid(slow.pid, os.WUNTRACED)
+        assert not (watch.check() and watch.check())
+
+
+@pytest.mark.usefixtures("silent")
+def test_an_endless_loop_is_replaced_in_the_end(tmp_path: Path, lock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress, "SLOW_S", 0.0)
+    with subject(COMPUTES) as looping:
+        lock.write_text(str(looping.pid))
+        watch = Progress(tmp_path, (), 0.02)
+        assert not all(watch.check() for _ in range(5))
+
+
+@pytest.mark.usefixtures("silent")
+def test_a_deadlocked_daemon_gets_one_time_out_although_another_thread_computes(tmp_path: Path, lock: Path) -> None:
+    with subject(STUCK["deadlocked beside a thread that computes"]) as stuck:
+        lock.write_text(str(stuck.pid))
+        wait_for(lambda: not Progress(tmp_path, (), 0.05).check())  # by the first check of a keeper
+
+
+def test_work_does_not_excuse_a_lost_connection(tmp_path: Path, lock: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with subject(COMPUTES) as busy:
+        lock.write_text(str(busy.pid))
+        watch = Progress(tmp_path, (), 0.1)
+        wait_for(lambda: answers(watch, monkeypatch) or watch._served_by)
+        monkeypatch.setattr(os, "getxattr", refuse)
+        assert not all(watch.check() for _ in range(5))
+
+
+def test_one_thread_makes_all_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    askers = set[threading.Thread]()
+    monkeypatch.setattr(os, "getxattr", lambda _path, _name: askers.add(threading.current_thread()))
+    watch = Progress(tmp_path, (), HANG_S)
+    assert all(watch.check() for _ in range(3)) and len(askers) == 1
 
 
 def refuse(_path: Path, _name: bytes) -> None:

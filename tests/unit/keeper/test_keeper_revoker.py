@@ -12,13 +12,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lab_waiting import HANG_S, LONG_S
+from lab_subjects import COMPUTES, DEADLOCKED, subject
+from lab_waiting import HANG_S, LONG_S, until, wait_for
 
 from enforcer import settings
 from enforcer.keeper import duties
-from enforcer.keeper.revoker import end_if_hung
+from enforcer.keeper.revoker import Patience, end_if_hung
+from enforcer.linux.process import stat as process_state
 from enforcer.lost import files
-from enforcer.lost.files import Beat
+from enforcer.lost.files import Beat, Promise
+from enforcer.lost.named import Named, write_named
 from enforcer.model.clock import boot_ns
 
 
@@ -70,3 +73,56 @@ def test_a_revoker_that_hangs_is_ended(
         assert not end_if_hung(tmp_path), "and the dead are left alone"
     else:
         assert process.poll() is None
+
+
+@pytest.mark.parametrize(
+    ("silent_s", "promised", "cut_in_s", "spared"),
+    [
+        (3, "disk", 600, True),
+        (3, "", 0, True),
+        (3, "disk", 5, False),
+        (3, "command", 5, False),
+        (3, "disk", None, False),
+        (3, "damaged", 5, False),
+        (21, "disk", 600, False),
+    ],
+)
+def test_a_slow_revoker_is_spared_while_another_one_would_be_in_time(
+    tmp_path: Path, silent_s: int, promised: str, cut_in_s: int | None, spared: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    files.write_promises(tmp_path, (Promise("8:0", "sda", ("lun",), ("sda",)),) if promised == "disk" else ())
+    write_named(tmp_path, (Named("job", 1, promised=promised == "command"),))
+    if promised == "damaged":
+        (tmp_path / files.PROMISED).write_text("{")
+    if cut_in_s is not None:
+        files.write_deadline(tmp_path, boot_ns() + cut_in_s * 10**9, cut_s=6, watchdog_s=0)
+    with subject(COMPUTES) as slow:
+        files.write_beat(tmp_path, Beat(boot_ns() - silent_s * 10**9, slow.pid))
+        patience = Patience(tmp_path)
+        assert [patience.spares(), patience.spares()] == [spared, spared]
+    assert caplog.text.count("is slow") == spared
+
+
+def test_a_stuck_revoker_is_not_spared_although_no_cut_is_near(tmp_path: Path) -> None:
+    with subject(DEADLOCKED) as stuck:
+        wait_for(lambda: process_state(stuck.pid).state == "S")
+        files.write_beat(tmp_path, Beat(boot_ns() - files.DEAD_NS - 1, stuck.pid))
+        assert not Patience(tmp_path).spares()
+
+
+def test_a_keeper_that_ends_leaves_no_silent_revoker_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def watch_and_end() -> None:
+        watching = asyncio.ensure_future(keeper._watch_revoker())
+        await until(lambda: "is slow" in caplog.text)
+        assert slow.poll() is None
+        watching.cancel()
+
+    monkeypatch.setattr(duties, "_LOOK_S", 0.01)
+    places = "".join(f"{key} = '{tmp_path}'\n" for key in ("run_dir", "state_dir", "log_dir", "bpffs"))
+    keeper = duties.Keeper(settings.parse(f"[node]\nname = 'node-1'\n[paths]\n{places}"))
+    with subject(COMPUTES, "enforcer.revoker.main") as slow:
+        files.write_beat(tmp_path, Beat(boot_ns() - files.DEAD_NS - 1, slow.pid))
+        asyncio.run(watch_and_end())
+        assert slow.wait(LONG_S) == -9
