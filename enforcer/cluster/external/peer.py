@@ -4,7 +4,8 @@
 Every request bears an id and waits for nobody but its own answer, each within the budget of its caller: a slow
 answer holds up no other. A peer that breaks the form of a line (no JSON, another schema, too long, an id that was
 never given) cannot be believed about any of what is under way: the line is cut, all who wait are told why, and the
-next call makes a new one. So is one that owes answers and has been silent for ``HUNG_S``.
+next call makes a new one. So is one that owes answers and has been silent for ``HUNG_S``. A program that
+is only slow gets six times as long.
 
 A program is started without a shell, in a session of its own, with an environment of nothing but PATH and LANG; the
 end of its standard input tells it to end. One that dies at once is started again after ``PAUSE_S``, not at once. A
@@ -27,6 +28,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from enforcer.cluster.external import protocol
+from enforcer.linux import run_async
+from enforcer.linux.activity import Activity
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
 from enforcer.model.left_out import only_program
@@ -59,6 +62,8 @@ class _Line:
     owed: dict[int, OnLate | None] = field(default_factory=dict)  # nobody waits for these any more
     last_id: int = 0
     quiet_since: float = 0.0
+    activity: Activity | None = None  # of the program, since the silence began
+    worked_at: float = float("-inf")
     wants: frozenset[str] = frozenset()
     cut: str = ""  # why it is over
 
@@ -166,6 +171,7 @@ class Peer:
     def _received(self, line: _Line, data: bytes) -> None:
         number, body = protocol.parse_line(data, self.schema)
         line.quiet_since = asyncio.get_running_loop().time()
+        line.activity = None
         if number in line.waiting:
             future, _ = line.waiting.pop(number)
             if not future.done():
@@ -179,10 +185,16 @@ class Peer:
 
     def _cut_if_hung(self) -> None:
         line = self._line
-        if line is not None and (line.waiting or line.owed):
-            silent_s = asyncio.get_running_loop().time() - line.quiet_since
-            if silent_s >= HUNG_S:
-                self._cut(line, f"has been silent for {silent_s:.0f} s")
+        if line is None or not (line.waiting or line.owed):
+            return
+        now = asyncio.get_running_loop().time()
+        silent_s = now - line.quiet_since
+        if line.process is not None and silent_s >= HUNG_S / 5:
+            line.activity = line.activity or Activity(line.process.pid)
+            if line.activity.works():
+                line.worked_at = now
+        if silent_s >= 6 * HUNG_S or min(silent_s, now - line.worked_at) >= HUNG_S:
+            self._cut(line, f"has been silent for {silent_s:.0f} s")
 
     # -- the line's beginning and end ----------------------------------------------------------------------------
 
@@ -239,12 +251,12 @@ class Peer:
         return line
 
     async def _start(self) -> _Line:
-        process = await asyncio.create_subprocess_exec(
+        process = await run_async.start(
             *self._command,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env=ENVIRONMENT,
-            start_new_session=True,
+            own_session=True,
             limit=protocol.LINE_BYTES,
         )
         assert process.stdin is not None and process.stdout is not None
