@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import itertools
 import math
 import os
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from pathlib import Path
@@ -168,7 +169,7 @@ class _Guard(DictTable):
         self.written.set()
 
 
-class _Gate(NoKernel):
+class AskingGate(NoKernel):
     """Asks the daemon, and counts the uses that it permits."""
 
     def __init__(self) -> None:
@@ -185,15 +186,28 @@ class _Gate(NoKernel):
         self._answer.set_result(value)
 
     async def open(self, dev: DevNum) -> None:
+        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1, unpermitted=1))
+        assert not (await self._ask(abi.Op.FILE_OPEN, dev)).verdict, f"{dev} was refused"
+        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+
+    async def mount(self, dev: DevNum) -> int:
+        """Mount an ext4. Returns the errno, or 0."""
+        fstype = (ctypes.c_ubyte * abi.FSTYPE_BYTES)(*b"ext4")
+        reply = await self._ask(abi.Op.SB_MOUNT, dev, fstype=fstype, flags=abi.AskFlag.REQUIRES_DEV)
+        if not reply.verdict:
+            self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+            done = abi.Event(kind=abi.EventKind.MOUNT_DONE, dev=dev.to_kernel(), intent=reply.intent)
+            self._tell(events.decode(bytes(done)))
+        return -int(reply.verdict)
+
+    async def _ask(self, op: abi.Op, dev: DevNum, **fields: object) -> abi.Reply:
         number = next(self._numbers)
         pid = os.getpid()
         self._answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1, unpermitted=1))
-        ask = abi.Ask(op=abi.Op.FILE_OPEN, intent=number, tid=pid, tgid=pid, dev=dev.to_kernel(), asked_ns=boot_ns())
+        ask = abi.Ask(op=op, intent=number, tid=pid, tgid=pid, dev=dev.to_kernel(), asked_ns=boot_ns(), **fields)
         self.tables.asks.put(pid, ask)
         self._requests.asked(pid, number)
-        assert not abi.Reply.from_buffer_copy(await self._answer).verdict, f"{dev} was refused"
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
+        return abi.Reply.from_buffer_copy(await self._answer)
 
     async def close(self, dev: DevNum) -> None:
         """End a use, and wait until its lease has gone."""
@@ -210,12 +224,22 @@ class _Gate(NoKernel):
 
 async def _first_uses(url: str, where: Path, count: int, elsewhere: int) -> tuple[list[Work], Work]:
     loop = cast(_CountingLoop, asyncio.get_running_loop())
+    with loop.counting_requests():
+        async with whole_daemon(url, where, count, elsewhere) as gate:
+            with loop.stopped():
+                uses = [await loop.work_for(gate.open(map_of(volume))) for volume in range(count)]
+                assert len(read_promises(where / "run")) == count, "not every lease promises a cut"
+                return uses, await loop.work_for(gate.close(map_of(0)))
+
+
+@contextlib.asynccontextmanager
+async def whole_daemon(url: str, where: Path, count: int, elsewhere: int) -> AsyncIterator[AskingGate]:
+    """Run a daemon that sees ``count`` free volumes. Another node holds the next ``elsewhere`` volumes."""
     cluster = f"uses-{os.urandom(8).hex()}"
-    gate = _Gate()
+    gate = AskingGate()
     start = _machine(where, _STORE.format(cluster=cluster, url=url, ttl_s=_TTL_S), count + 2 * elsewhere)
     run_dir = where / "run"
     async with contextlib.AsyncExitStack() as stack:
-        stack.enter_context(loop.counting_requests())
         stack.enter_context(mock.patch.object(joining, "ROUND_S", 0.0))  # no other daemon will answer
         client = EtcdClient([url], per_try_s=_WITHIN_S)
         stack.push_async_callback(client.close)
@@ -229,10 +253,7 @@ async def _first_uses(url: str, where: Path, count: int, elsewhere: int) -> tupl
             await gate.until(map_of(count), abi.GuardState.ELSEWHERE)
         await gate.open(map_of(0))  # a daemon does some things only once
         await gate.close(map_of(0))
-        with loop.stopped():
-            uses = [await loop.work_for(gate.open(map_of(volume))) for volume in range(count)]
-            assert len(read_promises(run_dir)) == count, "not every lease promises a cut"
-            return uses, await loop.work_for(gate.close(map_of(0)))
+        yield gate
 
 
 def _machine(where: Path, store: str, volumes: int) -> Start:
