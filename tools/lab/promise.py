@@ -12,7 +12,7 @@ from tools.lab.vm import CommandFailed, Node
 CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "6s"\n'
 
 
-def promise(node: Node, cluster: Cluster) -> None:
+def promise(node: Node, cluster: Cluster, timeout_s: float = 20) -> None:
     """From the next lease on, until the node boots again. Raises CommandFailed.
 
     It is a virtual machine, of which the settings say that nobody pauses it.
@@ -22,7 +22,7 @@ def promise(node: Node, cluster: Cluster) -> None:
     node.spawn("exec /bin/bash /run/start-revoker")
     node.run("kill $(pgrep -f '[e]nforcer.keeper.main'); sleep 0.3", check=True)
     node.spawn("exec /bin/bash /run/start-keeper")
-    limit = pace.Limit(20)
+    limit = pace.Limit(timeout_s)
     while (lost := cluster.ask(node, "status")["lost"])["guarantee"] != "cut":
         if limit.over():
             raise CommandFailed(f"{node.name} promises no cut: {lost}")

@@ -38,10 +38,15 @@ class Story:
 
     def __init__(self, cluster: Cluster, say: Callable[[str], None]) -> None:
         self.cluster, self.say = cluster, say
-        self.one, self.two = cluster.nodes[:2]
+        self.one = cluster.nodes[0]
         self.audit: dict[str, bytes] = {}
         self.boot_id = ""  # of the boot of node-2 that ended
         self.off_s = 0.0  # when that was, time.monotonic()
+
+    @property
+    def two(self) -> Node:
+        """The second node. A lab of one node can still use ``works``."""
+        return self.cluster.nodes[1]
 
     def part(self, node: Node, number: int = 1) -> str:
         """The node's name for a partition of the LUN."""
