@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """``make bench``: what a verdict costs, in tables for people and one line of JSON.
 
-First the parts of a verdict that need no kernel, on this machine: they say which part could ever be the slow one, and
-no more, for what a caller waits for is more than these. Then how the cost of each part grows with a site
-(:mod:`tools.scaling`). Then the whole (:mod:`tools.bench.machines`), in virtual machines with Debian's kernel: it
-takes a gate in force and a second node, so this machine's own kernel would not do.
+It takes them in this order:
+
+1. The daemon's CPU time on this machine (:mod:`tools.bench.native`), and the instructions and memory of a guest
+   (:mod:`tools.bench.counts`). The speed of the emulator changes none of these.
+2. The parts of a verdict that need no kernel. They only show which part could be the slow one.
+3. How the cost of each part grows with a site (:mod:`tools.scaling`).
+4. Times in virtual machines (:mod:`tools.bench.machines`), for work that needs a gate and a second node.
 """
 
 from __future__ import annotations
@@ -32,13 +35,15 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.bench import figures, machines, reserved
+from tools.bench import counts, figures, machines, native, reserved
 from tools.scaling import audit, daemon, first_lease, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
 ROOT = Path(__file__).resolve().parents[2]
 MANY_RULES = 200
-PARTS = ("pieces", "curves", "lease", *machines.PARTS)
+PARTS = ("native", "counts", "pieces", "curves", "lease", *machines.PARTS)
+_WITH_MACHINES = ("counts", *machines.PARTS)
+_WITH_LVMLOCKD = ("counts", "peer")
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +160,7 @@ def parser() -> argparse.ArgumentParser:
 
 def chosen(options: argparse.Namespace) -> list[str]:
     """The parts that the options ask for."""
-    left_out = [*(machines.PARTS if options.no_machines else ()), *(("curves",) if options.no_curves else ())]
+    left_out = [*(_WITH_MACHINES if options.no_machines else ()), *(("curves",) if options.no_curves else ())]
     return [part for part in PARTS if part in (options.only or PARTS) and part not in left_out]
 
 
@@ -163,8 +168,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit code."""
     options = parser().parse_args(arguments)
     parts = chosen(options)
-    if "peer" in parts and not shutil.which("lvmlockd", path="/usr/sbin:/sbin"):
-        print("bench: the part peer needs lvmlockd: python3 -m tools.lab.prerequisites bench", file=sys.stderr)
+    needy = [part for part in parts if part in _WITH_LVMLOCKD]
+    if needy and not shutil.which("lvmlockd", path="/usr/sbin:/sbin"):
+        print(f"bench: the part {needy[0]} needs lvmlockd: python3 -m tools.lab.prerequisites bench", file=sys.stderr)
         return 1
     found: dict[str, object] = {
         "schema": 2,
@@ -172,6 +178,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "machine": platform.machine(),
         "python": platform.python_version(),
     }
+    if "native" in parts or "counts" in parts:
+        found["counts"] = _counted(parts, options.kernel, options.volumes or machines.SOME)
     if "pieces" in parts:
         found["results"] = _pieces()
     if "curves" in parts:
@@ -189,6 +197,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.json:
         options.json.write_text(line + "\n")
     return 0
+
+
+def _counted(parts: Sequence[str], series: str, count: int) -> object:
+    """Measure and draw the figures that no emulated time goes into; for the line of JSON."""
+    from rich.console import Console
+
+    taken = native.measure(count) if "native" in parts else []
+    if "counts" in parts:
+        print(f"A virtual machine with Debian's kernel {series} boots, and counts instructions", flush=True)
+        taken += counts.measure(series, count, lambda text: print(f"  {text}", flush=True))
+    print()
+    Console().print(figures.table(taken, "counts, and CPU time on this machine; M: millions of instructions"))
+    for figure in taken:
+        if figure.unit != "MB":
+            print(f"{figure.what}: {figure.source}")
+    return figures.as_json(taken)
 
 
 def _pieces() -> object:

@@ -172,11 +172,12 @@ class Figure:
 
     what: str
     value: float
-    unit: str  # us, ms, s: time; MB: 10^6 bytes
+    unit: str  # us, ms, s: time; MB: 10^6 bytes; M: millions of instructions
     counterpart: str
     beside: float
     source: str  # how both were taken
     within: tuple[float, float] | None = None  # the ratio's 95 % confidence interval
+    target: float | None = None  # the ratio that we want to reach
 
     @property
     def ratio(self) -> float:
@@ -472,7 +473,7 @@ def as_json(figures: Iterable[Figure]) -> list[dict[str, object]]:
     return [{**asdict(figure), "ratio": figure.ratio} for figure in figures]
 
 
-def table(figures: Iterable[Figure], title: str) -> Table:
+def table(figures: Sequence[Figure], title: str) -> Table:
     """For people."""
     from rich.table import Table
 
@@ -482,8 +483,11 @@ def table(figures: Iterable[Figure], title: str) -> Table:
     drawn.add_column("beside")
     drawn.add_column("", justify="right", no_wrap=True)
     drawn.add_column("ratio", justify="right", no_wrap=True)
+    if any(f.target for f in figures):
+        drawn.add_column("to reach", no_wrap=True)
     for f in figures:
         value, beside = (f"{number:,.0f}" if number >= 100 else f"{number:.3g}" for number in (f.value, f.beside))
         ratio = f"{f.ratio:.3g}" + (f" ({f.within[0]:.3g} to {f.within[1]:.3g})" if f.within else "")
-        drawn.add_row(f.what, f"{value} {f.unit}", f.counterpart, f"{beside} {f.unit}", ratio)
+        target = [f"{f.target:g}, {'reached' if f.ratio <= f.target else 'missed'}"] if f.target else []
+        drawn.add_row(f.what, f"{value} {f.unit}", f.counterpart, f"{beside} {f.unit}", ratio, *target)
     return drawn

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -18,7 +17,7 @@ from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.vm import CommandFailed, Node, Spawned
 
 NAME = "the floor"
-PARTS = ("verdict", "mount", "refusal")
+PARTS = ("verdict", "refusal")
 FREE_S = 1.5  # by then the floor has given a lease back
 _FLOOR_DOWN = (
     "while pgrep -f '[t]ools.bench.floor_start'; do sleep 0.5; done; "
@@ -54,15 +53,6 @@ def _check(floors: Sequence[Spawned]) -> None:
             raise CommandFailed(f"{floor.node.name}: the floor says: {said}")
 
 
-def _first_mount_ms(cluster: Cluster) -> float:
-    """Of the filesystem that ``figures.first_mount`` has made."""
-    two, took = cluster.nodes[1], []
-    for _ in range(figures.FIRST_MOUNTS):
-        took += figures.timed(two, "mount", 1, f"{two.device(cluster.disk)}2", ways.MOUNT_POINT, "ext4")
-        time.sleep(FREE_S)
-    return median(took) / 1e6
-
-
 def _refusal_s(cluster: Cluster) -> float:
     """Of the filesystem that ``figures.refusal`` has made."""
     one, two = cluster.nodes[:2]
@@ -95,7 +85,6 @@ def beside(cluster: Cluster, ours: Mapping[str, Figure]) -> list[Figure]:
     """Our figures of some ``PARTS``, each beside the same with the floor."""
     again = {
         "verdict": lambda: figures.verdict(cluster.nodes[1])[0].value,
-        "mount": lambda: _first_mount_ms(cluster),
         "refusal": lambda: _refusal_s(cluster),
     }
     with in_place(cluster):

@@ -13,7 +13,7 @@ from tools.lab.san.reserved import ReservedSan
 from tools.lab.vm import Node
 from tools.scaling import volumes
 
-ON_PAIR = (*floor.PARTS, "memory", "tmpfs", "start", "idle")
+ON_PAIR = (*floor.PARTS, "mount", "memory", "tmpfs", "start", "idle")
 PARTS = (*ON_PAIR, "instructions", "volumes", "peer", "takeover")
 MANY, SOME = 500, 100  # volumes in a group
 

@@ -22,10 +22,7 @@ from tools.lab.volumes import Group
 from tools.scaling import volumes
 
 NAME = "lvmlockd with sanlock"
-ACTIVATIONS = 3
 _MOUNT = "mount -t ext4 /dev/vg/x /run/m"
-# The shell keeps each volume open for writing, as a guest would.
-_USE_ALL = "for v in /dev/vg/[vx]*; do exec {fd}<>$v && n=$((n + 1)); done"
 # Without udev, the node of the volume with the locks appears only when the first try has ended.
 _JOIN = "vgchange -q --lockstart vg || { dmsetup mknodes && vgchange -q --lockstart vg; }"
 _DAEMONS = (
@@ -37,12 +34,6 @@ _DAEMONS = (
 def disk() -> SharedDisk:
     """The lab needs this disk too: sanlock takes 256 MiB of a group, or more."""
     return SharedDisk("group", 4 << 30, wwn=WWN + 9, serial="GROUP")
-
-
-def _activate_and_use(group: Group, count: int) -> float:
-    """Seconds on the first node, from a group that is active nowhere."""
-    node = group.cluster.nodes[0]
-    return volumes.seconds(group, node, f"vgchange -ay vg >/dev/null && {_USE_ALL} && [ $n = {count} ]")
 
 
 def _moves(group: Group, rounds: int, give: str, take: str) -> float:
@@ -65,22 +56,28 @@ def _with_gate(group: Group, count: int, rounds: int) -> list[float]:
     """A volume is active on both nodes, so a move needs no command of LVM. The lease may still be on its way back."""
     one, two = group.cluster.nodes
     volumes.fill(group, one, count)
-    used = []
-    for _ in range(ACTIVATIONS):
-        group.works(one, f"vgchange -qan vg; {volumes.settle(count)}", 600)
-        used.append(_activate_and_use(group, count))
-        group.wait_free()
+    group.works(one, f"vgchange -qay vg; {volumes.settle(count)}", 600)
     created = volumes.lvcreate(group, rounds)
     group.works(two, f"vgchange -qay vg; {volumes.settle(count)}", 600)
     moved = _moves(group, rounds, "umount /run/m", f"until {_MOUNT}; do :; done")
     volumes.remove_maps(group)
-    return [median(used), created, moved]
+    return [created, moved]
 
 
 def _start_lvmlockd(group: Group, node: Node) -> None:
     number = group.cluster.nodes.index(node) + 1
     node.put(f"{lvm.PLACE}/lvmlocal.conf", f"global {{ use_lvmlockd=1 }}\nlocal {{ host_id={number} }}\n")
     group.works(node, _DAEMONS)
+
+
+def convert(group: Group) -> None:
+    """Put the group of a lab with one node under lvmlockd. Raises NotAsTold."""
+    [node] = group.cluster.nodes
+    _start_lvmlockd(group, node)
+    # Without skipgl, the command changes nothing and returns 0.
+    group.works(node, "vgchange -qy --lockopt skipgl --lock-type sanlock vg", 600)
+    group.works(node, _JOIN, 600)
+    group.works(node, "vgs -o locktype vg | grep sanlock")
 
 
 def _make_shared(group: Group, count: int) -> None:
@@ -101,13 +98,10 @@ def _make_shared(group: Group, count: int) -> None:
 def _with_lvmlockd(group: Group, count: int, rounds: int) -> list[float]:
     """An activation takes the volume's lock, so a volume is active on one node only."""
     _make_shared(group, count)
-    used = []
-    for _ in range(ACTIVATIONS):
-        group.works(group.cluster.nodes[0], "vgchange -qan vg; sleep 2", 600)
-        used.append(_activate_and_use(group, count))
+    group.works(group.cluster.nodes[0], "vgchange -qay vg", 600)
     created = volumes.lvcreate(group, rounds)
     moved = _moves(group, rounds, "umount /run/m && lvchange -qan vg/x", f"lvchange -qaey vg/x && {_MOUNT}")
-    return [median(used), created, moved]
+    return [created, moved]
 
 
 def measure(cluster: Cluster, shared: SharedDisk, count: int, rounds: int) -> list[Figure]:
@@ -121,7 +115,6 @@ def measure(cluster: Cluster, shared: SharedDisk, count: int, rounds: int) -> li
         figures.all_down(node)
     theirs = _with_lvmlockd(group, count, rounds)
     rows = {
-        f"activating and using {count} volumes": f"median of {ACTIVATIONS}: vgchange -ay, and a write-open of each",
         "lvcreate": f"median of {rounds} in a group of {count} volumes",
         "moving a volume to the other node": f"median of {rounds}, from the umount to the end of the other's mount",
     }

@@ -76,13 +76,11 @@ def lvcreate(group: Group, rounds: int) -> float:
 
 def measure(group: Group, count: int, rounds: int = ROUNDS) -> dict[str, float]:
     """Seconds, by what was measured."""
-    node, mount = group.cluster.nodes[0], "mount -t ext4 /dev/vg/x /run/m"
-    fill(group, node, count)
+    fill(group, group.cluster.nodes[0], count)
     active_s, at_rest_s = activate(group)
     found = {
         "all activated": active_s,
         "at rest": at_rest_s,
-        "first mount": median(seconds(group, node, mount, "umount /run/m; sleep 2") for _ in range(rounds)),
         "lvcreate": lvcreate(group, rounds),
     }
     remove_maps(group)
@@ -103,7 +101,6 @@ def beside(ours: dict[str, float], count: int, rounds: int, counterpart: str, th
     rows = {
         "all activated": (f"activating {count} volumes", "one vgchange -ay on all nodes at once, the slowest"),
         "at rest": ("the same, until the daemons are at rest", "they look at the new maps afterwards"),
-        "first mount": ("first mount of a volume", source),
         "lvcreate": ("lvcreate", source),
     }
     return [Figure(what, ours[key], "s", counterpart, theirs[key], how) for key, (what, how) in rows.items()]

@@ -6,6 +6,8 @@ from __future__ import annotations
 import pytest
 
 from tools.bench import __main__ as bench
+from tools.bench import figures
+from tools.bench.counting import Count
 from tools.bench.figures import Figure
 from tools.lab import prerequisites
 from tools.scaling import volumes
@@ -15,9 +17,10 @@ from tools.scaling import volumes
     ("words", "parts"),
     [
         ("", list(bench.PARTS)),
-        ("--no-machines", ["pieces", "curves", "lease"]),
-        ("--no-machines --no-curves", ["pieces", "lease"]),
+        ("--no-machines", ["native", "pieces", "curves", "lease"]),
+        ("--no-machines --no-curves", ["native", "pieces", "lease"]),
         ("--only volumes verdict", ["verdict", "volumes"]),
+        ("--only counts native", ["native", "counts"]),
         ("--only lease idle --no-machines", ["lease"]),
     ],
 )
@@ -32,11 +35,12 @@ def test_a_wrong_option_ends_before_anything_is_measured(words: str) -> None:
     assert ended.value.code == 2
 
 
+@pytest.mark.parametrize("words", ["", "--only counts", "--only peer"])
 def test_a_missing_peer_is_named_before_anything_is_measured(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    words: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
-    assert bench.main([]) == 1
+    assert bench.main(words.split()) == 1
     out, err = capsys.readouterr()
     assert not out and "prerequisites bench" in err
     assert "lvm2-lockd" in prerequisites.SETS["bench"]
@@ -48,11 +52,21 @@ def test_a_turned_figure_has_the_inverse_ratio() -> None:
 
 
 def test_each_row_about_volumes_stands_beside_the_same_work() -> None:
-    ours = {"all activated": 30.0, "at rest": 60.0, "first mount": 4.0, "lvcreate": 10.0}
-    theirs = {"lvcreate": 2.0, "first mount": 1.0, "all activated": 10.0, "at rest": 10.0}
+    ours = {"all activated": 30.0, "at rest": 60.0, "lvcreate": 10.0}
+    theirs = {"lvcreate": 2.0, "all activated": 10.0, "at rest": 10.0}
     assert {figure.what: figure.ratio for figure in volumes.beside(ours, 20, 3, "without", theirs)} == {
         "activating 20 volumes": 3,
         "the same, until the daemons are at rest": 6,
-        "first mount of a volume": 4,
         "lvcreate": 5,
     }
+
+
+def test_the_table_says_which_targets_are_missed() -> None:
+    taken = [Figure("work", ours, "M", "theirs", 2, "", target=target) for ours, target in ((6, 3), (7, 3), (9, None))]
+    assert list(figures.table(taken, "").columns[-1].cells) == ["3, reached", "3, missed", ""]
+
+
+def test_a_count_less_its_pause_says_where_the_instructions_go() -> None:
+    work = Count(110, {"enforcerd": 61, "enforcer-keeper": 3})
+    pause = Count(10, {"enforcerd": 1, "enforcer-keeper": 3})
+    assert str(work - pause) == "enforcerd 60.00 M, all else 40.00 M"
