@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from enforcer.daemon.starting import Starting
-    from enforcer.settings import Paths, Settings
+    from enforcer.settings import Settings
 
 
 def parser() -> Parser:
@@ -53,7 +53,7 @@ def kernel_switch(cmdline: str) -> str:
     return found[-1] if found and found[-1] in ("off", "audit") else ""
 
 
-def _detach(paths: Paths, chosen: Settings) -> int:
+def _detach(chosen: Settings) -> int:
     import syslog
     from pathlib import Path
 
@@ -61,8 +61,8 @@ def _detach(paths: Paths, chosen: Settings) -> int:
     from enforcer.kernel import program
     from enforcer.ways_out.leftovers import Leftovers
 
-    with lock.held(Path(paths.run_dir)):
-        there = program.remove_pins(Path(paths.bpffs))  # first, because the storage may be slow
+    with lock.held(Path(chosen.paths.run_dir)):
+        there = program.remove_pins(Path(chosen.paths.bpffs))  # first, because the storage may be slow
         if there:
             syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, "enforcerd --detach has taken the gate out of force")
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
@@ -91,7 +91,7 @@ def _start(options: Namespace, starting: Starting) -> int:
 
         from enforcer import settings
     if options.detach:
-        return _detach(settings.paths_for_repair(options.config), settings.for_repair(options.config))
+        return _detach(settings.for_repair(options.config, only_if_pinned=True))
     chosen = settings.load(options.config)
     if options.policy:
         chosen = replace(chosen, paths=replace(chosen.paths, policy_dirs=tuple(str(p) for p in options.policy)))

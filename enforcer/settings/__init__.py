@@ -97,20 +97,18 @@ def paths_for_repair(path: str | Path | None = None) -> Paths:
 
     In spite of a mistake, the usual paths hold if no file is named and a gate is pinned in the usual place.
     """
-    try:
-        return load(path, fencing=False).paths
-    except SettingsErrors:
-        if path is None and Path(Paths().bpffs).exists():
-            return Paths()
-        raise
+    return for_repair(path, only_if_pinned=True).paths
 
 
-def for_repair(path: str | Path | None = None) -> Settings:
-    """For the ways out. A mistake in the usual file leaves the defaults. Raises SettingsErrors for another file."""
+def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) -> Settings:
+    """For the ways out. A mistake in the usual file leaves the defaults. Raises SettingsErrors for another file.
+
+    ``only_if_pinned``: it raises also if no gate is pinned in the usual place, because the gate may be in another.
+    """
     try:
         return load(path, fencing=False)
     except SettingsErrors:
-        if path is not None:
+        if path is not None or (only_if_pinned and not Path(Paths().bpffs).exists()):
             raise
         return Settings()
 
