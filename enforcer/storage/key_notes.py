@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import logging
@@ -17,6 +18,7 @@ log = logging.getLogger(__name__)
 WITHHELD = "withheld-paths"  # in the run directory, a line each: LUN, disk
 _LUNS = "keyed-luns"  # in the state directory, a LUN on each line
 _KEYS = "keys"  # a folder of the run directory
+_FLUSH_S = 0.5
 
 
 def withheld_paths(run_dir: Path) -> set[tuple[str, str]]:
@@ -36,13 +38,18 @@ class KeyNote:
 
 
 class KeyNotes:
-    """No method raises. A note that is missing only makes a way out more careful."""
+    """No method raises. A note that is missing only makes a way out more careful.
+
+    The list of LUNs lies on a disk that may be slow. So an event loop has a thread write it, one version at a time.
+    """
 
     def __init__(self, run_dir: Path, state_dir: Path | None) -> None:
         """Without a ``state_dir``, no note outlasts the boot."""
         self._keys = run_dir / _KEYS
         self._file = (state_dir or run_dir) / _LUNS
         self._luns: frozenset[str] = frozenset()
+        self._saved: frozenset[str] = frozenset()  # in the file, now and after the write that is under way
+        self._saving: asyncio.Task[None] | None = None
         self._written: dict[str, KeyNote | None] = {}
         self.load()
 
@@ -50,6 +57,7 @@ class KeyNotes:
         """Read the list of LUNs, which a running daemon may have changed."""
         with contextlib.suppress(OSError, ValueError):
             self._luns = frozenset(filter(None, self._file.read_text().splitlines()))
+            self._saved = self._luns
 
     @property
     def luns(self) -> frozenset[str]:
@@ -57,7 +65,20 @@ class KeyNotes:
         return self._luns
 
     def add(self, lun: str) -> None:
+        """Note a LUN. Wait for :meth:`saved` before a key is registered there."""
         self._keep(self._luns | {lun})
+
+    async def saved(self, lun: str) -> None:
+        """Wait until the file has a LUN that was added, or that write has failed."""
+        while lun in self._luns and lun not in self._saved:
+            await asyncio.wait({self._save_soon()})
+
+    async def flush(self) -> None:
+        """Wait a moment for all writes. A way out may follow at once, but no lease is kept for a slow disk."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FLUSH_S):
+                while self._saving is not None and not self._saving.done():
+                    await asyncio.wait({self._saving})
 
     def remove(self, lun: str) -> None:
         """Forget a LUN on which the storage has shown no key of this node."""
@@ -87,6 +108,28 @@ class KeyNotes:
         if luns == self._luns:
             return
         self._luns = frozenset(luns)
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            self._write_luns(self._luns)
+            self._saved = self._luns
+        else:
+            self._save_soon()
+
+    def _save_soon(self) -> asyncio.Task[None]:
+        if self._saving is None or self._saving.done():
+            self._saving = asyncio.create_task(self._save())
+        return self._saving
+
+    async def _save(self) -> None:
+        luns = self._luns
+        self._saved &= luns
+        await asyncio.to_thread(self._write_luns, luns)
+        self._saved = luns
+        if self._luns != luns:
+            self._saving = asyncio.create_task(self._save())
+
+    def _write_luns(self, luns: Collection[str]) -> None:
         try:
             atomic_file.write(self._file, "".join(f"{lun}\n" for lun in sorted(luns)))
         except OSError as error:

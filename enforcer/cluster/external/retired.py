@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import logging
+import threading
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
@@ -21,11 +22,12 @@ log = logging.getLogger(__name__)
 
 
 class RetiredNodes:
-    """The entries that this node publishes, kept in a file of its state directory."""
+    """The entries that this node publishes, kept in a file of its state directory. Change them in a thread."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self.entries: frozenset[str] = frozenset()
+        self._changing = threading.Lock()
 
     def load(self) -> None:
         """Read the file. If it is damaged, the nodes count again, which only guards more LUNs."""
@@ -38,14 +40,19 @@ class RetiredNodes:
 
     def add(self, records: Iterable[NodeRecord]) -> None:
         """Raises StoreUnavailable."""
-        self._save(self.entries | {retired_entry(record.holder) for record in records})
+        with self._changing:
+            self._save(self.entries | {retired_entry(record.holder) for record in records})
 
     def drop_living(self, records: Iterable[NodeRecord]) -> bool:
         """Take back the entries of nodes that live again. True if there was one. Raises StoreUnavailable."""
-        back = self.entries and self.entries & {retired_entry(record.holder) for record in records if record.live}
-        if back:
-            self._save(self.entries - back)
+        if back := self.living(records):
+            with self._changing:
+                self._save(self.entries - back)
         return bool(back)
+
+    def living(self, records: Iterable[NodeRecord]) -> frozenset[str]:
+        """Pick the entries of nodes that live again."""
+        return self.entries and self.entries & {retired_entry(record.holder) for record in records if record.live}
 
     def _save(self, entries: frozenset[str]) -> None:
         try:

@@ -258,8 +258,10 @@ class ExternalStore:
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         nodes = (await self._who()).nodes
-        if self._retired.drop_living(nodes) and self._published is not None:
-            await self.publish(*self._published)
+        if self._retired.living(nodes):
+            await asyncio.to_thread(self._retired.drop_living, nodes)
+            if self._published is not None:
+                await self.publish(*self._published)
         return tuple(sorted(without_retired(nodes), key=lambda node: (node.holder.node, node.holder.boot_id)))
 
     async def _who(self) -> StoreState:
@@ -297,7 +299,7 @@ class ExternalStore:
         """See Retires. Leases of a node that was fenced stay with the peer until somebody takes them over."""
         state = await self._who()
         check_retire(node, self.holder, without_retired(state.nodes), state.leases)
-        self._retired.add(record for record in state.nodes if record.holder.node == node)
+        await asyncio.to_thread(self._retired.add, [record for record in state.nodes if record.holder.node == node])
         if self._published is not None:
             await self.publish(*self._published)
 

@@ -26,6 +26,7 @@ from enforcer.workflow.disks.other_names import VIRTIO, Neighbour, OtherNames, c
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 
 log = logging.getLogger(__name__)
+_WRITE_S = 0.5  # then the round goes on beside the write
 
 
 class Neighbours:
@@ -56,6 +57,7 @@ class Neighbours:
         self._published: tuple[object, ...] | None = None
         self._heard: tuple[object, ...] | None = None  # from what the others were learnt last
         self._to_remember = False
+        self._remembering: asyncio.Task[None] | None = None
         self.old_maps = old_maps
         self._kept = kept
         self._former, self._initiators = former, initiators
@@ -99,8 +101,12 @@ class Neighbours:
         others, seen = await asyncio.to_thread(_others, self._here, mine, records, held)
         if self._kept:
             self._kept.published_by = {each.node: each.published.kept for each in others.neighbours or ()}
-        self._to_remember |= self._devices.seen_unknown() or seen != self._devices.seen()
-        changed = await self._devices.set_seen_by(seen, others)
+        new = self._devices.seen_unknown() or seen != self._devices.seen()
+        try:
+            changed = await self._devices.set_seen_by(seen, others)
+        finally:
+            if new:  # only now, because a thread may be about to write what was known before
+                self._to_remember = True
         self._heard = heard
         return changed
 
@@ -109,15 +115,22 @@ class Neighbours:
         if isinstance(self._store, HearsOfUses):
             await self._store.in_use(used())
 
+    async def remember_soon(self) -> None:
+        """Have a thread call :meth:`remember`, one at a time. A slow disk delays neither verdicts nor rounds."""
+        if self._to_remember and (self._remembering is None or self._remembering.done()):
+            self._remembering = asyncio.create_task(asyncio.to_thread(self.remember))
+            await asyncio.wait({self._remembering}, timeout=_WRITE_S)
+
     def remember(self) -> None:
         """Write down what was learnt, if it is new. A failure is logged, and the next round tries again."""
         if not self._to_remember:
             return
-        seen = {lun: sorted(nodes) for lun, nodes in self._devices.seen().items()}
+        self._to_remember = False  # first, because the loop may learn more during the write
+        seen = {lun: sorted(nodes) for lun, nodes in dict(self._devices.seen()).items()}
         try:
             atomic_file.write(self._cache, json.dumps(seen) + "\n")
-            self._to_remember = False
         except OSError as error:
+            self._to_remember = True
             log.error("the next enforcerd will not know which LUNs other nodes see: %s", error)
 
     async def recall(self) -> None:
@@ -128,7 +141,7 @@ class Neighbours:
 async def recall(devices: Devices, cache: Path) -> None:
     """What other nodes saw when the store was last read. Without it every LUN may be somebody else's."""
     try:
-        body = json.loads(cache.read_text())
+        body = json.loads(await asyncio.to_thread(cache.read_text))
         await devices.set_seen_by({str(lun): frozenset(map(str, nodes)) for lun, nodes in body.items()})
     except FileNotFoundError:
         return

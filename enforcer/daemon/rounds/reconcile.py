@@ -110,7 +110,7 @@ class Reconciler:
         if not await self._covered.cover(self._uncounted.unconfirmed):
             self._uncounted.look_again()  # what the kernel did not count ends unseen
         await self._covered.settle(now)
-        self._neighbours.remember()
+        await self._neighbours.remember_soon()
         await self._neighbours.tell_uses(self._covered.used)
         for hear in self.told:
             await hear(leases)

@@ -73,6 +73,11 @@ class Membership:
         self._luns.keys.add(self.lun)
         self.left_keys = True
 
+    async def note_and_wait(self) -> None:
+        """The same, and wait until the note that outlasts this boot is written. Raises OSError."""
+        self.note()
+        await self._luns.keys.saved(self.lun)
+
     async def read(self) -> Roster:
         """The roster now. Raises StoreUnavailable."""
         return await self._rosters.change(self.lun, lambda roster: roster)
@@ -103,7 +108,7 @@ class Membership:
             return Step(End.REFUSED, UNANSWERED)
         progress, self.joining = Progress(), bool(goal.leases)
         try:
-            self.note()
+            await self.note_and_wait()
             for attempt in range(TRIES + joining.PATIENCE):
                 report = await self.ports.report()
                 self.seen = report
@@ -155,6 +160,7 @@ class Membership:
         self.left_keys = report is None or bool(self.own_keys(report).difference(keys))
         if not self.left_keys:
             self._luns.keys.remove(self.lun)
+        await self._luns.keys.flush()
         return roster, report
 
     async def _do(self, step: Step, progress: Progress, replacing: Collection[int]) -> Progress:

@@ -204,7 +204,7 @@ class Trial:
                 raise EnforcerError("the lease was taken over meanwhile", hint="try again")
             return roster.entering(self._me), None
 
-        self._member.note()
+        await self._member.note_and_wait()
         await self._member.change(entering)
 
     async def _clean_up(self) -> None:

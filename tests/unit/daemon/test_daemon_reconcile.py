@@ -4,15 +4,18 @@
 from __future__ import annotations
 
 import json
+import threading
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from lab_node import ME, OTHER, PART, SAN, SECOND, A, B, Node, Store, disk, run
 from lab_reconciling import Round
+from lab_waiting import HANG_S, in_vain
 
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.kernel.abi import GuardState
+from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import read
 from enforcer.model.errors import LeaseLost
 from enforcer.model.lease import NodeRecord
@@ -411,5 +414,23 @@ def test_what_the_system_lives_on_is_found_anew(turn: Round) -> None:
         turn.node.devices.classifier.write(turn.node.devices.known[SECOND])
         await turn.go()
         assert turn.node.state(SECOND) is GuardState.UNGUARDED
+
+    run(scenario())
+
+
+def test_a_slow_disk_for_what_others_see_holds_up_no_round(turn: Round, monkeypatch: pytest.MonkeyPatch) -> None:
+    writers, answers = list[threading.Thread](), threading.Event()
+
+    def write(*_: object) -> None:
+        writers.append(threading.current_thread())
+        assert writers[-1] is not threading.main_thread()
+        answers.wait(HANG_S)
+
+    async def scenario() -> None:
+        turn.node.store.seen = (NEIGHBOUR,)
+        monkeypatch.setattr(atomic_file, "write", write)
+        await in_vain(turn.go(2), lambda: writers)
+        answers.set()
+        assert len(writers) == 1 and writers[0] is not threading.main_thread()
 
     run(scenario())

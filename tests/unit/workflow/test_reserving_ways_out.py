@@ -135,6 +135,7 @@ async def test_a_key_that_holds_nothing_goes_and_the_holder_writes_on(world):
     one, two = world.node("one", "map"), world.node("two")
     assert not await one.mount()
     two.luns.keys.add(LUN.lun)
+    await two.luns.keys.saved(LUN.lun)
     world.array.keys[two.links[0].who] = new_key("two")
     assert leftovers(two).give_up_keys() == []
     assert world.registered() == {"one"} and all(one.writes())
@@ -152,6 +153,7 @@ async def test_a_key_stays_if_it_gets_the_reservation_while_the_uses_are_looked_
     one, two = world.node("one"), world.node("two")
     assert not await one.mount()
     two.luns.keys.add(LUN.lun)
+    await two.luns.keys.saved(LUN.lun)
     who = two.links[0].who
     world.array.keys[who] = key = new_key("two")
     way = leftovers(two)
