@@ -29,10 +29,11 @@ from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage import gate_questions
 from enforcer.storage.exports import ExportedDevices
+from enforcer.storage.looks import Looks
 from enforcer.storage.nodes import devname, number_of
 from enforcer.storage.pools.zfs import ImportedPools
 from enforcer.storage.sysfs import Unreadable, link_of
-from enforcer.storage.usage import Usage, scan
+from enforcer.storage.usage import Stats, Usage, scan
 
 T = TypeVar("T")
 
@@ -59,7 +60,7 @@ class Question(NamedTuple):
     ask: Callable[[], Any]
 
 
-#: For :meth:`DiskAccess.uses`. A process may be hard to look at: some filesystems ask their server about open files.
+#: So long a caller with other work waits for ``DiskAccess.looks``. The look goes on after that.
 PROCESSES = Patience(30.0, at_once=4)
 
 
@@ -115,6 +116,8 @@ class DiskAccess:
         self.root, self._scratch = root, scratch
         self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
         self.zfs = ImportedPools(root)
+        self.looks = Looks(lambda: self.uses())
+        self._stats = Stats()
         self._nodes: dict[DevNum, str] = {}
         self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
 
@@ -123,8 +126,8 @@ class DiskAccess:
         return os.access(link_of(self.root, dev), os.F_OK)
 
     def uses(self) -> dict[DevNum, Usage]:
-        """What is in use on this node, as ``usage.scan`` finds it. Not for the event loop: see ``PROCESSES``."""
-        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported.find)
+        """What is in use on this node, as ``usage.scan`` finds it. The event loop asks ``looks`` instead."""
+        return scan(self.root, partial(gate_questions.claimant, self.root), self._exported.find, self._stats)
 
     def is_live(self, dev: DevNum) -> bool:
         """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""

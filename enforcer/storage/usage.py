@@ -12,7 +12,9 @@ Together: in use if any of them says so; free only if an exclusive open (``claim
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -25,6 +27,8 @@ from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir
 
 MOUNTED_AT = "mounted at "  # how the sentence begins that tells of a mount
 READ_ONLY = " (read-only)"  # how it ends if that mount cannot write
+_SILENT_S = 10.0  # a filesystem that has not described a file within this time has a dead server
+_OF_NODES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,16 +67,40 @@ class Usage:
         return "claimed by an unknown holder" if self.claimed else ""
 
 
+class Stats:
+    """Describes open files, and knows on which mounts a thread waits for that.
+
+    A mount that is in no table any more does not tell its type, and may ask a dead server.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[int, tuple[int, float]] = {}  # by thread: the mount, and since when
+
+    def of(self, file: Path, mount_id: int) -> os.stat_result:
+        """Describe a file of this mount. Raises OSError."""
+        self._waiting[threading.get_ident()] = mount_id, time.monotonic()
+        try:
+            return cached_stat(file)
+        finally:
+            del self._waiting[threading.get_ident()]
+
+    def silent(self) -> set[tuple[int, float]]:
+        """List the mounts that have kept a thread waiting for long, each with the beginning of that wait."""
+        return {each for each in self._waiting.copy().values() if time.monotonic() - each[1] >= _SILENT_S}
+
+
 def scan(
     root: Path = Path("/"),
     claimant: Callable[[DevNum], Claimant] = lambda _: Claimant.NOBODY,
     exported: Callable[[], Mapping[DevNum, str]] = dict,
+    stats: Stats | None = None,
 ) -> dict[DevNum, Usage]:
     """Everything in use, by device; devices without a use are left out.
 
     Mounts of every mount namespace that has a process, swap, holders, writers, and what ``claimant`` and
     ``exported`` tell of. Needs root to be complete; what a caller may not see is passed over in silence, so an
-    unprivileged scan proves nothing. Never raises.
+    unprivileged scan proves nothing. Scans that share ``stats`` pass over a mount on which one of them is stuck.
+    Never raises.
     """
     found: dict[DevNum, Usage] = {}
 
@@ -105,11 +133,8 @@ def scan(
         pass
     for dev, export in exported().items():
         usage(dev).export = export
-    for process in processes:
-        for dev in _written_by(process, namespaces.get(_namespace(process), ())):
-            writer = Writer(int(process.name), _comm(process))
-            if writer not in usage(dev).writers:
-                usage(dev).writers.append(writer)
+    for dev, writer in _writers(processes, namespaces, stats or Stats()):
+        usage(dev).writers.append(writer)
     return found | {dev: Usage(claimed=True) for dev in claimed - found.keys() if _stays_claimed(root, dev, claimant)}
 
 
@@ -182,14 +207,31 @@ def _comm(process: Path) -> str:
         return "?"
 
 
-def _written_by(process: Path, table: tuple[mounts.Mount, ...]) -> set[DevNum]:
+def _writers(
+    processes: list[Path], namespaces: Mapping[str, tuple[mounts.Mount, ...]], stats: Stats
+) -> list[tuple[DevNum, Writer]]:
+    """Find the processes that have a block device open for writing."""
+    types = {mount.id: mount.fstype for table in namespaces.values() for mount in table}
+    remote = {mount_id for mount_id, fstype in types.items() if fstype.startswith(ASK_THEIR_SERVER)}
+    while True:
+        silent = {each for each in stats.silent() if types.get(each[0]) not in _OF_NODES}
+        passed_over = remote | {mount_id for mount_id, _ in silent}
+        found = [
+            (dev, Writer(int(process.name), _comm(process)))
+            for process in processes
+            for dev in _written_by(process, passed_over, stats)
+        ]
+        if silent <= stats.silent():  # otherwise a mount was only slow, and its files count
+            return found
+
+
+def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> set[DevNum]:
     """Block devices that a process has open for writing.
 
     ``fdinfo`` (flags in octal, mnt_id: fs/proc/fd.c) is read first; it touches no filesystem. Only then is
-    the file itself looked at, and never on a filesystem that would ask its server about it.
+    the file itself looked at, and never on the mounts that are ``passed_over``.
     """
     found: set[DevNum] = set()
-    remote = {mount.id for mount in table if mount.fstype.startswith(ASK_THEIR_SERVER)}
     try:
         entries = [entry.name for entry in (process / "fdinfo").iterdir()]
     except OSError:
@@ -200,11 +242,11 @@ def _written_by(process: Path, table: tuple[mounts.Mount, ...]) -> set[DevNum]:
                 line.split(b":", 1) for line in (process / "fdinfo" / name).read_bytes().split(b"\n") if b":" in line
             )
             flags, mount_id = int(fields[b"flags"], 8), int(fields.get(b"mnt_id", b"-1"))
-            if flags & os.O_ACCMODE == os.O_RDONLY or mount_id in remote:
+            if flags & os.O_ACCMODE == os.O_RDONLY or mount_id in passed_over:
                 continue
             if not (process / "fd" / name).readlink().is_absolute():
                 continue
-            dev = nodes.number_of(cached_stat(process / "fd" / name))
+            dev = nodes.number_of(stats.of(process / "fd" / name, mount_id))
         except (OSError, KeyError, ValueError):
             continue
         if dev is not None:

@@ -22,6 +22,7 @@ from enforcer.settings import Settings
 from enforcer.storage.all_devices import all_devices
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.key_notes import KeyNote, KeyNotes, withheld_paths
+from enforcer.storage.looks import SharedLook
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.reservations import is_kept, key_of_node, same_node
 from enforcer.ways_out.lun_keys import LunKeys, is_foreign
@@ -69,7 +70,7 @@ class Leftovers:
         named = {lun for lun in here if any(fnmatchcase(lun, mask) for mask in masks)}
         with ThreadPoolExecutor(_AT_ONCE) as threads:
             luns = [self.keys_of(lun) for lun in sorted(named | self._notes.luns)]
-            found = threads.map(partial(self._give_up, only_look=only_look), luns)
+            found = threads.map(partial(self._give_up, SharedLook(self._disks.uses), only_look=only_look), luns)
             return [left for left in found if left is not None]
 
     def give_back_paths(self, lun: str, *, reserved: bool = False) -> Iterator[str]:
@@ -91,14 +92,14 @@ class Leftovers:
         for file in sorted((self._run_dir / "read-only").glob("[0-9]*")):
             yield f"{file.name} stays read-only for a pod; after that use: blockdev --setrw /dev/block/{file.name}"
 
-    def _give_up(self, keys: LunKeys, *, only_look: bool) -> LeftKeys | None:
+    def _give_up(self, look: SharedLook, keys: LunKeys, *, only_look: bool) -> LeftKeys | None:
         try:
             report = keys.report()
         except OSError as error:
             return None if error.errno == errno.ENOTSUP else left_keys(keys.lun, None, ())
         if not (own := self.own(keys.lun, report)):
             return None
-        use = keys.use()
+        use = keys.use(look)
         note = self._notes.read(keys.lun)
         if use or _may_hold_back(report, own, note):
             return left_keys(keys.lun, report, own, evicted=note.evicted if note else (), use=use)

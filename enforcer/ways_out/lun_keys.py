@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -12,14 +13,17 @@ from typing import TypeVar
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import ports
-from enforcer.storage.disk_access import PROCESSES, DiskAccess
+from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.in_time import InTime
+from enforcer.storage.looks import SharedLook
 from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_key, key_of_node, new_key, same_node
+from enforcer.storage.usage import Usage
 from enforcer.ways_out.claims import is_claimed
 
 T = TypeVar("T")
 _LOOK_S = 8.0  # for a path's answer; then the next path is asked
+_CLAIMS_S = 30.0  # for the exclusive opens of all its devices
 _MOVE_S = 40.0  # the driver gives up before, so no command is left on its way
 
 
@@ -56,10 +60,14 @@ class LunKeys:
                 self._paths.append(self._paths.pop(0))  # the path that answers gets the next command
         raise failed
 
-    def use(self) -> str:
-        """Name what may write to the LUN on this machine; "" if nothing does. A doubt is a use."""
+    def use(self, look: SharedLook | None = None) -> str:
+        """Name what may write to the LUN on this machine; "" if nothing does. A doubt is a use.
+
+        ``look``: at all processes, if it serves other LUNs too. The claims are always looked at now.
+        """
         try:
-            return InTime(PROCESSES.within_s).ask(self.lun, self._use)
+            uses = (look or SharedLook(self._disks.uses)).recent()
+            return InTime(_CLAIMS_S).ask(self.lun, partial(self._use, uses))
         except TimeoutError:
             return "the look at its uses has not ended"
 
@@ -73,16 +81,15 @@ class LunKeys:
         self._by(self._paths[0], partial(_unregister, keys, kind, new_key(node)), _MOVE_S)
         return self.report()
 
-    def _use(self) -> str:
-        uses = self._disks.uses()
+    def _use(self, uses: Mapping[DevNum, Usage]) -> str:
         # A multipath map and its partitions never write by themselves, as md or a thin pool do.
         passive = {each.name for each in self._devices if each.carrier or each.start is not None}
         for device in self._devices:
             usage = uses.get(device.dev)
             holders = usage.holders if usage is not None else ()
             if usage is not None:
-                usage.holders = tuple(name for name in holders if name not in passive)
-                if said := usage.sentence():
+                active = tuple(name for name in holders if name not in passive)
+                if said := replace(usage, holders=active).sentence():
                     return f"{device.name} is {said}"
             if not holders and is_claimed(self._disks, self._pins, device.dev):
                 return f"{device.name} is claimed"

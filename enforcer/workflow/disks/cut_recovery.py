@@ -26,7 +26,7 @@ from enforcer.lost.removals import Kind, Removal
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import caches, read_only
-from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.returns import ask_for
 from enforcer.workflow.disks.unused import claimed
@@ -164,7 +164,7 @@ class WayBack:
         if any(self._busy(device.dev) for device in over):
             return False
         try:
-            found = await self._disks.ask(PROCESSES, "/proc", self._disks.uses)
+            found = await self._disks.looks.fresh()
             used = [(device.dev, found[device.dev]) for device in over if device.dev in found]
             if any([await asyncio.to_thread(self._devices.use_of, dev, use) for dev, use in used]):
                 return False

@@ -64,7 +64,8 @@ class Looking:
     async def uses(self) -> dict[DevNum, Usage]:
         """What /proc and sysfs tell of the whole machine. Raises EnforcerError if that takes too long."""
         try:
-            return await self._disks.ask(USES, "/proc", self._disks.uses)
+            async with asyncio.timeout(USES.within_s):
+                return dict(await self._disks.looks.fresh())
         except TimeoutError:
             why = f"a look at all processes has not ended within {USES.within_s:g} s"
             raise EnforcerError(why, hint="is there a dead file server? ps -eo stat,pid,wchan,args") from None

@@ -25,7 +25,7 @@ class UncountedUses:
         self._devices, self._counts, self._disks = devices, counts, disks
         self._look: asyncio.Task[Mapping[DevNum, Usage]] | None = None
         self._looked = False
-        self._closed: dict[DevNum, int] = {}  # files of each device, when the look began
+        self._closed: dict[DevNum, int] = {}  # files of each device, before the look began
         self.wanted = True
         # Found for the first time, by a look during which a counted file was closed. The look may have seen that file.
         self.unconfirmed: frozenset[DevNum] = frozenset()
@@ -42,7 +42,7 @@ class UncountedUses:
         """
         self.wanted, late = False, self._look is not None
         if self._look is None:
-            self._look = asyncio.create_task(asyncio.to_thread(self._scan, tuple(self._devices.known)))
+            self._look = asyncio.create_task(self._scan(tuple(self._devices.known)))
         await asyncio.wait({self._look}, timeout=0 if late else LOOK_S)
         self._looked |= self._look.done()
         self._devices.unseen = not self._looked
@@ -56,9 +56,9 @@ class UncountedUses:
         self.unconfirmed = frozenset(dev for dev in new if self._counts.closed(dev) != self._closed.get(dev, 0))
         self.wanted |= bool(self.unconfirmed or (new and late))  # what was found late may be over by now
 
-    def _scan(self, devices: tuple[DevNum, ...]) -> Mapping[DevNum, Usage]:
-        self._closed = {dev: self._counts.closed(dev) for dev in devices}
-        return self._disks.uses()
+    async def _scan(self, devices: tuple[DevNum, ...]) -> Mapping[DevNum, Usage]:
+        self._closed = await asyncio.to_thread(lambda: {dev: self._counts.closed(dev) for dev in devices})
+        return await self._disks.looks.fresh()
 
     async def _note(self, found: Mapping[DevNum, Usage]) -> set[DevNum]:
         """Note the uses with their devices. Returns the devices of those that were not known before."""

@@ -179,7 +179,8 @@ class Handovers:
 
     async def _writers(self, resources: Collection[ResourceId]) -> dict[DevNum, set[int]]:
         """Of these resources all; of others at least the counted ones. Raises TimeoutError."""
-        scanned = {} if self._counted(resources) else await self._disks.ask(PROCESSES, "/proc", self._disks.uses)
+        async with asyncio.timeout(PROCESSES.within_s):  # a migration waits no longer
+            scanned = {} if self._counted(resources) else await self._disks.looks.fresh()
         found = self._leases.uses.writers()
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)
