@@ -18,6 +18,8 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.partitions import PartitionTables
 
 log = logging.getLogger(__name__)
+_FIRST_PAUSE_S = 1.0  # after a failure, which costs a look at every device
+_LONGEST_PAUSE_S = 8.0
 TOGETHER = 50  # devices that are looked at before it is heard again what has gone
 
 
@@ -55,15 +57,18 @@ class Hotplug:
 
     async def run(self) -> None:
         """For ever: look at what has come or changed."""
+        pause_s = _FIRST_PAUSE_S
         while True:
             await self._work.wait()
             self._work.clear()
             try:
                 await self._look()
+                pause_s = _FIRST_PAUSE_S
             except Exception:
                 log.exception("looking at new devices failed; everything is looked at again")
                 self._everything = True
-                await asyncio.sleep(1)
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
                 self._work.set()
 
     async def _look(self) -> None:

@@ -39,7 +39,8 @@ from enforcer.workflow.ticks import tick
 log = logging.getLogger(__name__)
 ASK_S = 5.0  # for one answer of the store
 POLL_S, MOST_POLL_S = 0.5, 3.0  # how often a lease is asked for that somebody else has: less and less often
-AGAIN_S = 1.0  # how often giving back is tried again
+AGAIN_S = 1.0  # the first pause before giving back is tried again
+_LONGEST_PAUSE_S = 8.0
 GRACE_S = 10.0  # between SIGTERM and SIGKILL
 KILLED_S = 2.0  # after SIGKILL; what takes longer waits for a disk
 LOOK_S = 0.5  # how often to look whether the revoker has ended a command
@@ -222,6 +223,7 @@ class NamedLeases:
     async def _end(self, entry: _Entry) -> None:
         """For as long as it takes. The lease stays until its command is gone for certain."""
         resource = resource_of(entry.named.name)
+        pause_s = AGAIN_S
         while True:
             try:
                 await self._end_command(entry)
@@ -231,7 +233,8 @@ class NamedLeases:
                 if str(error) != entry.trouble:
                     log.warning("%s cannot be given back yet: %s", entry.named.name, error)
                 entry.trouble = str(error)
-                await asyncio.sleep(AGAIN_S)
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         if entry.owner is not None:
             asyncio.get_running_loop().remove_reader(entry.owner.descriptor)
             entry.owner.close()
