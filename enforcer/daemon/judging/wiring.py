@@ -64,7 +64,7 @@ async def wired(
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
     tables, devices, leases = core.tables, core.devices, core.leases
-    agreement = Agreement(consent, LeaseStage(base.me.node, devices, leases, consent, fencings, fences))
+    agreement = Agreement(consent, LeaseStage(base.me.node, devices, leases, consent, fencings, fences), volumes.wishes)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
     pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)

@@ -33,6 +33,7 @@ class Volumes:
             managers=managers,
         )
         self.double_writes = parts.double_writes
+        self.wishes = parts.wishes
         self.verbs = VolumeVerbs(client, self._parts, self.handovers)
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:

@@ -9,7 +9,7 @@ the old record goes back.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from datetime import UTC, datetime
 from functools import partial
 
@@ -24,7 +24,7 @@ from enforcer.storage.vetoes.marks import Mark
 from enforcer.workflow.disks.devices import Devices
 
 log = logging.getLogger(__name__)
-STATE = Patience(1.0)  # another node may wait for the release
+STATE = Patience(4.0)  # then the lease goes without a record, because another node may wait for it
 
 
 class CleanReleases:
@@ -67,10 +67,12 @@ class CleanReleases:
             log.warning(said, device.name, records[0].node, records[0].at, before.mounts, now.mounts)
         return found
 
-    async def release(self, lease: Lease, *, unused: bool) -> None:
+    async def release(
+        self, lease: Lease, *, unused: bool, wait_for: Callable[[Awaitable[None]], Awaitable[None]] = lambda call: call
+    ) -> None:
         """Give the lease back, with a record if there is one. Raises as ``LeaseStore.release`` does.
 
-        ``unused``: the kernel has let nothing pass under it.
+        ``unused``: the kernel has let nothing pass under it. ``wait_for`` is given the call of the store.
         """
         resource = lease.resource
         keeps = self._store if isinstance(self._store, KeepsCleanReleases) else None
@@ -78,9 +80,9 @@ class CleanReleases:
         self._unanswered.add(resource)
         try:
             if keeps and record:
-                await keeps.release_clean(record, lease.token)
+                await wait_for(keeps.release_clean(record, lease.token))
             else:
-                await self._store.release(frozenset({resource}), lease.token)
+                await wait_for(self._store.release(frozenset({resource}), lease.token))
         except LeaseLost:
             self._forget(resource)
             raise

@@ -11,23 +11,22 @@ keeps the lease if its last close has left such pages.
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims, paths
-from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
+from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
+from enforcer.workflow.disks.long_waits import WaitsOn, ask_patiently
 from enforcer.workflow.disks.use_counts import Uses
 
-log = logging.getLogger(__name__)
 Seen = Mapping[DevNum, Usage]
-CLAIM = Patience(8.0)  # a disk that does not answer within this keeps its lease
+CLAIM = Patience(8.0)  # after this, a release makes way for a caller who wants its LUN
 CACHES = Patience(8.0)
 
 
@@ -42,7 +41,6 @@ class Vacancy:
 
     def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
         self._devices, self._uses, self._disks = devices, uses, disks
-        self._next: asyncio.Task[Seen] | None = None
 
     def lost_in_use(self) -> bool:
         """True if a map is in use whose LUN nobody can tell."""
@@ -60,14 +58,8 @@ class Vacancy:
         return known.device.name if known is not None else str(dev)
 
     async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
-        """True if the whole machine, looked at once more, still shows a use of one of them."""
-        try:
-            found = await self._seen()
-        except TimeoutError:
-            log.warning(
-                "a look at all processes has not ended within %g s; what it should find is kept", PROCESSES.within_s
-            )
-            return True
+        """Tell whether a new look at the whole machine shows a use of one of them. That may take minutes."""
+        found: Seen = await self._disks.looks.fresh()
         self._devices.unseen = False
         used = False
         for dev in devices:
@@ -76,24 +68,6 @@ class Vacancy:
             if not sentence or self._devices.uses.noted(dev):  # a remount changes the sentence
                 self._devices.note_use(dev, sentence)
         return used
-
-    async def _seen(self) -> Seen:
-        """A look at the whole machine that begins after this call. It serves all who ask before it begins: when a node
-        lets go of everything, many do."""
-        if self._next is None:
-            self._next = asyncio.create_task(self._look())
-        return await asyncio.shield(self._next)
-
-    async def _look(self) -> Seen:
-        try:
-            return await self._disks.ask(PROCESSES, "/proc", self._scan)
-        finally:
-            if self._next is asyncio.current_task():
-                self._next = None
-
-    def _scan(self) -> Seen:
-        self._next = None  # who asks from now on needs a later look
-        return self._disks.uses()
 
     async def sure(
         self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool
@@ -106,25 +80,35 @@ class Vacancy:
         return await self.doubt(resource, devices, held, wrote) is None
 
     async def doubt(
-        self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool
+        self,
+        resource: ResourceId,
+        devices: Iterable[DevNum],
+        held: Container[ResourceId],
+        wrote: bool,
+        waits_on: Callable[[Kept], bool] | None = None,
     ) -> Kept | None:
-        """Say why it is not :meth:`sure`."""
+        """Say why it is not :meth:`sure`. ``waits_on`` hears of a disk that is late, and tells whether to wait on."""
         if is_change(resource):
             return None  # LVM writes past the cache, and whatever claims its disks has another lease
         for dev in filter(self._disks.exists, devices):
+            unopened = Kept(Cause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM.within_s:g} s")
             try:
-                if await self._claimed(resource, dev, held):
+                if await self._claimed(resource, dev, held, waits_on and partial(waits_on, unopened)):
                     return Kept(Cause.OPEN, f"{self._name(dev)} is still claimed")
             except TimeoutError:
-                return Kept(Cause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM.within_s:g} s")
-            if wrote and (trouble := await self._write_back(dev)):
-                return Kept(Cause.UNWRITTEN, f"{self._name(dev)} could not be written back: {trouble}")
+                return unopened
+            late = waits_on and partial(waits_on, self._unwritten(dev, "no answer"))
+            if wrote and (trouble := await self._write_back(dev, late)):
+                return self._unwritten(dev, trouble)
         return None
 
-    async def _write_back(self, dev: DevNum) -> str:
+    def _unwritten(self, dev: DevNum, trouble: str) -> Kept:
+        return Kept(Cause.UNWRITTEN, f"{self._name(dev)} could not be written back: {trouble}")
+
+    async def _write_back(self, dev: DevNum, waits_on: WaitsOn | None) -> str:
         """Returns why something may still wait to be written, or ""."""
         try:
-            await self._disks.ask(CACHES, dev, partial(caches.drop_caches, self._disks, dev))
+            await ask_patiently(self._disks, CACHES, dev, partial(caches.drop_caches, self._disks, dev), waits_on)
         except OSError as error:  # also TimeoutError, which says nothing
             if paths.is_down(error) and self._disks.exists(dev):
                 return "it is down, and has dirty pages" if self._uses.unwritten(dev) else ""
@@ -132,9 +116,12 @@ class Vacancy:
         self._uses.written(dev)
         return ""
 
-    async def _claimed(self, resource: ResourceId, dev: DevNum, held: Container[ResourceId]) -> bool:
+    async def _claimed(
+        self, resource: ResourceId, dev: DevNum, held: Container[ResourceId], waits_on: WaitsOn | None
+    ) -> bool:
         look = partial(claimed, self._devices, self._disks, dev)
-        if not await self._disks.ask(CLAIM, dev, look) or self._claimed_by_part(dev, resource, held):
+        taken = await ask_patiently(self._disks, CLAIM, dev, look, waits_on)
+        if not taken or self._claimed_by_part(dev, resource, held):
             return False
         partitions = [part.dev for part in self._devices.above(dev) if part.start and not part.name.startswith("dm-")]
         return not await asyncio.to_thread(any, map(self._devices.carries, partitions))  # volumes claim a partition

@@ -27,6 +27,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import claims
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.guests import is_qemu
+from enforcer.workflow.disks.long_waits import WaitsOn, ask_patiently
 
 log = logging.getLogger(__name__)
 OPENERS = Patience(3.0)  # a disk that does not answer within this may be in use
@@ -130,11 +131,11 @@ class Uses:
             return []
         return [dev for dev, _, inflight in counts if inflight > self._written_off.get(dev, 0)]
 
-    async def unopened(self, devices: Iterable[DevNum]) -> bool:
+    async def unopened(self, devices: Iterable[DevNum], waits_on: WaitsOn | None = None) -> bool:
         """True if the kernel itself counts no opener of any of these devices. A doubt is none."""
         for dev in filter(self._disks.exists, devices):  # nothing reaches a LUN through a disk that is gone
             try:
-                if await self._disks.ask(OPENERS, dev, partial(self._openers, dev)) != 0:
+                if await ask_patiently(self._disks, OPENERS, dev, partial(self._openers, dev), waits_on) != 0:
                     return False
             except TimeoutError:
                 return False

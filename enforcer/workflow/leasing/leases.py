@@ -220,7 +220,8 @@ class Leases:
         that the same use opens. ``pools``: whose leases an exclusive use needs in the same grant.
         """
         pools = pools if want.mode is Mode.EX else frozenset()
-        return await self._take(_Need(device, request, facts, want, vouched, others, pools), budget_s)
+        with self._releases.queue.behind_caller():
+            return await self._take(_Need(device, request, facts, want, vouched, others, pools), budget_s)
 
     async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease. It evicts nobody.

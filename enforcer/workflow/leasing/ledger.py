@@ -29,6 +29,7 @@ class Ledger:
     tell: Tell
     held: Holdings = field(default_factory=Holdings)
     others: OthersLeases = field(default_factory=OthersLeases)
+    wished: frozenset[ResourceId] = frozenset()  # callers on other nodes wait for these
 
     def publish(self) -> None:
         """What has changed goes to the revoker first, and then to the guard. Raises OSError: it is told next time."""

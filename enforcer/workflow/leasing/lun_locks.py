@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 
 from enforcer.cluster.store import LeaseStore
@@ -24,6 +25,7 @@ class Turns:
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self._now_ns = now_ns
         self._locks: dict[str, asyncio.Lock] = {}
+        self._waiting = Counter[str]()
         self._silences: dict[str, tuple[int, Denied]] = {}  # LUN -> when the store last knew nothing of it, and why
 
     @contextlib.asynccontextmanager
@@ -31,8 +33,16 @@ class Turns:
         """Wait for the turn on every LUN of ``resources``, and have it."""
         async with contextlib.AsyncExitStack() as stack:
             for lun in sorted({r.lun for r in resources}):
-                await stack.enter_async_context(self._locks.setdefault(lun, asyncio.Lock()))
+                self._waiting[lun] += 1
+                try:
+                    await stack.enter_async_context(self._locks.setdefault(lun, asyncio.Lock()))
+                finally:
+                    self._waiting[lun] -= 1
             yield
+
+    def wanted(self, lun: str) -> bool:
+        """Tell whether somebody waits for the turn on this LUN."""
+        return self._waiting[lun] > 0
 
     async def ask(
         self,

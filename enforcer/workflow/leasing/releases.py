@@ -4,6 +4,9 @@
 First the guard table says CLOSING, so nothing new can start. Then the kernel's counts are read again, because an open
 may have slipped in before. Then every device of the resource must let itself be opened exclusively. Only then is the
 store told. Any doubt on the way leads back to LIVE, never forward.
+
+A few releases run at a time (``release_queue.py``). One that is slow is waited for until somebody else wants its LUN.
+One that has failed is tried again after growing pauses.
 """
 
 from __future__ import annotations
@@ -11,7 +14,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
@@ -21,6 +26,7 @@ from enforcer.model.lifecycle import Action
 from enforcer.model.pools import PoolKind, is_pool, pools_in
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
+from enforcer.storage.disk_access import PROCESSES
 from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
@@ -28,6 +34,7 @@ from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.ledger import Ledger
+from enforcer.workflow.leasing.release_queue import AT_ONCE, Place, ReleaseQueue
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.ticks import next_tick, wait_until
 
@@ -36,6 +43,11 @@ LEFT_OVER_NS = 3_000_000_000  # how often counts without a use are looked into
 RESCAN_USES_NS = 5_000_000_000  # how often uses that the kernel did not count are looked for
 ALL_S = 1.0  # how often everything is looked at that is held
 REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
+_LONGEST_PAUSE_S = 8.0  # after a failure; another node may wait for the lease
+_LEAVING_S = 2.0  # so long a release keeps its place while it ends a reservation, which also asks the store
+_REST = 3  # times the duration of a look that has found a use, until the next look
+_LONGEST_REST_S = 60.0
+_NOT_RULED_OUT = Kept(Cause.PROCESSES, "a look at all processes has not ruled out a use")
 
 
 class Releases:
@@ -54,13 +66,20 @@ class Releases:
         self._uses, self._partitions, self._vacancy = uses, partitions, vacancy
         self._wake, self._giving = asyncio.Event(), dict[ResourceId, asyncio.Task[None]]()
         self._ended: set[ResourceId] | None = set()  # whose uses may have ended; None: of everything
+        self._looking: dict[ResourceId, asyncio.Task[None]] = {}  # for uses that were not counted
+        self._pauses_s: dict[ResourceId, float] = {}  # of those that have failed: the pause after the next failure
+        self._not_before_s: dict[ResourceId, float] = {}  # on the loop's clock; an event ends that
+        self.queue = ReleaseQueue(self._is_awaited)
 
     def look_soon(self, resources: Iterable[ResourceId] | None) -> None:
         """Have :meth:`run` look whether these leases can go. ``None``: all of them."""
+        named = {h for r in resources or () if (h := most_specific(self._held, r)) is not None}
+        for resource in named:
+            self._not_before_s.pop(resource, None)
         if resources is None:
             self._ended = None
         elif self._ended is not None:
-            self._ended.update(h for r in resources if (h := most_specific(self._held, r)) is not None)
+            self._ended.update(named)
         self._wake.set()
 
     async def run(self) -> None:
@@ -78,7 +97,8 @@ class Releases:
             async for resource in in_portions(ended - self._giving.keys()):
                 if self._has_files(resource):
                     self._held[resource].kept = None
-                elif resource not in self._giving:
+                    self._end_pause(resource)
+                elif resource not in self._giving and clock() >= self._not_before_s.get(resource, 0.0):
                     self._giving[resource] = asyncio.create_task(self._give_back(resource))
 
     def _has_files(self, resource: ResourceId) -> bool:
@@ -99,21 +119,53 @@ class Releases:
                 return True
         return self._devices.table.pools.keeps(held.lease)
 
+    def _is_awaited(self, resource: ResourceId) -> bool:
+        held = self._held.get(resource)
+        return held is not None and (held.for_one_process or resource in self._ledger.wished)
+
     async def _give_back(self, resource: ResourceId) -> None:
-        """A task for each: a disk that hangs delays no other."""
+        """Give one lease back in the background, if nothing uses it. Raises nothing."""
         try:
             self._maps_gone(resource)
-            moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
             # It polls, because no event tells when the program that has closed the device ends.
-            while self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns):  # noqa: ASYNC110
-                await asyncio.sleep(REOPENED_POLL_S)
-            await self.try_release(resource)
+            while self._may_be_opened_again(resource):
+                crowd = 1 if self._is_awaited(resource) else max(1, len(self._giving) // AT_ONCE)
+                await asyncio.sleep(min(crowd * REOPENED_POLL_S, ALL_S))
+            await self._in_its_place(resource, lambda: not self._may_be_opened_again(resource))
         except (EnforcerError, OSError) as error:
             log.warning("%s cannot be given back yet: %s", resource, str(error) or "no answer")
         except Exception:
             log.exception("giving back %s failed; it is kept", resource)
         finally:
             self._giving.pop(resource, None)
+
+    def _may_be_opened_again(self, resource: ResourceId) -> bool:
+        moment_ns = 0 if is_change(resource) else MOMENT_NS  # other nodes wait for it
+        return self._uses.may_be_opened_again(self._devices.counted_for(resource), moment_ns)
+
+    async def _in_its_place(self, resource: ResourceId, still_due: Callable[[], bool] = lambda: True) -> None:
+        """As :meth:`try_release`, but it waits for a place. The look at all processes takes none."""
+        held = self._held.get(resource)
+        if held is not None and not await self._seems_unused(resource, held):
+            return
+        async with self.queue.place(resource, last=held is None or resource in self._pauses_s) as place:
+            if not still_due():
+                return
+            try:
+                await self._try(resource, held, place)
+            finally:
+                if held is not None and self._held.get(resource) is held and (held.kept or not held.life.live):
+                    self._pause(resource)
+
+    def _pause(self, resource: ResourceId) -> None:
+        """The second try comes with the next round: most failures last only a moment."""
+        pause_s = self._pauses_s.get(resource, 0.0)
+        self._not_before_s[resource] = asyncio.get_running_loop().time() + pause_s
+        self._pauses_s[resource] = min(2 * pause_s or ALL_S, _LONGEST_PAUSE_S)
+
+    def _end_pause(self, resource: ResourceId) -> None:
+        self._pauses_s.pop(resource, None)
+        self._not_before_s.pop(resource, None)
 
     def _maps_gone(self, resource: ResourceId) -> None:
         """Until an unused disk is given back, a use of a volume must not come to stand on its lease, and keep that."""
@@ -126,62 +178,87 @@ class Releases:
     async def release_unused(self) -> None:
         """One pass over everything, now. A LUN that hangs delays no other. Raises nothing."""
 
-        async def on(lun: str) -> None:
-            for resource in self._held.on(lun):
-                with contextlib.suppress(EnforcerError, OSError, TimeoutError):
-                    await self.try_release(resource)
+        async def one(resource: ResourceId) -> None:
+            with contextlib.suppress(EnforcerError, OSError):
+                await self._in_its_place(resource)
 
-        await asyncio.gather(*map(on, dict.fromkeys(resource.lun for resource in self._held)))
+        await asyncio.gather(*map(one, tuple(self._held)))
 
     async def try_release(self, resource: ResourceId) -> None:
-        """Give one lease back if nothing uses it. Raises EnforcerError, OSError, TimeoutError."""
+        """Give one lease back now, if nothing uses it. Raises EnforcerError, OSError, TimeoutError."""
         held = self._held.get(resource)
-        if held is None and is_pool(resource.lun):
-            return
-        if held is None:
-            await self._ledger.reservations.end_earlier(resource.lun, self._ledger.turns.of({resource}), self._held)
-            return
+        if held is None or await self._seems_unused(resource, held):
+            await self._try(resource, held, None)
+
+    async def _seems_unused(self, resource: ResourceId, held: Held) -> bool:
+        """Ask the counts, and if need be a look at all processes. That takes long, so it needs no turn on the LUN."""
         if not (self.idle(resource, held) or self._only_in_flight(resource, held)):
             if held.permits or self._has_files(resource):
                 held.kept = None
             elif held.readopted and (lost := self._vacancy.lost()):
                 _keep(held, lost)
+            return False
+        held.uncounted = held.uncounted or self._devices.used_uncounted(self._devices.counted_for(resource))
+        return not held.uncounted or await self._counted_again(resource, held)
+
+    async def _try(self, resource: ResourceId, held: Held | None, place: Place | None) -> None:
+        """Give back a lease that seemed unused. Without a ``place``, somebody waits for this call."""
+        turn = self._ledger.turns.of(frozenset({resource}))
+        if held is None:
+            if not is_pool(resource.lun):
+                await self._ledger.reservations.end_earlier(resource.lun, turn, self._held)
             return
-        async with self._ledger.turns.of(frozenset({resource})):
+        async with turn:
             if self._held.get(resource) is not held:
                 return
             devices = self._devices.counted_for(resource)
             if not held.uncounted:
                 held.uncounted = self._devices.used_uncounted(devices) or await self._part_strays(resource, held)
-            if held.uncounted and not await self._counted_again(resource, held, devices):
+            if held.uncounted:
                 return
             left_over = self._uses.in_flight(devices)
-            if left_over and not await self._uses.unopened(left_over):
-                _keep(held, Kept(Cause.OPEN, f"something in the kernel may have {left_over[0]} open"))
-            elif not held.permits and Action.LOOK in self._held.happened(resource, lifecycle.Unused()):
-                await self._close(resource, held, left_over)
+            if left_over and not await self._unopened(held, left_over, place):
+                return
+            unused = not held.permits and (left_over or self.idle(resource, held))  # a use may have begun meanwhile
+            if unused and Action.LOOK in self._held.happened(resource, lifecycle.Unused()):
+                await self._close(resource, held, left_over, place)
 
-    async def _close(self, resource: ResourceId, held: Held, left_over: list[DevNum]) -> None:
+    def _waits_on(self, held: Held, late: Kept) -> bool:
+        """Note why a release is late. It is waited for unless somebody else wants its LUN."""
+        _keep(held, late)
+        lun = held.lease.resource.lun
+        return not (self._ledger.turns.wanted(lun) or self.queue.wanted(lun))
+
+    async def _unopened(self, held: Held, left_over: list[DevNum], place: Place | None) -> bool:
+        doubt = Kept(Cause.OPEN, f"something in the kernel may have {left_over[0]} open")
+        unopened = await self._uses.unopened(left_over, partial(self._waits_on, held, doubt) if place else None)
+        if not unopened:
+            _keep(held, doubt)
+        return unopened
+
+    async def _close(self, resource: ResourceId, held: Held, left_over: list[DevNum], place: Place | None) -> None:
         """Close the guard's table, look once more, and tell the store. Raises EnforcerError, OSError."""
         self._ledger.publish()
         devices = self._devices.counted_for(resource)  # a grant whose request was cancelled is not published yet
         looked = released = False
         try:
-            if left_over and await self._uses.unopened(left_over):  # once more: nothing new passes now
+            if left_over and await self._unopened(held, left_over, place):  # once more: nothing new passes now
                 self._uses.write_off(left_over)
             sure = self.idle(resource, held) and not self._devices.used_uncounted(devices)
             sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
-            if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, wrote=not held.refused)):
+            waits_on = partial(self._waits_on, held) if place else None
+            if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, not held.refused, waits_on)):
                 _keep(held, doubt)
                 sure = False
             unused = sure and self.idle(resource, held)
             looked = True
             if Action.RELEASE in self._held.happened(resource, lifecycle.Looked(unused)):
-                await self._release(resource, held)
+                await self._release(resource, held, place)
                 released = True
         finally:
             if released:
                 self._held.happened(resource, lifecycle.Released())
+                self._end_pause(resource)
                 self.look_soon(pool.resource for pool in pools_in(held.lease.facts))
                 if not resource.path:  # partitions may have got other sizes under it
                     self._devices.catalogue.unsettle(d.dev for d in self._devices.on_lun(resource.lun) if d.start)
@@ -190,23 +267,32 @@ class Releases:
             # sent without an answer: perhaps it is another node's by now. CLOSING until the store has said
             self._ledger.publish()
 
-    async def _release(self, resource: ResourceId, held: Held) -> None:
+    async def _release(self, resource: ResourceId, held: Held, place: Place | None) -> None:
         """End the reservation, and then the lease. Raises EnforcerError, OSError."""
         cause, what = Cause.RESERVATION, "its reservation has not ended"
+        wait_for = partial(self._store_call, held, place)
+        if place is not None and self._ledger.reservations.concerns(resource.lun):
+            place.left_s = _LEAVING_S
         try:
             others = (self._held[r].lease for r in self._held.on(resource.lun) if r != resource)
             if not is_pool(resource.lun):
                 await self._ledger.reservations.give_up(held.lease, others)
             cause, what = Cause.STORE, "the lease store has not taken it back"
             if self._cleans is not None:
-                await self._cleans.release(held.lease, unused=held.stale)
+                await self._cleans.release(held.lease, unused=held.stale, wait_for=wait_for)
             else:
-                await self._ledger.store.release(frozenset({resource}), held.lease.token)
+                await wait_for(self._ledger.store.release(frozenset({resource}), held.lease.token))
         except LeaseLost as lost:
             log.info("%s: given back already: %s", resource, lost)
         except (EnforcerError, OSError) as error:
             held.kept = Kept(cause, f"{what}: {str(error) or 'no answer'}")
             raise
+
+    async def _store_call(self, held: Held, place: Place | None, call: Awaitable[None]) -> None:
+        """Wait for the store. The release keeps its place meanwhile: more calls would only make a slow store slower."""
+        if place is not None:
+            place.left_s = math.inf
+        await call
 
     def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""
@@ -240,20 +326,36 @@ class Releases:
             _keep(held, Kept(Cause.PARTITION, trouble))
         return bool(trouble)
 
-    async def _counted_again(self, resource: ResourceId, held: Held, devices: list[DevNum]) -> bool:
-        """True once a use that the kernel did not count has ended; looked for every few seconds."""
-        if boot_ns() - held.looked_ns < RESCAN_USES_NS:
-            return False
-        held.looked_ns = boot_ns()
+    async def _counted_again(self, resource: ResourceId, held: Held) -> bool:
+        """Tell whether a use that the kernel did not count has ended. A look goes on after its caller has left."""
+        look = self._looking.get(resource)
+        if look is None:
+            if boot_ns() - held.looked_ns < RESCAN_USES_NS:
+                return False
+            held.looked_ns = boot_ns()
+            look = self._looking[resource] = asyncio.create_task(self._look(resource, held))
+            look.add_done_callback(lambda _: self._looking.pop(resource))
+        await asyncio.wait({look}, timeout=PROCESSES.within_s)
+        if look.done():
+            look.result()
+        else:
+            _keep(held, _NOT_RULED_OUT)
+        return not held.uncounted
+
+    async def _look(self, resource: ResourceId, held: Held) -> None:
         if await self._part_strays(resource, held):
-            return False
+            return
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        devices = self._devices.counted_for(resource)
         held.uncounted = await self._vacancy.used_uncounted(devices)
         known = filter(None, map(self._devices.known.get, devices))
         if held.uncounted and not any(each.device.in_use for each in known):
-            _keep(held, Kept(Cause.PROCESSES, "a look at all processes has not ruled out a use"))
-        elif held.uncounted:
+            _keep(held, _NOT_RULED_OUT)
+        elif held.uncounted or held.kept == _NOT_RULED_OUT:
             held.kept = None
-        return not held.uncounted
+        if held.uncounted:  # such a use may last for months, and slow looks would follow each other all that time
+            self._not_before_s[resource] = loop.time() + min(_REST * (loop.time() - began_s), _LONGEST_REST_S)
 
 
 def _keep(held: Held, kept: Kept) -> None:

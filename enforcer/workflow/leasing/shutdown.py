@@ -15,10 +15,13 @@ from collections.abc import Awaitable, Callable
 from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.long_waits import patiently
 from enforcer.workflow.leasing.leases import Leases
 
 log = logging.getLogger(__name__)
 END_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grants 30 s
+_MORE_S = 4.0  # after that, for as long as a lease goes within this time
+_MOST_S = 22.0
 POLL_S = 0.1
 
 
@@ -38,17 +41,33 @@ async def give_back(
             await find_pools()
         await leases.release_unused()
 
-    try:
-        async with asyncio.timeout(END_S):
+    async def release_all() -> None:
+        await release()
+        if _unused(leases, devices, counted=True):
+            await find_uses()
+        while _unused(leases, devices):
+            await asyncio.sleep(POLL_S)
             await release()
-            if _unused(leases, devices, counted=True):
-                await find_uses()
-            while _unused(leases, devices):
-                await asyncio.sleep(POLL_S)
-                await release()
+
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
+    count = len(leases.held())
+    end_s = began_s
+
+    def goes_on() -> bool:
+        nonlocal count, end_s
+        if len(leases.held()) < count:
+            count = len(leases.held())
+            end_s = min(loop.time() + _MORE_S, began_s + _MOST_S)
+        return loop.time() < end_s
+
+    try:
+        await patiently(release_all(), END_S, goes_on)
     except TimeoutError:
         names = ", ".join(str(resource) for resource in _unused(leases, devices))
-        log.error("not given back within %g s, and so stranded once this node is off: %s", END_S, names)
+        log.error(
+            "not given back within %.0f s, and so stranded once this node is off: %s", loop.time() - began_s, names
+        )
     except Exception:
         log.exception("giving back at the end failed; what is held is kept")
     return [lease.resource for lease, _ in leases.held()]

@@ -16,6 +16,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.portions import PORTION, in_portions
+from enforcer.workflow.volumes.wishes import wished
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +37,7 @@ class StoreComparison:
     async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
         """Learn from one look at the store, and return its leases."""
         everything = await now.leases()
+        self._ledger.wished = frozenset(wished(self._client, everything))
         stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
         async for known in in_portions(everything):
             if not is_disk(known.lease.resource):

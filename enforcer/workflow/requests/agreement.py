@@ -12,6 +12,7 @@ from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.volume_words import reworded
+from enforcer.workflow.volumes.wishes import Wishes
 
 POLL_S = 0.25  # while a caller waits for what is in its way
 SOON_S = 10.0  # a caller waits so long for what is about to go, whatever its rule says
@@ -27,8 +28,9 @@ def soon_ns(request: Request) -> int:
 class Agreement:
     """Asks the cluster manager first, for its objection costs no lease; then the store."""
 
-    def __init__(self, consent: Consent, lease: LeaseStage) -> None:
+    def __init__(self, consent: Consent, lease: LeaseStage, wishes: Wishes | None = None) -> None:
         self.consent, self._lease = consent, lease
+        self._wishes = wishes
 
     async def possible(self, request: Request) -> Verdict | None:
         """Refuse what cannot be leased."""
@@ -48,4 +50,6 @@ class Agreement:
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
                 return reworded(request, answer.verdict)
             else:
+                if self._wishes is not None:
+                    self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)

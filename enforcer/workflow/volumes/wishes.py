@@ -7,17 +7,22 @@ permit depends on one: without it, a caller only waits in vain.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import Iterable, Mapping
+import itertools
+from collections.abc import Iterable, Iterator, Mapping
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, HeldLease, Lease, Liveness
 from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.volumes import WISHES
+from enforcer.model.volumes import WISHES, is_change
 from enforcer.workflow.leasing.lease_client import LeaseClient
 
 WRITE_S = 1.5
 FOR, GUEST = "for", "guest"  # its facts
+_AWAITED = "awaited"  # a fact: the lease that a caller waits for. Its holder gives that back before its other ones.
+_MOST_AWAITED = 4  # each costs two writes, and if all are first, none is
+_WAITED_S = 2.0  # most waits are over sooner
 
 
 class Wishes:
@@ -26,6 +31,9 @@ class Wishes:
     def __init__(self, client: LeaseClient) -> None:
         self._client = client
         self._tokens: dict[ResourceId, int] = {}  # 0: not written
+        self._numbers = itertools.count()
+        self._awaiting: dict[ResourceId, asyncio.Task[None]] = {}
+        self._still_awaited: set[ResourceId] = set()
 
     async def make(self, request: int | str, what: str, guest: str = "", more: Mapping[str, str] | None = None) -> None:
         """To call it again for the same request changes nothing. ``more``: further facts."""
@@ -41,6 +49,28 @@ class Wishes:
         if token := self._tokens.pop(_resource(request), 0):
             await self._release(_resource(request), token)
 
+    def wait_for(self, blocking: Iterable[HeldLease]) -> None:
+        """Note that a caller waits for these leases. If that is said again and again, their holders are told."""
+        for resource in (held.lease.resource for held in blocking if held.liveness is Liveness.LIVE):
+            if resource in self._awaiting:
+                self._still_awaited.add(resource)
+            elif len(self._awaiting) < _MOST_AWAITED and not is_change(resource):
+                self._awaiting[resource] = asyncio.create_task(self._tell_holder(resource))
+
+    async def _tell_holder(self, resource: ResourceId) -> None:
+        name = f"{_AWAITED}-{next(self._numbers)}"
+        try:
+            await asyncio.sleep(_WAITED_S / 2)
+            while True:
+                self._still_awaited.discard(resource)
+                await asyncio.sleep(_WAITED_S / 2)
+                if resource not in self._still_awaited:
+                    break
+                await self.make(name, "", more={_AWAITED: str(resource)})
+            await self.end(name)
+        finally:
+            del self._awaiting[resource]
+
     async def before(self, request: int, what: str) -> list[int]:
         """The tokens of the wishes of other nodes for the same thing that are older than this request's."""
         try:
@@ -52,8 +82,7 @@ class Wishes:
 
     def of_others(self, leases: Iterable[HeldLease]) -> list[Lease]:
         """The wishes of other nodes that live."""
-        wishes = (held for held in leases if held.lease.resource.lun == WISHES and not self._client.is_mine(held))
-        return [held.lease for held in wishes if held.liveness is Liveness.LIVE]
+        return _of_others(self._client, leases)
 
     async def tidy(self, leases: Iterable[HeldLease]) -> None:
         """Take away what an earlier daemon or a lost answer has left."""
@@ -70,6 +99,16 @@ class Wishes:
     async def _release(self, resource: ResourceId, token: int) -> None:
         with contextlib.suppress(EnforcerError):
             await self._client.store.release(frozenset({resource}), token)
+
+
+def wished(client: LeaseClient, leases: Iterable[HeldLease]) -> Iterator[ResourceId]:
+    """List the leases that callers on other nodes wait for."""
+    return (ResourceId.parse(wish.facts[_AWAITED]) for wish in _of_others(client, leases) if _AWAITED in wish.facts)
+
+
+def _of_others(client: LeaseClient, leases: Iterable[HeldLease]) -> list[Lease]:
+    wishes = (held for held in leases if held.lease.resource.lun == WISHES and not client.is_mine(held))
+    return [held.lease for held in wishes if held.liveness is Liveness.LIVE]
 
 
 def _resource(request: int | str) -> ResourceId:
