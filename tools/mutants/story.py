@@ -91,8 +91,8 @@ PERMITTED_MUTANTS = (
         "mount-kept",
         "The lease of a free device is given back after the last use.",
         "enforcer/workflow/leasing/releases.py",
-        "permits=bool(held.permits),",
-        'permits=bool(held.permits) or held.lease.facts.get("kind") == "mount",',
+        "permits=bool(held.permits) or ",
+        'permits=bool(held.permits) or held.lease.facts.get("kind") == "mount" or ',
         f"{PERMITTED}::test_a_free_filesystem_mounts_at_the_first_try",
     ),
     Mutant(
