@@ -36,6 +36,8 @@ def local(story: Story, cluster: Cluster) -> Iterator[str]:
 def late(node: Node, command: str) -> int:
     """The exit status of a command whose request finds a daemon that is stopped, and then short of processor time."""
     stutter = "sleep 1; while kill -0 $it; do kill -CONT $pid; sleep 0.002; kill -STOP $pid; sleep 0.1; done"
+    # With its priority, the daemon would keep the shell from stopping it again.
+    node.run(f"pid={PID}; renice -n 0 -p $(ls /proc/$pid/task); echo 0 >/proc/$pid/autogroup", check=True)
     return node.run(f"pid={PID}; kill -STOP $pid; {command} & it=$!; {stutter}; kill -CONT $pid; wait $it").rc
 
 
