@@ -178,7 +178,8 @@ class NamedLeases:
             if isinstance(outcome, Granted):
                 return outcome
             entry.unsure = outcome.standing is not Standing.ELSEWHERE
-            if was_joining and not outcome.blocking and self._joining() in ("", outcome.reason):
+            joining = self._joining()  # the store may have noticed a new session only in this call
+            if (was_joining or joining) and not outcome.blocking and joining in ("", outcome.reason):
                 continue  # the time went to joining, which takes one ttl at most
             if outcome.blocking and await self._in_the_way.freed(outcome.blocking):
                 continue
