@@ -41,6 +41,7 @@ from enforcer.model.lease import (
     NodeRecord,
     Standing,
 )
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Mode, ResourceId
 
 T = TypeVar("T")
@@ -287,7 +288,7 @@ class SqliteStore:
         return await self._transaction("begin immediate", work, budget_s)
 
     async def _read(self, work: Callable[[sqlite3.Connection], T], budget_s: float = CALL_S) -> T:
-        return await self._transaction("begin", work, budget_s)
+        return await self._transaction("begin", work, wait_s(budget_s))
 
     async def _transaction(self, begin: str, work: Callable[[sqlite3.Connection], T], budget_s: float) -> T:
         end = time.monotonic() + budget_s

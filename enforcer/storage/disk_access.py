@@ -19,14 +19,17 @@ import fcntl
 import mmap
 import os
 import stat
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from enforcer.model.files import cached_stat
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import DevNum
+from enforcer.model.side_by_side import all_answers
 from enforcer.storage import gate_questions
 from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.looks import Looks
@@ -42,13 +45,14 @@ _MAPPER = DevNum(10, 236)
 
 #: O_DIRECT wants offset, length and memory aligned to the logical block; no disk driver has more than a page.
 _ALIGN = 4096
+_SLOW_S = 0.25  # then questions that share a thread get one each
 
 
 @dataclass(frozen=True, eq=False)
 class Patience:
     """How one kind of question is waited for. Each is a constant beside the code that asks."""
 
-    within_s: float  #: for so many seconds
+    within_s: float  #: for so many seconds, or for as long as the caller of a request can wait
     at_once: int = 1  #: so many threads for one disk
 
 
@@ -178,53 +182,62 @@ class DiskAccess:
         waits until one of the threads before it is back, if there are as many as may be.
         """
         key = (patience, about)
-        async with asyncio.timeout(patience.within_s):
+        async with asyncio.timeout(wait_s(patience.within_s)):
             while len(before := self._asked.get(key, set())) >= patience.at_once:
                 await asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED)
             task = self._in_thread(question, [key])
             await asyncio.wait({task})
         return task.result()
 
-    async def ask_in_turn(self, questions: Sequence[Question]) -> list[Any]:
-        """For each question its answer, or the exception that it has raised. All are called in one thread.
+    async def ask_in_turn(self, questions: Sequence[Question], *, in_order: int | None = None) -> list[Any]:
+        """Return for each question its answer, or the exception that it has raised.
 
-        Handing over to a thread takes longer than most answers. Each question has its own patience. After one that is
-        not answered in time, the others are not waited for: a TimeoutError stands for each of them.
+        Handing over to a thread takes longer than most answers, so all share one while they are quick. Otherwise only
+        the first ``in_order`` are asked one after the other, all by default, and then the rest side by side. If one of
+        the first is not answered in time, a TimeoutError stands for each later one too.
         """
-        keys = [(each.patience, each.about) for each in questions]
-        if not keys or any(len(self._asked.get(key, ())) >= key[0].at_once for key in keys):
-            return await self._ask_singly(questions)
-        clock = asyncio.get_running_loop().time
-        answers, since = list[Any](), [clock()]
+        answers = list[Any]()
+        asks: list[Callable[[], Coroutine[Any, Any, Any]]] = [partial(self.ask, *each) for each in questions]
+        if asks and all(len(self._asked.get(each[:2], ())) < each.patience.at_once for each in questions):
+            answers, slow = await self._ask_while_quick(questions)
+            if slow is not None:
+                asks[len(answers)] = slow
+        while len(answers) < len(asks[:in_order]):
+            answers.append(await _or_error(asks[len(answers)]))
+            if isinstance(answers[-1], TimeoutError):
+                return answers + [TimeoutError() for _ in asks[len(answers) :]]
+        rest = asks[len(answers) :]
+        return answers + await all_answers(map(_or_error, rest)) if rest else answers
+
+    async def _ask_while_quick(
+        self, questions: Sequence[Question]
+    ) -> tuple[list[Any], Callable[[], Coroutine[Any, Any, Any]] | None]:
+        """Return the answers that one thread gets in a moment, and a way to wait for the one that it is still at."""
+        unasked = deque(questions)
+        answers = list[Any]()
 
         def ask_all() -> None:
-            for each in questions:
+            for each in _take(unasked, deque.popleft):
                 try:
-                    answer = each.ask()
+                    answers.append(each.ask())
                 except Exception as error:
-                    answer = error
-                since[0] = clock()
-                answers.append(answer)
+                    answers.append(error)
 
-        task, left_s = self._in_thread(ask_all, keys), 1.0
-        while not task.done() and left_s > 0:
-            now_at = min(len(answers), len(questions) - 1)
-            left_s = since[0] + questions[now_at].patience.within_s - clock()
-            await asyncio.wait({task}, timeout=max(0.0, left_s))
-        given = answers[: len(questions)]
-        return given + [TimeoutError() for _ in questions[len(given) :]]
+        keys = [(each.patience, each.about) for each in questions]
+        task = self._in_thread(ask_all, keys)
+        try:
+            await asyncio.wait({task}, timeout=_SLOW_S)
+        finally:
+            begun = len(questions) - len(list(_take(unasked, deque.pop)))
+            quick = answers[:]
+            for key in set(keys).difference(keys[len(quick) : begun]):  # a dead disk must not hold up the others
+                self._answered(key, task)
 
-    async def _ask_singly(self, questions: Sequence[Question]) -> list[Any]:
-        """The same while an earlier thread still waits for one of these disks: each question waits for its turn."""
-        answers = list[Any]()
-        for each in questions:
-            try:
-                answers.append(await self.ask(*each))
-            except TimeoutError as late:
-                return answers + [late for _ in questions[len(answers) :]]
-            except Exception as error:
-                answers.append(error)
-        return answers
+        async def slow() -> Any:
+            await asyncio.wait({task}, timeout=wait_s(questions[begun - 1].patience.within_s))
+            return answers[begun - 1] if len(answers) == begun else TimeoutError()
+
+        return quick, slow if len(quick) < begun else None
 
     def _in_thread(self, work: Callable[[], T], keys: Sequence[tuple[Patience, Hashable]]) -> asyncio.Future[T]:
         task = asyncio.get_running_loop().run_in_executor(None, work)
@@ -234,10 +247,10 @@ class DiskAccess:
         return task
 
     def _answered(self, key: tuple[Patience, Hashable], done: asyncio.Future[Any]) -> None:
-        self._asked[key].discard(done)
-        if not self._asked[key]:
-            del self._asked[key]
-        if not done.cancelled():
+        self._asked.get(key, set()).discard(done)
+        if not self._asked.get(key):
+            self._asked.pop(key, None)
+        if done.done() and not done.cancelled():
             done.exception()  # heard, though perhaps nobody waits for it any more
 
     # -- nodes -------------------------------------------------------------------------------------------------------
@@ -270,6 +283,20 @@ class DiskAccess:
             yield node
         finally:
             node.unlink()
+
+
+async def _or_error(ask: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+    try:
+        return await ask()
+    except Exception as error:
+        return error
+
+
+def _take(questions: deque[Question], end: Callable[[deque[Question]], Question]) -> Iterator[Question]:
+    """Take the questions from one end, while another thread may take them from the other."""
+    with contextlib.suppress(IndexError):
+        while True:
+            yield end(questions)
 
 
 def _open_checked(path: str, flags: int, dev: DevNum) -> int:

@@ -31,12 +31,12 @@ from enforcer.storage import names, sysfs
 from enforcer.storage.contents import read_marks
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
-from enforcer.storage.in_time import InTime
+from enforcer.storage.in_time import NOT_YET, InTime
 from enforcer.storage.paths import readable
 from enforcer.storage.stack import multipath_maps
 from enforcer.storage.sysfs import Unreadable
 
-WITHIN_S = 4.0  # for one disk; fewer if others do not answer either
+WITHIN_S = 4.0  # for one disk; fewer if others do not answer either. The next look takes a later answer
 AT_ONCE = 16  # disks
 MOST_NAMED = 4  # disks in one sentence
 SELDOM_S = 60.0  # the kernel logs each read that fails, so a broken disk is tried less and less often, but so often
@@ -81,6 +81,7 @@ class NamesOfDisks:
         self._in_time, self._learning = InTime(WITHIN_S), threading.Lock()
         self._asked: dict[DevNum, Path] = {}  # every disk whose name was asked for -> its directory in sysfs
         self._read: dict[DevNum, _Disk] = {}
+        self._arrived: dict[DevNum, tuple[Hashable, frozenset[Mark]]] = {}  # with the generation, until a look takes it
         self._paths: Mapping[str, list[str]] = {}
         self._answers: Mapping[DevNum, tuple[Hashable, Answer]] = {}
         self.missing: tuple[GivenName, ...] = ()  # names that no disk of this node has, as far as it can be told
@@ -131,9 +132,9 @@ class NamesOfDisks:
         trouble, tried_s, failed_s = "", 0.0, 0.0
         if self._reads and device.size_bytes:
             try:
-                marks = self._in_time.ask(dev, lambda: self._contents(device))
+                marks = self._marks(device, generation)
             except TimeoutError:
-                marks, trouble = None, f"no answer within {WITHIN_S:g} s"
+                marks, trouble = None, f"it {NOT_YET}"
             except (OSError, Unreadable) as error:
                 marks, trouble, tried_s = None, str(error), time.monotonic()
                 before = self._read.get(dev)
@@ -141,6 +142,16 @@ class NamesOfDisks:
         lun: Hashable = frozenset(luns) if known else dev
         below = frozenset(device.below)
         return _Disk(dev, self._asked[dev].name, generation, lun, below, marks, trouble, failed_s or tried_s, tried_s)
+
+    def _marks(self, device: Device, generation: Hashable) -> frozenset[Mark]:
+        """Read the disk, unless an earlier read has ended meanwhile. Raises TimeoutError, OSError, Unreadable."""
+
+        def read() -> None:
+            self._arrived[device.dev] = generation, self._contents(device)
+
+        if device.dev not in self._arrived or self._arrived[device.dev][0] != generation:
+            self._in_time.ask(device.dev, read)
+        return self._arrived.pop(device.dev)[1]
 
     def _contents(self, device: Device) -> frozenset[Mark]:
         try:

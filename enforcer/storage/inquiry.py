@@ -12,11 +12,13 @@ import errno
 import struct
 import uuid
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import candidates, hardware, names, paths, sysfs
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
+from enforcer.storage.two_commands import both
 from enforcer.storage.vetoes.medium import TRIES, data_in
 
 TIMEOUT_MS = 30_000  # as for the kernel's own commands: a time-out starts the error handling of the whole adapter
@@ -108,7 +110,8 @@ def rescan_command(wrong: list[DiskPath]) -> str:
 def _scsi(disks: DiskAccess, path: DiskPath) -> tuple[candidates.Candidate, ...]:
     known = [code for code in (0x80, 0x83) if sysfs.exists(f"{path.disk}/device/vpd_pg{code:x}")]
     with disks.opened(path.dev) as disk:
-        pages = {code: _page(disk, code, _SHORT_PAGE) for code in known}
+        reads = [partial(_page, disk, code, _SHORT_PAGE) for code in known]
+        pages = dict(zip(known, both(*reads) if len(reads) == 2 else [read() for read in reads], strict=True))
     # Without its page 83h, ``of_pages`` would go by the kernel's old ``wwid``.
     if known and pages[known[-1]] is None:
         raise OSError(errno.ENXIO, "no LUN is behind it")

@@ -15,7 +15,7 @@ from enforcer.storage import dmtable, names, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import readable
 
-TIME_OUT_S = 6.0
+TIME_OUT_S = 30.0  # the longest deadline: it only ends a partx for which nobody waits any more
 #: What block/partitions/msdos.c lets an extended partition be, in sectors of 512 bytes: room for a boot loader.
 EXTENDED_SECTORS = 2
 

@@ -37,7 +37,7 @@ MUTANTS = (
         "label-believed-before-the-grant",
         "A label is read again under the lease.",
         "enforcer/workflow/requests/pool_judge.py",
-        "if await self._label_fits(request, dev, driver):",
+        "if await self._label_fits(request, device, driver):",
         "if True:",
         f"{_POOLS}::test_a_label_that_changes_before_the_grant_is_not_believed",
     ),

@@ -19,6 +19,7 @@ from enforcer.cluster.etcd.record_copy import Records
 from enforcer.cluster.etcd.records import Layout, read_value, write_value
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Holder
+from enforcer.model.request_clock import wait_s
 
 CALL_S = 3.0
 ROUND_S = 5.0  # every daemon that reaches the store looks at it within this time
@@ -126,7 +127,7 @@ class Joining:
     async def _write(self, said: Mapping[str, object]) -> int:
         """Return the record's revision, or 0 if the store has refused the write."""
         record = put(self._layout.join(self._me.node), write_value({"boot_id": self._me.boot_id, **said}))
-        answer = await self._etcd.write([], [record], budget_s=CALL_S)
+        answer = await self._etcd.write([], [record], budget_s=wait_s(CALL_S))
         return answer.revision if answer.succeeded else 0
 
     def _word(self, pair: KeyValue) -> tuple[str, Word]:

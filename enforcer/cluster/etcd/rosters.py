@@ -17,6 +17,7 @@ from enforcer.cluster.etcd.snapshots import Snapshot, Snapshots
 from enforcer.cluster.rosters import CALL_S
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
+from enforcer.model.request_clock import wait_s
 from enforcer.model.roster import Member, Roster
 
 
@@ -29,14 +30,14 @@ class EtcdRosters:
 
     async def all(self) -> Mapping[str, tuple[Member, ...]]:
         layout = self._layout
-        pairs = (await self._copy.read(budget_s=CALL_S)).below[layout.rosters]
+        pairs = (await self._copy.read(budget_s=wait_s(CALL_S))).below[layout.rosters]
         found = {layout.parts(pair.key, layout.rosters, 1)[0]: _members([pair]) for pair in pairs}
-        witness = (await self._snapshots.overview(budget_s=CALL_S)).now.witness if found else Witness()
+        witness = (await self._snapshots.overview(budget_s=wait_s(CALL_S))).now.witness if found else Witness()
         return {lun: rosters.not_over(members, witness, self._me) for lun, members in found.items()}
 
     async def change(self, lun: str, change: Callable[[Roster], Roster]) -> Roster:
         key, clock = self._layout.roster(lun), asyncio.get_running_loop().time
-        end, named = clock() + CALL_S, set[str]()
+        end, named = clock() + wait_s(CALL_S), set[str]()
         while clock() < end:
             now = await self._snapshots.around([lun], self._me.node, budget_s=end - clock(), nodes=named, keys=[key])
             stored = _members(now.more)

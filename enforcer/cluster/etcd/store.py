@@ -104,6 +104,7 @@ from enforcer.model.lease import (
     NodeRecord,
     Standing,
 )
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import ResourceId
 
 BATCH = 50  # records per transaction; etcd's default limit is 128 operations and 128 compares
@@ -312,13 +313,13 @@ class EtcdStore:
 
     async def look(self) -> Overview:
         """See TellsAtOnce. One small request, as long as nothing changes."""
-        seen = await self._snapshots.overview(budget_s=CALL_S)
+        seen = await self._snapshots.overview(budget_s=wait_s(CALL_S))
         with contextlib.suppress(EnforcerError):  # a store that takes no writes can still be read
             await self._speak(seen)
         return seen
 
     async def _look_and_speak(self) -> None:
-        await self._speak(await self._snapshots.overview(budget_s=CALL_S))
+        await self._speak(await self._snapshots.overview(budget_s=wait_s(CALL_S)))
 
     async def _speak(self, seen: Overview) -> None:
         self._reached()
@@ -333,13 +334,13 @@ class EtcdStore:
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         if lun is None:
             return await (await self.look()).leases()
-        return (await self._snapshots.around([lun], self.holder.node, budget_s=CALL_S)).held
+        return (await self._snapshots.around([lun], self.holder.node, budget_s=wait_s(CALL_S))).held
 
     async def last_grants(self) -> Mapping[str, tuple[str, int]]:
         return await (await self.look()).last_grants()
 
     async def fences(self) -> Mapping[tuple[str, str], str]:
-        return await self._snapshots.fences(budget_s=CALL_S)
+        return await self._snapshots.fences(budget_s=wait_s(CALL_S))
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return await (await self.look()).nodes()

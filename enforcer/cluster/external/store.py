@@ -35,6 +35,7 @@ from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Mode, ResourceId
 
 log = logging.getLogger(__name__)
@@ -331,7 +332,7 @@ class ExternalStore:
     # -- answers -------------------------------------------------------------------------------------------------
 
     async def _call(self, call: str, body: Body, end: float | None = None, on_late: Any = None) -> Body:
-        budget_s = CALL_S if end is None else max(0.0, end - asyncio.get_running_loop().time())
+        budget_s = wait_s(CALL_S) if end is None else max(0.0, end - asyncio.get_running_loop().time())
         return await self._peer.call(call, body, budget_s=budget_s, on_late=on_late)
 
     def _read(self, body: Body, **readers: Any) -> tuple[str, Any]:

@@ -30,6 +30,7 @@ from pathlib import Path
 from enforcer.cluster.filesystems.stacks import ASK_S, StackState
 from enforcer.linux import run_async
 from enforcer.model.escape import for_terminal
+from enforcer.model.request_clock import wait_s
 
 TOOL = "/usr/sbin/dlm_tool"
 MOST_BYTES = 1 << 16
@@ -45,7 +46,7 @@ Run = Callable[[str], Awaitable[str]]
 
 async def run_tool(verb: str) -> str:
     """What ``dlm_tool VERB`` prints. Raises OSError, TimeoutError; ValueError if it fails or never ends printing."""
-    code, text = await run_async.run((TOOL, verb), ASK_S, keep=MOST_BYTES, most=MOST_BYTES, own_session=True)
+    code, text = await run_async.run((TOOL, verb), wait_s(ASK_S), keep=MOST_BYTES, most=MOST_BYTES, own_session=True)
     if code:
         raise ValueError(f"it ended with {code}")
     return text.decode("utf-8", "replace")
@@ -69,7 +70,7 @@ class Dlm:
         try:
             return status_of(await self._run("status")) or config_of(await self._run("dump_config")) or StackState()
         except TimeoutError:
-            return StackState(f"dlm_controld did not answer within {ASK_S:g} s", "systemctl status dlm")
+            return StackState("dlm_controld did not answer in time", "systemctl status dlm")
         except (OSError, ValueError) as error:
             said = os.strerror(error.errno) if isinstance(error, OSError) and error.errno else str(error)
             return StackState(f"dlm_tool says nothing of use: {said}", _LOOK)

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from enforcer.cluster.filesystems.stacks import ASK_S, StackState
+from enforcer.model.request_clock import left_s, wait_s
 
 TRIES, AGAIN_S = 10, 0.25  # who has just begun to beat is connected a moment later
 _LOOK = "o2cb cluster-status"
@@ -28,10 +29,10 @@ class O2cb:
 
     async def state(self, cluster: str) -> StackState:
         """As ``Stack.state``."""
-        state = StackState(f"o2cb did not answer within {ASK_S:g} s", _LOOK)
+        state = StackState("o2cb did not answer in time", _LOOK)
         with suppress(TimeoutError):
-            async with asyncio.timeout(ASK_S):
-                for _ in range(TRIES):
+            async with asyncio.timeout(wait_s(ASK_S)):
+                for _ in range(max(TRIES, int(left_s() / AGAIN_S))):
                     state = await asyncio.to_thread(self.look, cluster)
                     if not state.passing:
                         break

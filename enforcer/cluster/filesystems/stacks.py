@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
-ASK_S = 3.0  # for all that one stack is asked before one mount
+ASK_S = 3.0  # for an answer of a stack, where no caller waits
 
 
 @dataclass(frozen=True, slots=True)

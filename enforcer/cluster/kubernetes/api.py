@@ -11,6 +11,7 @@ import asyncio
 import json
 import random
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -18,11 +19,13 @@ from enforcer.cluster.etcd.http1 import Connection, Endpoint
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
+from enforcer.model.request_clock import wait_s
+from enforcer.model.side_by_side import first_answer
 from enforcer.settings import Store
 
 GROUP = "mount-enforcer.internal"
 ROOT = f"/apis/{GROUP}/v1"
-CALL_S = 5.0  # for one request, with all its tries
+CALL_S = 5.0  # for one request, with all its tries. If a caller can wait longer, the next server is asked then
 BUSY_S = 1.0  # the mean pause after a 429, which is what the server's Retry-After asks for at first
 IDLE_S = 45.0  # a load balancer may drop an older connection without a word
 MOST_IDLE = 4
@@ -86,15 +89,16 @@ class Api:
         """Send a request. None if it is refused for one of these reasons, which is about the named object."""
         payload = b"" if body is None else json.dumps(body, separators=(",", ":")).encode()
         status = 0
+        within_s = wait_s(CALL_S)
         try:
-            async with asyncio.timeout(CALL_S):
-                status, raw = await self._ask_any(method, path, payload)
+            async with asyncio.timeout(within_s):
+                status, raw = await self._ask(method, path, payload)
                 while status == 429:
                     await asyncio.sleep(BUSY_S * random.uniform(0.5, 1.5))
-                    status, raw = await self._ask_any(method, path, payload)
+                    status, raw = await self._ask(method, path, payload)
         except TimeoutError:
             how = "is overloaded (429), and did not serve this node" if status == 429 else "did not answer"
-            raise StoreUnavailable(f"the API server {how} within {CALL_S:g} s", hint=LOOK) from None
+            raise StoreUnavailable(f"the API server {how} within {within_s:.2g} s", hint=LOOK) from None
         answer = _parsed(raw)
         if status < 300 and isinstance(answer.get("metadata"), dict):
             return answer
@@ -102,6 +106,20 @@ class Api:
         if answer.get("reason") in otherwise and isinstance(about := answer.get("details"), dict) and about.get("name"):
             return None
         raise _refusal(status, answer)
+
+    async def _ask(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
+        """Ask the next server beside a slow one, as long as a caller waits."""
+        first = self._at
+        if len(self._endpoints) == 1 or wait_s(CALL_S) == CALL_S:
+            return await self._ask_any(method, path, payload)
+
+        async def ask(number: int) -> tuple[int, bytes]:
+            if number:
+                self._leave((first + number - 1) % len(self._endpoints))
+            return await self._ask_any(method, path, payload)
+
+        asks = [partial(ask, number) for number in range(len(self._endpoints))]
+        return await first_answer(asks, CALL_S, lambda error: isinstance(error, StoreUnavailable))
 
     async def _ask_any(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
         context, troubles = await self._tls.context(), list[str]()

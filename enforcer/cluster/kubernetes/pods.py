@@ -14,10 +14,12 @@ from enforcer.cluster.kubernetes.objects import reading, text, texts
 from enforcer.cluster.kubernetes.volume_paths import Named, keys_of, named_by
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import StoreUnavailable
+from enforcer.model.request_clock import left_s
 from enforcer.model.workload import Pod, Workload
 
 log = logging.getLogger(__name__)
-FIND_S = 4.0  # the lease store needs the rest of a caller's time
+FIND_S = 4.0  # then a request goes on with the claim that is known
+_EARLIER_S = 1.0  # than the API's own limit: its error would count as no claim
 _INLINE = {"csi", "iscsi", "fc"}
 
 
@@ -48,8 +50,9 @@ class Pods:
         found = self._known(named)
         if found is not None and named.pods and named.pods == {pod.uid for pod in found.pods}:
             return found
+        within_s = FIND_S if found is not None else max(FIND_S, left_s() - _EARLIER_S)
         try:
-            async with asyncio.timeout(FIND_S), self._turn:
+            async with asyncio.timeout(within_s), self._turn:
                 if self._listed_ns < asked_ns:
                     await self._list()
         except StoreUnavailable as error:

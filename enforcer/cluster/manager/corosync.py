@@ -4,7 +4,7 @@
 Two libraries, because each knows half. libvotequorum answers who votes and whether two nodes may both be quorate;
 libquorum has a descriptor that becomes readable when the membership changes, seconds before Pacemaker has drawn its
 conclusions. Calls of both wait without a limit for a corosync that is stopped (lib/votequorum.c: CS_IPC_TIMEOUT_MS is
--1), so they are made in one thread that nobody waits for longer than ``ANSWER_S``; while it hangs, corosync is silent
+-1), so they are made in one thread that is waited for with a limit; while it hangs, corosync is silent
 for everybody. Only ``quorum_dispatch``, which takes what is there and waits for nothing, runs in the loop.
 
 Constants and structures: include/corosync/corotypes.h, votequorum.h, quorum.h of corosync 3.1.
@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from enforcer.model.errors import StoreUnavailable
+from enforcer.model.request_clock import wait_s
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
@@ -142,18 +143,19 @@ class Corosync:
         self.pushed: bool | None = None  # what the last push said; None without a connection
 
     async def votes(self) -> Votes:
-        """As corosync answers now. Raises StoreUnavailable if it does not, within ``ANSWER_S``.
+        """As corosync answers now. Raises StoreUnavailable if it does not answer in time.
 
         What was pushed since is stricter than an answer that came before it.
         """
+        within_s = wait_s(ANSWER_S)
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(within_s):
                 if self._libraries is None:
                     self._libraries = await self._in_thread(lambda: _Libraries(self._heard))
                     self._listen(self._libraries.fd)
                 votes = await self._in_thread(self._libraries.votes)
         except TimeoutError:
-            raise StoreUnavailable(f"corosync does not answer within {ANSWER_S:g} s") from None
+            raise StoreUnavailable(f"corosync does not answer within {within_s:.2g} s") from None
         except (_Silent, OSError) as error:
             self._disconnect()
             raise StoreUnavailable(str(error), hint="systemctl status corosync") from None

@@ -26,6 +26,7 @@ from enforcer.cluster.manager.pacemaker_state import (
 )
 from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Site, Stance, Use
 from enforcer.linux import distribution, run_async
+from enforcer.model import request_clock
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.plural import counted
 from enforcer.model.resource import DevNum, UseKind
@@ -111,7 +112,7 @@ class PacemakerView:
         return replace(use, aliases=(*use.aliases, f"vg:{group}")) if group else use
 
     async def fencings(self) -> tuple[Fencing, ...]:
-        _, state, _, devices = await self._look()
+        _, state, _, devices = await self._look(request_clock.left_s())
         before, self._devices_before = self._devices_before or devices, devices
         return tuple(_judged(fencing, before, devices) for fencing in state.fencings)
 
@@ -148,9 +149,14 @@ class PacemakerView:
             await asyncio.wait({before})
         self._running, self._next = self._next, None  # who comes from here on shares the look after this one
         until_s, self._until_s = self._until_s, 0.0
-        votes = await self._corosync.votes()
-        limit_s = max(ANSWER_S, until_s - asyncio.get_running_loop().time())
-        state, configuration = await asyncio.gather(_output(limit_s, *STATE), _output(limit_s, *CONFIGURATION))
+        clock = asyncio.get_running_loop().time
+        with request_clock.running(until_s - clock()):  # that of the caller who can wait longest
+            votes = await self._corosync.votes()
+            fresh_until_s = clock() + ANSWER_S
+            limit_s = request_clock.wait_s(ANSWER_S)
+            state, configuration = await asyncio.gather(_output(limit_s, *STATE), _output(limit_s, *CONFIGURATION))
+            if clock() > fresh_until_s:  # the quorum may have gone meanwhile
+                votes = await self._corosync.votes()
         try:
             devices = read_fence_devices(configuration, self._power_agents)
             return votes, read_state(state), read_configuration(configuration), devices

@@ -51,13 +51,14 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.lease_names import is_name
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Mode, ResourceId
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-CALL_S = 3.0  # budget of calls that bring none of their own
-HOSTS_S = 0.5  # for the daemon's word on which hosts are dead; without it nobody is
+CALL_S = 3.0  # budget of calls that bring none of their own, where no caller waits
+HOSTS_S = 0.5  # for the daemon's word on which hosts are dead; without it nobody is, and the request goes on
 POLL_S = 1.0  # between looks whether this host is still in the lock space
 GIVE_BACK_S = 1.0
 FIRST_PAUSE_S, MOST_PAUSE_S = 0.02, 0.16  # between bids for the lease; one step takes about 15 ms
@@ -319,7 +320,7 @@ class SanlockStore:
 
     async def _answer(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         try:
-            return await self._within(work, budget_s)
+            return await self._within(work, wait_s(budget_s))
         except BadConfiguration as error:  # what was well when we began
             raise StoreUnavailable(str(error), hint=error.hint) from None
 

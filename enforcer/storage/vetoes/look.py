@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from enforcer.storage.two_commands import both
 from enforcer.storage.vetoes import lvm, mmp, ocfs2, reservation, sanlock
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.marks import Damaged, Mark, damaged
@@ -25,18 +26,22 @@ def look(
     ``local()`` is called only for a mark that needs a name of this node. ``since_release(head)``: the marks that only
     a record of the last release shows.
     """
-    head = medium.read(0, HEAD_BYTES)
+    head, reserved = both(
+        lambda: medium.read(0, HEAD_BYTES),
+        lambda: _marks(reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators)),
+    )
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {
-        reservation.LAYER: lambda: reservation.marks(medium.reserve_in, lambda: local().initiators),
         sanlock.LAYER: lambda: sanlock.marks(head, medium.read),
         lvm.LAYER: lambda: lvm.marks(head, medium.read, lambda: local().no_system_id),
         mmp.LAYER: lambda: mmp.marks(head, medium.read),
         ocfs2.LAYER: lambda: ocfs2.marks(head, medium.read, lambda: local().ocfs2),
     }
-    found: list[Mark] = []
-    for layer, read in readers.items():
-        try:
-            found += read()
-        except Damaged as error:
-            found.append(damaged(layer, error))
-    return (*found, *since_release(head))
+    found = [mark for layer, read in readers.items() for mark in _marks(layer, read)]
+    return (*reserved, *found, *since_release(head))
+
+
+def _marks(layer: str, read: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:
+    try:
+        return read()
+    except Damaged as error:
+        return (damaged(layer, error),)

@@ -22,7 +22,7 @@ from enforcer.storage.initiators import of_host
 from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.reservation import THIS_NODE, PersistentReserveIn, Registrant, answer_to
 
-COMMAND_MS: Final = 2000  # a target that takes longer over one command is not answering
+COMMAND_MS: Final = 30_000  # as for the kernel's own commands: a time-out starts the error handling of the adapter
 ANSWER_BYTES: Final = 8192
 TRIES: Final = 3  # a unit attention is told once to each initiator, whatever it asks
 

@@ -24,7 +24,7 @@ from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.use_counts import Uses
 
-CACHES = Patience(8.0)  # a disk that takes longer to write back its cached blocks is denied
+CACHES = Patience(8.0)
 
 
 class Freshness:
@@ -53,7 +53,7 @@ class Freshness:
         ]
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
         tables = self._partitions.questions(lun)
-        answers = await self._disks.ask_in_turn([*drops, *tables, *more])
+        answers = await self._disks.ask_in_turn([*drops, *tables, *more], in_order=len(drops))
         for device, failed in zip(cached, answers, strict=False):
             if failed is not None and (trouble := await self._still_cached(device, failed)):
                 return trouble, []
@@ -67,7 +67,7 @@ class Freshness:
         if isinstance(failed, FileNotFoundError) or paths.is_down(failed):
             return ""  # it has gone, or nobody can open it; the table must still be read by another path
         if isinstance(failed, TimeoutError):
-            return f"{device.name} did not answer within {CACHES.within_s:g} s"
+            return f"{device.name} did not answer in time"
         if not isinstance(failed, (OSError, EnforcerError)):
             raise failed
         if await asyncio.to_thread(self._devices.carries, device.dev):

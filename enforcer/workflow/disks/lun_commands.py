@@ -26,10 +26,14 @@ class Commands:
         """True if a command was given up, or is waited for, that may be carried out yet."""
         return lun in self._under_way
 
-    async def run(self, lun: str, work: Callable[[], T]) -> T:
-        """Do ``work`` in a thread, after everything that was begun before. Raises what it raises."""
+    async def answered(self, lun: str) -> None:
+        """Wait until no command is under way."""
         while (earlier := self._under_way.get(lun)) is not None:
             await asyncio.shield(earlier)
+
+    async def run(self, lun: str, work: Callable[[], T]) -> T:
+        """Do ``work`` in a thread, after everything that was begun before. Raises what it raises."""
+        await self.answered(lun)
         loop = asyncio.get_running_loop()
         over = self._under_way[lun] = loop.create_future()
         turn = threading.Lock()  # whose it is first: the thread's, which begins, or the caller's, who calls it off

@@ -27,7 +27,7 @@ from enforcer.workflow.disks.grips import covers
 from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
-TABLE = Patience(4.0)  # a disk that does not answer within this is looked at another time, or denied
+TABLE = Patience(4.0)  # a disk that does not answer within this is looked at another time
 LIST = Patience(4.0)
 SELDOM_S = 60.0  # a table that cannot be read is tried less and less often, but so often
 Listing = dict[int, tuple[int, int]]  # number of a partition -> (start, size)
@@ -181,5 +181,5 @@ class PartitionTables:
 
 
 def _unread(disk: Device, error: Exception) -> str:
-    why = str(error) or f"{disk.name} has not answered within {TABLE.within_s:g} s"  # a time-out says nothing
+    why = str(error) or f"{disk.name} has not answered in time"  # a time-out says nothing
     return f"the partition table of {disk.name} cannot be read: {why}"

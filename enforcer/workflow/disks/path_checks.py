@@ -18,6 +18,7 @@ from itertools import islice
 from enforcer.lost import lingering
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Standing
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import CHANGE
 from enforcer.storage import inquiry
@@ -28,8 +29,8 @@ from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 IDENTITY = "identity"  # as the veto in the audit log
-FIRST_ANSWER_S = 15.0
-OTHERS_S = 1.0  # for the other paths, after the first answer
+FIRST_ANSWER_S = 15.0  # where no caller waits
+OTHERS_S = 1.0  # for the other paths, after the first answer; the request goes on without them
 EVERY_S = 0.5
 GRANT_S = 30.0  # a silent path is watched for so long although nothing is held: the grant may be under way
 AT_ONCE = 64  # paths that one round asks
@@ -50,7 +51,7 @@ class _Question:
 
 
 class PathChecks:
-    """All methods run on the daemon's loop. One thread at most waits for each path."""
+    """All methods run on the daemon's loop. One question at most waits for each path."""
 
     def __init__(
         self,
@@ -73,7 +74,7 @@ class PathChecks:
     async def against(self, device: Device, within_s: float) -> Denied | None:
         """Say why the device must get no new lease now."""
         luns = {r.lun for r in device.resources if r.path[-1:] != (CHANGE,)}  # nothing is written under such a lease
-        end_s = time.monotonic() + min(max(within_s, OTHERS_S), FIRST_ANSWER_S)
+        end_s = time.monotonic() + min(max(within_s, OTHERS_S), wait_s(FIRST_ANSWER_S))
         if denied := await self._of_killed(luns):
             return denied
         asked = {lun: {path: self._ask(path) for path in self._paths(lun)} for lun in sorted(luns)}

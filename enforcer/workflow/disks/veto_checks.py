@@ -19,7 +19,7 @@ import functools
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -27,7 +27,8 @@ from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
-from enforcer.model.resource import Device, Mode, ResourceId
+from enforcer.model.request_clock import own_limits
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.roster import Role
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
@@ -41,6 +42,7 @@ from enforcer.workflow.disks.use_counts import Uses
 
 MARKS = Patience(4.0)  # each time that a disk is looked at
 WATCH_S = 2.0  # between two looks, where there are two
+_FRESH_S = 8.0  # marks that have waited longer for other answers are read again
 UNREADABLE = "unreadable"  # stands in for the layer
 _EVICTED = "it was evicted"
 
@@ -68,6 +70,7 @@ class Look:
     media: list[list[Device]]  # each by all its paths
     here: Callable[[], Local]
     questions: list[Question]
+    read_s: dict[DevNum, float] = field(default_factory=dict)  # monotonic clock, when each question was answered
 
 
 class Vetoes:
@@ -110,8 +113,15 @@ class Vetoes:
         """How to look at the disks of ``wanted``."""
         here = functools.cache(lambda: local.learn(self._node, root=self._disks.root))
         media = self._media(wanted)
-        ask = functools.partial
-        return Look(media, here, [Question(MARKS, paths[0].dev, ask(self._read, paths, here)) for paths in media])
+        read_s: dict[DevNum, float] = {}
+
+        def read(paths: list[Device]) -> tuple[Device, tuple[Mark, ...]]:
+            found = self._read(paths, here)
+            read_s[paths[0].dev] = time.monotonic()
+            return found
+
+        questions = [Question(MARKS, paths[0].dev, functools.partial(read, paths)) for paths in media]
+        return Look(media, here, questions, read_s)
 
     async def against(
         self,
@@ -135,15 +145,15 @@ class Vetoes:
         try:
             if not answers or look.media != self._media(wanted):  # another partition table was on the disk
                 look = self.look(wanted)
-                answers = await self._disks.ask_in_turn(look.questions)
-            before = _seen(look, answers, theirs)
+                answers = await self._disks.ask_in_turn(look.questions, in_order=0)
+            before = _seen(look, await self._renewed(look, answers), theirs)
             if not any(before.values()):
                 return None
             facts = await self._facts(wanted, look, before)
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
                 await asyncio.sleep(WATCH_S)
-                after = _seen(look, await self._disks.ask_in_turn(look.questions), theirs)
+                after = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
                 self._judge(after, facts)
                 for device, found in after.items():
                     for objection in marks.moved(before.get(device, ()), found):
@@ -151,6 +161,15 @@ class Vetoes:
         except _Refused as refused:
             return refused.denied()
         return None
+
+    async def _renewed(self, look: Look, answers: Sequence[Any]) -> Sequence[Any]:
+        """Ask those disks again whose answers have grown old beside a slow one."""
+        if any(isinstance(answer, Exception) for answer in answers):
+            return answers
+        now_s = time.monotonic()
+        old = [each for each in look.questions if now_s - look.read_s.get(each.about, now_s) > _FRESH_S]
+        new = dict(zip(old, await self._disks.ask_in_turn(old, in_order=0), strict=True))
+        return [new.get(each, answer) for each, answer in zip(look.questions, answers, strict=True)]
 
     async def foresee(
         self, wanted: Collection[ResourceId], holders: Iterable[HeldLease], *, shared: bool
@@ -162,7 +181,8 @@ class Vetoes:
         look = self.look(wanted)
         theirs = {reservation.LAYER, ocfs2.LAYER} if shared else {reservation.LAYER}
         try:
-            seen = _seen(look, await self._disks.ask_in_turn(look.questions), theirs)
+            with own_limits():  # the eviction goes on without an answer
+                seen = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
             if any(seen.values()):
                 evicted = [(name, Silence(time.time(), _EVICTED)) for held in holders for name in _names(held)]
                 self._judge(seen, await self._facts(wanted, look, seen, evicted))
@@ -253,7 +273,7 @@ def _seen(look: Look, answers: Sequence[Any], but: Collection[str]) -> Looked:
     found: Looked = {}
     for paths, answer in zip(look.media, answers, strict=True):
         if isinstance(answer, TimeoutError):
-            raise _Refused(paths[0], _unread(f"no answer within {MARKS.within_s:g} s"))
+            raise _Refused(paths[0], _unread("no answer in time"))
         if isinstance(answer, Exception):
             raise answer
         device, marks_there = answer

@@ -11,10 +11,11 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 
 from enforcer.cluster.store import Telling
-from enforcer.model import lifecycle
+from enforcer.model import lifecycle, request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
@@ -38,6 +39,7 @@ from enforcer.workflow.leasing.holdings import Held, Unbroken, forgetful, grows
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.lease_need import Need
 from enforcer.workflow.leasing.ledger import Ledger, Tell
 from enforcer.workflow.leasing.lun_locks import Turns
 from enforcer.workflow.leasing.releases import Releases
@@ -49,31 +51,15 @@ from enforcer.workflow.reservations.lease_reservations import Reservations
 
 log = logging.getLogger(__name__)
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
-RESTATE_S = 3.0
+RESTATE_S = 15.0  # the caller of a hand-over waits on another node, so its clock is not known here
 _NOBODY = 0  # no request has this number
 _MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
 
 
-@dataclass(frozen=True, slots=True)
-class _Need:
-    """A device that needs its lease, and for what."""
-
-    device: Device
-    request: int | None  # number of the request that will use it; None if it is in use already
-    facts: Mapping[str, str]  # for people
-    want: Want
-    vouched: bool  # the cluster manager has seen to it that no other node uses it
-    others: tuple[DevNum, ...] = ()  # further devices that the same use opens
-    pools: frozenset[Pool] = frozenset()  # whose leases it needs too
-    ties: bool = False  # nobody asks: the device is leased and in use, and only its pools are new
-
-    @property
-    def resources(self) -> frozenset[ResourceId]:
-        return frozenset((*self.device.resources, *(pool.resource for pool in self.pools)))
-
-    @property
-    def in_use(self) -> bool:
-        return self.request is None
+def _count_from_now(permits: dict[int, int], request: int) -> None:
+    """A permit lasts while its request is judged, and for ``PERMIT_NS`` after that."""
+    if request in permits:
+        permits[request] = boot_ns() + PERMIT_NS
 
 
 class Leases:
@@ -221,7 +207,7 @@ class Leases:
         """
         pools = pools if want.mode is Mode.EX else frozenset()
         with self._releases.queue.behind_caller():
-            return await self._take(_Need(device, request, facts, want, vouched, others, pools), budget_s)
+            return await self._take(Need(device, request, facts, want, vouched, others, pools), budget_s)
 
     async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease. It evicts nobody.
@@ -231,7 +217,7 @@ class Leases:
         held = (self._held[h] for r in device.resources if (h := most_specific(self._held, r)) is not None)
         facts = next((each.lease.facts for each in held), {})
         try:
-            need = _Need(device, _NOBODY, facts, self.as_held(device), vouched=True, pools=pools, ties=True)
+            need = Need(device, _NOBODY, facts, self.as_held(device), vouched=True, pools=pools, ties=True)
             return await self._take(need, budget_s)
         finally:
             self.permit_over(_NOBODY)
@@ -240,7 +226,7 @@ class Leases:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
         want, facts = await self.want_in_use(device), {"use": device.in_use or "open"}
         want = replace(want, handover=self.as_held(device).handover)
-        outcome = await self._take(_Need(device, None, facts, want, vouched), budget_s)
+        outcome = await self._take(Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
         self._releases.look_soon(device.resources)
@@ -259,10 +245,10 @@ class Leases:
         """Give back the device's leases in another mode, or from before an eviction, if unused. Raises nothing."""
         evicted = self._held.on(*filter(self._ledger.reservations.deposed, {r.lun for r in device.resources}))
         for resource in self._sharing.left_over(device.resources, want).union(evicted):
-            with contextlib.suppress(EnforcerError, OSError, TimeoutError):
+            with contextlib.suppress(EnforcerError, OSError), request_clock.own_limits():  # the request goes on
                 await self._releases.try_release(resource)
 
-    async def _take(self, need: _Need, budget_s: float) -> Granted | Denied:
+    async def _take(self, need: Need, budget_s: float) -> Granted | Denied:
         wanted, want, asked_ns = need.resources, need.want, boot_ns()
         if not need.in_use and (denied := self._sharing.of_readers(need.device, want, itself=True)):
             return denied
@@ -270,7 +256,8 @@ class Leases:
         ours = self._ours(wanted, need)
         if ours is not None:
             return ours
-        async with self._turns.of(wanted):
+        disks = frozenset(need.device.resources)
+        async with self._turns.of(disks), contextlib.AsyncExitStack() as pool_turn:
             settled = self._ours(wanted, need) or self._in_the_way(need)
             if settled is not None:
                 return settled
@@ -280,23 +267,27 @@ class Leases:
             left_s = budget_s - (boot_ns() - asked_ns) / 1e9
             if not (need.in_use or need.ties) and (denied := await self.paths.against(need.device, left_s)):
                 return denied
-            outcome = await self._ask_and_evict(frozenset(need.device.resources), need, asked_ns, budget_s)
+            if want.mode is not Mode.PR and (denied := await self._ledger.reservations.look(disks, in_use=need.in_use)):
+                return denied
+            # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
+            await pool_turn.enter_async_context(self._turns.of(wanted - disks))
+            outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
             if isinstance(outcome, Denied):
                 self._learn(outcome)
             else:
-                outcome = await self._granted(outcome, need, budget_s)
+                outcome = await self._granted(outcome, need, budget_s, pool_turn)
             if want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
                 why = f"{outcome.reason}; its lease may stay exclusive until you umount it here"
                 return replace(outcome, reason=why)
             return outcome
 
-    def _in_the_way(self, need: _Need) -> Denied | None:
+    def _in_the_way(self, need: Need) -> Denied | None:
         """Say which use on this node keeps another from its lease. One that has begun needs it whatever readers do."""
         denied = self._sharing.in_the_way(need.device, need.want)
         return denied or (None if need.in_use else self._sharing.of_readers(need.device, need.want))
 
     async def _ask_and_evict(
-        self, wanted: frozenset[ResourceId], need: _Need, asked_ns: int, budget_s: float
+        self, wanted: frozenset[ResourceId], need: Need, asked_ns: int, budget_s: float
     ) -> Granted | Denied:
         """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that.
 
@@ -307,8 +298,6 @@ class Leases:
             return budget_s - (boot_ns() - asked_ns) / 1e9
 
         reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
-        if writes and (denied := await reservations.look(wanted, in_use=need.in_use)):
-            return denied
         outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
         if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
             return outcome
@@ -320,7 +309,7 @@ class Leases:
         return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
 
     async def _ask_store(
-        self, wanted: frozenset[ResourceId], need: _Need, *, asked_ns: int, left_s: float
+        self, wanted: frozenset[ResourceId], need: Need, *, asked_ns: int, left_s: float
     ) -> Granted | Denied:
         if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
             return denied
@@ -334,7 +323,9 @@ class Leases:
             claims = frozenset(replace(claim, in_use=True) for claim in claims)
         return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
 
-    async def _granted(self, outcome: Granted, need: _Need, budget_s: float) -> Granted | Denied:
+    async def _granted(
+        self, outcome: Granted, need: Need, budget_s: float, pool_turn: contextlib.AsyncExitStack
+    ) -> Granted | Denied:
         """The store has said yes. What has to be done with the disks before the first use; why it cannot begin."""
         want, actions, new = need.want, set[Action](), set[ResourceId]()
         late = self._in_the_way(need)
@@ -357,24 +348,31 @@ class Leases:
             self._ledger.publish()
             return denied
         self._permit(outcome.leases, need)
-        granted = {lease.resource for lease in outcome.leases}
         disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
+        granted = {lease.resource for lease in disks}
+        pools = {lease.resource for lease in outcome.leases} - granted
+        for pool in pools:  # it has no blocks, and the permit keeps its lease
+            self._held.happened(pool, lifecycle.Freshened())
+        await pool_turn.aclose()
         denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(disks)
         denied = denied or (await want.check() if want.check else None)
         denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
+        denied = denied or await self._client.session.until_live(budget_s)  # the disks may have taken long
+        if not denied and not all(pool in self._held for pool in pools):
+            denied = Denied(Standing.UNKNOWN, "the lease of its pool has gone meanwhile", remedy="try again")
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
         self._ledger.publish()
         if denied:
             if need.request is not None:
-                self._held.refused(new)
+                self._held.refused(new - pools)
                 self.permit_over(need.request)
-            self._releases.look_soon(granted)
+            self._releases.look_soon(granted | pools)
             return denied
         self._permit(outcome.leases, need)
         self.cleans.used(outcome.leases, need.facts.get("kind", ""))
         return outcome
 
-    def _ours(self, wanted: frozenset[ResourceId], need: _Need) -> Granted | None:
+    def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | None:
         """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
         permit in the same step of the loop in which the table says CLOSING."""
         held = [self._held[h] for h in (most_specific(self._held, r) for r in wanted) if h is not None]
@@ -393,7 +391,7 @@ class Leases:
         self.cleans.used(leases, need.facts.get("kind", ""))
         return Granted(max(lease.token for lease in leases), leases, False)
 
-    def _permit(self, leases: tuple[Lease, ...], need: _Need) -> None:
+    def _permit(self, leases: tuple[Lease, ...], need: Need) -> None:
         """Keep the leases until the use has begun. One that has begun already is found by its count."""
         for lease in leases:
             held = self._held[lease.resource]
@@ -401,7 +399,8 @@ class Leases:
             if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
                 self._ledger.publish()
             if need.request is not None:
-                held.permits[need.request] = boot_ns() + PERMIT_NS
+                held.permits[need.request] = boot_ns() + PERMIT_NS + int(request_clock.left_s() * 1e9)
+                request_clock.at_end(partial(_count_from_now, held.permits, need.request))
 
     def permit_over(self, request: int) -> None:
         """The permitted use has begun (and is counted now) or has failed."""
@@ -466,7 +465,7 @@ class Leases:
     async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
         """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
         self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
-        for resource in (r for r in granted if r.path[-1:] == (CHANGE,) or is_pool(r.lun)):  # it has no blocks
+        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # it has no blocks
             self._held.happened(resource, lifecycle.Freshened())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}

@@ -8,8 +8,9 @@ from collections.abc import Callable
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Denied, Standing
+from enforcer.model.request_clock import wait_s
 
-WAIT_S = 3.0  # for a keeper that has just started
+WAIT_S = 3.0  # for a keeper that has just started, where no caller waits
 
 
 class SessionLife:
@@ -25,7 +26,7 @@ class SessionLife:
 
     async def until_live(self, budget_s: float) -> Denied | None:
         """The guard would refuse what we permit before it knows a deadline: give the keeper a moment."""
-        end_ns = boot_ns() + int(min(budget_s, WAIT_S) * 1e9)
+        end_ns = boot_ns() + int(min(budget_s, wait_s(WAIT_S)) * 1e9)
         while not self.live():
             if boot_ns() > end_ns:
                 why = "the keeper has not told the kernel until when this node's session lives"

@@ -15,14 +15,14 @@ from enforcer.workflow.requests.volume_words import reworded
 from enforcer.workflow.volumes.wishes import Wishes
 
 POLL_S = 0.25  # while a caller waits for what is in its way
-SOON_S = 10.0  # a caller waits so long for what is about to go, whatever its rule says
+SOON_S = 10.0  # a caller lets another node's wish go first for so long, and then goes on
 SOON_POLL_S = 0.05
 LAST_TRY_S = 2.0  # before the deadline
 
 
 def soon_ns(request: Request) -> int:
-    """Boot clock until which the request waits for what is about to go."""
-    return min(request.entry.asked_ns + int(SOON_S * 1e9), request.deadline_ns - int(LAST_TRY_S * 1e9))
+    """Boot clock until which the request waits for what is about to go, whatever its rule says."""
+    return request.deadline_ns - int(LAST_TRY_S * 1e9)
 
 
 class Agreement:

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from enforcer.kernel.abi import Op
+from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import Device, UseKind
@@ -21,6 +22,7 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.requests.judge import Judge
+from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
@@ -54,8 +56,10 @@ class AnswerInTime:
         if request.kind is UseKind.UMOUNT:
             return replace(await self.preparation.clearing.clear(request), store=self._store_name)
         try:
-            async with asyncio.timeout(max(LEAST_S, (request.deadline_ns - boot_ns()) / 1e9)):
-                verdict = await self._prepared_and_judged(request)
+            left_s = (request.deadline_ns - boot_ns()) / 1e9
+            async with asyncio.timeout(max(LEAST_S, left_s)):
+                with request_clock.running(left_s - ANSWER_S):
+                    verdict = await self._prepared_and_judged(request)
         except TimeoutError:
             verdict = self._at_deadline(request)
         except Exception:

@@ -25,8 +25,9 @@ from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, NotYet, Request
 
 TAKE_S = 3.0
-SHARE = 0.7  # of the time that the caller has left; the rest is for the lease store
-_PATHS = InTime(0.5)  # one may lead through the filesystem of a dead server
+SHARE = 0.7  # of the time that the caller has left, for a question without whose answer the request goes on
+_ANSWER_S = 1.0  # of the caller's time is kept to end a silent program, and to refuse
+_PATHS = InTime(0.5)  # one may lead through the filesystem of a dead server; the request goes on without it
 
 
 def locate(path: str, resolve: Callable[[DevNum], Device]) -> Site | None:
@@ -54,7 +55,7 @@ class Consent:
     async def has_a_say(self, request: Request, volume: Device) -> bool:
         """True if the manager manages the volume or its group, or cannot tell."""
         left_s = (request.deadline_ns - boot_ns()) / 1e9
-        use = Use(volume.dev, volume.resources, volume.aliases, request.kind, budget_s=left_s * SHARE / 2)
+        use = Use(volume.dev, volume.resources, volume.aliases, request.kind, budget_s=left_s * SHARE)
         opinion = await self._view.opinion(use)
         return opinion.stance is not Stance.NO_OBJECTION or bool(opinion.resource)
 
@@ -63,10 +64,9 @@ class Consent:
         ends = request.caller.syscall == "swapoff"  # an end is never refused
         if device is None or (ends and self._leases.covered(device)):
             return Opinion(Stance.NO_OBJECTION, "")
-        found, left_s = request.found, (request.deadline_ns - boot_ns()) / 1e9
-        use = Use(
-            found.dev, device.resources, device.aliases, request.kind, tid=request.entry.tid, budget_s=left_s * SHARE
-        )
+        dev = request.found.dev
+        left_s = (request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S
+        use = Use(dev, device.resources, device.aliases, request.kind, tid=request.entry.tid, budget_s=left_s)
         return await self._view.opinion(use)
 
     async def take_in_use(self, device: Device) -> Denied | None:

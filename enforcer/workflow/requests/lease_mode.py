@@ -54,8 +54,7 @@ class LeaseMode:
             read = partial(clusterfs.cluster_fs, self._disks, found.dev)
             shown = await self._disks.ask(SUPERBLOCK, found.dev, read)
         except TimeoutError:
-            why = f"its superblock could not be read within {SUPERBLOCK.within_s:g} s"
-            return request.refuse(Source.CLUSTER, why)
+            return request.refuse(Source.CLUSTER, "its superblock could not be read in time")
         except (OSError, EnforcerError) as error:
             why = os.strerror(error.errno) if isinstance(error, OSError) and error.errno else str(error)
             return request.refuse(Source.CLUSTER, f"its superblock could not be read: {why}")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 
 from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.model.request_clock import own_limits
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.reservations.lease_reservations import Reservations
@@ -24,7 +25,9 @@ class PathStage:
         if not any(self._reservations.concerns(r.lun) for r in found.device.resources):
             return GO_ON
         request.unfinished = True  # at the deadline, the kernel must not let the table pass
-        if reason := await self._reservations.admit(table.dev, (found.device, *found.others)):
+        with own_limits():  # multipathd waits for this, and looks after no other path meanwhile
+            reason = await self._reservations.admit(table.dev, (found.device, *found.others))
+        if reason:
             generation = self._policy.now.generation
             return Verdict(
                 Effect.REFUSE, errno.EBUSY, Source.STORE, reason, generation=generation, remedy="enforcer status"

@@ -2,7 +2,7 @@
 """Judges the requests of md and ZFS, and enters the permitted devices as members of their pools.
 
 One ioctl of ZFS names many disks. Each goes through the stages as a request of its own, so the first one decides who
-has the pool, and no transaction grows with the number of disks.
+has the pool, and no transaction grows with the number of disks. The others go side by side: all share one deadline.
 """
 
 from __future__ import annotations
@@ -13,10 +13,12 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
+from enforcer.model.side_by_side import all_answers, most_answers
 from enforcer.storage import sources
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.pools.zfs import Command, Config, read_command
@@ -26,13 +28,14 @@ from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.leasing.leases import PERMIT_NS, Leases
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.judge import Judge
-from enforcer.workflow.requests.pool_stage import TOOLS, driver_of
-from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.pool_stage import TOOLS, driver_of, label_of
+from enforcer.workflow.requests.request import Found, Request
 from enforcer.workflow.requests.resolver import TABLES
 
 log = logging.getLogger(__name__)
 _TOOL_NS = 600_000_000_000  # the tools prepare one disk after the other, and hand all to the driver at their end
 _TRIES = 3
+_OTHERS_S = 8.0  # at least; half of the caller's time is for slow labels, and then it goes on without their disks
 _NEW_DISKS = (Command.CREATE, Command.ADD, Command.ATTACH)
 _IMPORTS = (Command.IMPORT, Command.TRYIMPORT)
 _LEFT_TO_GUARD = Verdict(Effect.PERMIT, 0, Source.POLICY, "the guard judges each disk", final=False)
@@ -73,7 +76,10 @@ class PoolJudge:
         if driver is None:
             return await self._judge.judge(request)
         if request.entry.dev is not None:
-            return await self._member(request, request.entry.dev, driver)
+            verdict = await self._member(request, request.entry.dev, driver)
+            if verdict.effect is Effect.PERMIT and verdict.token:
+                self._leases.permit_over(request.number)  # its entry as a member keeps the leases now
+            return verdict
         try:
             disks = await self._handed_to_zfs(request)
         except (OSError, ValueError) as error:
@@ -81,9 +87,15 @@ class PoolJudge:
                 "request %d: the disks of a ZFS command cannot be told: %s", request.number, str(error) or "too late"
             )
             return _LEFT_TO_GUARD
-        for dev in (*disks.required, *disks.optional):
-            if refusal := await self._part(request, dev, disks.pool, required=dev in disks.required):
-                return refusal
+        devices = (*disks.required, *disks.optional)
+        try:
+            for group in (devices[:1], devices[1:]):
+                parts = (self._part(request, dev, disks.pool, required=dev in disks.required) for dev in group)
+                for found, refusal in filter(None, await all_answers(parts)):
+                    request.found = found
+                    return refusal
+        finally:
+            self._leases.permit_over(request.number)  # not earlier, because all parts have this number
         return _LEFT_TO_GUARD
 
     async def _member(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
@@ -93,22 +105,24 @@ class PoolJudge:
             device = request.found.device
             if verdict.effect is not Effect.PERMIT or not verdict.token or device is None:
                 return verdict
-            if await self._label_fits(request, dev, driver):
+            if await self._label_fits(request, device, driver):
                 within_ns = _TOOL_NS if request.caller.comm in TOOLS else PERMIT_NS
                 asker = Asker(request.entry.tgid, running(request.entry.tgid) or "", boot_ns() + within_ns)
                 self._devices.entries.put_member(PoolMember(device, driver, request.pools, asker))
-                self._leases.permit_over(request.number)
                 self._watch.alert()
                 return verdict
             request.forget_found()
         return request.refuse(Source.POLICY, "its label changes again and again", "try again")
 
-    async def _label_fits(self, request: Request, dev: DevNum, driver: PoolKind) -> bool:
+    async def _label_fits(self, request: Request, device: Device, driver: PoolKind) -> bool:
         with contextlib.suppress(OSError):  # the stage has decided what that means
-            return self._readings.needed(dev, (await self._readings.label(dev, driver)).pools) <= request.pools
+            label = await label_of(device, driver, self._readings, self._devices.table.pools)
+            return self._readings.needed(device.dev, label.pools) <= request.pools
         return True
 
-    async def _part(self, request: Request, dev: DevNum, pool: Pool | None, *, required: bool) -> Verdict | None:
+    async def _part(
+        self, request: Request, dev: DevNum, pool: Pool | None, *, required: bool
+    ) -> tuple[Found, Verdict] | None:
         """Judge one disk of an ioctl. Returns the refusal of the whole ioctl, if this is one."""
         part = replace(request, entry=replace(request.entry, dev=dev))
         part.deadline_ns = request.deadline_ns
@@ -123,8 +137,7 @@ class PoolJudge:
         finally:
             request.unfinished |= required and part.unfinished
         if verdict.effect is Effect.REFUSE and required:
-            request.found = part.found
-            return verdict
+            return part.found, verdict
         if verdict.effect is not Effect.PERMIT or not repeated:
             self._record(part, verdict)
         return None
@@ -161,15 +174,18 @@ class PoolJudge:
 
         A path from an earlier boot may lead to any other disk.
         """
-        found = []
-        for dev in await self._guarded(tid, paths):
-            if only_closed and self._leases.uses.seems_used(dev):
-                continue
-            with contextlib.suppress(OSError):
-                label = await self._readings.label(dev, PoolKind.ZFS)
-                if label.auxiliary if pool is None else pool in label.pools:
-                    found.append(dev)
-        return found
+        guarded = await self._guarded(tid, paths)
+        devices = [dev for dev in guarded if not (only_closed and self._leases.uses.seems_used(dev))]
+        reads = (self._readings.label(dev, PoolKind.ZFS) for dev in devices)
+        others_s = request_clock.wait_s(_OTHERS_S) / 2
+        # A pool can do without dead spares, and without dead disks that it has lost before.
+        with request_clock.running(others_s) if only_closed or pool is None else contextlib.nullcontext():
+            labels = await most_answers(reads, others_s)
+        return [
+            dev
+            for dev, label in zip(devices, labels, strict=True)
+            if not isinstance(label, OSError) and (label.auxiliary if pool is None else pool in label.pools)
+        ]
 
     async def _guarded(self, tid: int, paths: Iterable[bytes]) -> list[DevNum]:
         """Find the guarded devices behind these paths, in an order that is the same on all nodes."""

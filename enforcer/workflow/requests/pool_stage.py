@@ -9,6 +9,7 @@ A program that opens a disk raw needs no such lease. The label may be a guest's,
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 
@@ -16,12 +17,15 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, UseKind
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import names, superblocks
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mountdata import last, parse_options
+from enforcer.storage.pools.labels import Label
 from enforcer.workflow.disks.pool_members import PoolMembers
+from enforcer.workflow.pools.readings import PoolReadings
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.lease_mode import SUPERBLOCK
 from enforcer.workflow.requests.mount_options import read_options
@@ -40,6 +44,12 @@ def driver_of(request: Request) -> PoolKind | None:
     if entry.op is not abi.Op.FILE_OPEN or entry.dev is None or entry.dev.major == _MD_MAJOR:
         return None  # an array that becomes a member is judged at that ioctl
     return TOOLS.get(request.caller.comm)
+
+
+async def label_of(device: Device, driver: PoolKind, readings: PoolReadings, members: PoolMembers) -> Label:
+    """Read the label for a request. Raises OSError."""
+    with nullcontext() if members.of(device) is None else own_limits():  # a known member goes on without an answer
+        return await readings.label(device.dev, driver)
 
 
 class PoolStage:
@@ -70,7 +80,7 @@ class PoolStage:
 
     async def _of_member(self, request: Request, device: Device, driver: PoolKind) -> Verdict | None:
         try:
-            label = await self._readings.label(device.dev, driver)
+            label = await label_of(device, driver, self._readings, self._members)
         except OSError:
             if (member := self._members.of(device)) is not None:
                 request.pools = member.pools  # a failed disk, whose lease has been here since its label was read

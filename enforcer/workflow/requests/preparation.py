@@ -23,7 +23,7 @@ from enforcer.model.programs import PREPARED_FOR
 from enforcer.model.resource import UseKind
 from enforcer.policy.engine import Decision, PolicyVerdict
 from enforcer.policy.prepare import NOWHERE, by_path, preparing
-from enforcer.policy.rules import Policy, Rule, RuleMode
+from enforcer.policy.rules import MAX_DEADLINE_S, Policy, Rule, RuleMode
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.preparing.commands import StepFailed
 from enforcer.workflow.preparing.runs import Prepared, Runs
@@ -34,7 +34,7 @@ from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.self_test import is_self_test
 
 _ANSWER_S = 1.0  # for the stages that follow, or for the refusal
-_APPEARS_S = 5.0  # within which udev has made the node of a device that the last step has brought
+_APPEARS_S = MAX_DEADLINE_S  # for udev to make the node of a device that the last step has brought
 _POLL_S = 0.1
 MOUNT = 165  # arch/x86/entry/syscalls/syscall_64.tbl
 

@@ -12,6 +12,7 @@ import asyncio
 import errno
 import re
 from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 
@@ -20,6 +21,7 @@ from enforcer.kernel import abi
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import Holder
+from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.storage import guests, ports, reservations
 from enforcer.storage.disk_access import DiskAccess, Patience
@@ -65,10 +67,11 @@ class ReservationTools:
 
     async def _our_key(self, disk: Device) -> int | None:
         """Read the key of the reservation, if one of our nodes has made it. 0 if one may have."""
+        named = any(self._reserved.named(r.lun) for r in (*disk.resources, *disk.former))
         try:
-            return await self._disks.ask(HOLDER, disk.dev, partial(self._read_key, disk.dev))
+            with nullcontext() if named else own_limits():  # on any other disk, the tool goes on without an answer
+                return await self._disks.ask(HOLDER, disk.dev, partial(self._read_key, disk.dev))
         except OSError as error:
-            named = any(self._reserved.named(r.lun) for r in (*disk.resources, *disk.former))
             return 0 if named and error.errno not in (errno.ENOTSUP, errno.ENXIO) else None
 
     def _read_key(self, dev: DevNum) -> int | None:

@@ -13,6 +13,7 @@ from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
+from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes
@@ -24,6 +25,7 @@ from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.hardware import LOCAL
+from enforcer.storage.in_time import NOT_YET
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_watch import PathWatch
 from enforcer.workflow.leasing.leases import Leases
@@ -42,6 +44,7 @@ PATHS = Patience(2.0, at_once=4)
 TABLES = Patience(8.0, at_once=4)  # they name paths, too
 
 LAST_STAGES_S = 3.0  # of the caller's time is kept for the stages that follow
+_AGAIN_S = 0.25  # between two looks at a device that is slow to tell what it is
 _Lower = list[tuple[bytes, DevNum | None]]  # the path by which a table names a device, if any, and its number
 
 
@@ -91,13 +94,16 @@ class Resolver:
             return replace(found, problem="its block device could not be resolved" if needs else "")
         async with self._looks.turn(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.find([dev])
+        while NOT_YET in device.problem and request_clock.left_s() > _AGAIN_S:
+            await asyncio.sleep(_AGAIN_S)  # no event tells, and no thread of this request waits
+            (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)
         if request.kind is not UseKind.MOUNT or device.problem:
             return found
         try:
             beside = await self._disks.ask(SUPERBLOCKS, dev, partial(self._companions, entry, dev))
         except TimeoutError:
-            return replace(found, problem=f"{device.name} did not answer within {SUPERBLOCKS.within_s:g} s")
+            return replace(found, problem=f"{device.name} did not answer in time")
         return replace(found, problem=beside.problem, others=await self._devices.find(beside.devices))
 
     async def _behind(self, tid: int, path: bytes) -> DevNum | None:
@@ -110,7 +116,8 @@ class Resolver:
         except BlockingIOError:
             place = await asyncio.to_thread(sources.filesystem, tid, path)
         try:
-            return await self._disks.ask(PATHS, place, partial(sources.resolve, tid, path))
+            with request_clock.own_limits():  # the request goes on without an answer
+                return await self._disks.ask(PATHS, place, partial(sources.resolve, tid, path))
         except TimeoutError:
             return None
 

@@ -137,7 +137,7 @@ class VolumeChanges:
             ahead, before = await wishes.before(request.number, group), self._first_seen_ns.get(group, {})
             since = self._first_seen_ns[group] = {token: before.get(token, boot_ns()) for token in ahead}
             if all(boot_ns() - at_ns > SOON_S * 1e9 for at_ns in since.values()):
-                return  # nobody waits that long: the daemon that made such a wish is dead
+                return  # the daemon that made such a wish may be dead
             await wishes.make(request.number, group)
             await asyncio.sleep(SOON_POLL_S)
 

@@ -25,7 +25,8 @@ from enforcer.workflow.volumes.guest_wishes import OwnWishes
 from enforcer.workflow.volumes.handovers import RESERVED, UNRESERVE
 from enforcer.workflow.volumes.parts import VolumeParts
 
-LEAVING_NS = 3_000_000_000  # a lease outlives its use for a moment
+# A lease outlives its use for a moment. Nothing shows whether that use has ended, so a rule must ask for a longer wait.
+LEAVING_NS = 3_000_000_000
 # libvirt opens each disk for writing on both sides of a migration, only to lock it while it changes the file's owner.
 # It goes on after EROFS, and after no other refusal (virSecurityManagerMetadataLock, security_manager.c of 9.0).
 LIBVIRT = ("/libvirtd", "/virtqemud")
@@ -43,12 +44,12 @@ async def is_leaving(request: Request, refusal: Verdict) -> bool:
     if all(is_change(held.lease.resource) for held in refusal.blocking):
         return True
     wanted = request.found.device.resources if request.found.device else ()
-    passing = (
-        not any(map(lease.resource.meets, wanted))
+    early = boot_ns() - request.entry.asked_ns < LEAVING_NS
+    return all(
+        (early and not any(map(lease.resource.meets, wanted)))
         or (is_command(lease.facts.get("comm", "")) and lease.facts.get("kind") == UseKind.WRITE_OPEN)
         for lease in (held.lease for held in refusal.blocking)
     )
-    return all(passing) and boot_ns() - request.entry.asked_ns < LEAVING_NS
 
 
 class VolumeUses:

@@ -18,6 +18,7 @@ from functools import cached_property, partial
 
 from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
+from enforcer.model import request_clock
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, Liveness, Standing
 from enforcer.model.reservation import Report
@@ -33,7 +34,7 @@ from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
 from enforcer.workflow.reservations.fitness import Fitness
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
-from enforcer.workflow.reservations.lun_ports import LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
+from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
 from enforcer.workflow.reservations.map_paths import MapPaths
 from enforcer.workflow.reservations.membership import TRIES, Membership
 
@@ -189,7 +190,8 @@ class Reservations:
         """Evict these boots from a LUN that :meth:`look` has found fit. Raises nothing."""
         member = self.member(lun)
         async with member.lock:
-            step = await member.pursue(replace(self._evicting(lun, victims, shared=shared), force=force))
+            with request_clock.running(ABORT_S):  # any number of callers may wait for it, so it has its own clock
+                step = await member.pursue(replace(self._evicting(lun, victims, shared=shared), force=force))
         if step.end is End.DONE:
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
         return step

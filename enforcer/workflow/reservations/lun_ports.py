@@ -8,10 +8,13 @@ import contextlib
 import errno
 import itertools
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import TypeVar
 
+from enforcer.model.request_clock import left_s, wait_s
 from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import Device, DevNum
+from enforcer.model.side_by_side import first_answer, most_answers
 from enforcer.storage import ports
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.ports import Port
@@ -19,8 +22,8 @@ from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.lun_commands import Commands
 
 T = TypeVar("T")
-LOOK_S = 4.0  # for a path's answer; a slower path counts as dead until it has answered
-MOVE_S = 8.0  # for the storage to change the holder
+LOOK_S = 4.0  # for a path's answer. Then the next path is asked beside it, or the others do without it
+MOVE_S = 8.0  # for the storage to change the holder, where no caller waits
 ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
 UNANSWERED = "it has not answered an earlier command"
 
@@ -66,6 +69,11 @@ class LunPorts:
         """True while a command that was given up may still move the reservation."""
         return self._moving is not None and self._silent(self._moving)
 
+    async def await_last_move(self) -> None:
+        """Wait for such a command, as long as the caller of a request can."""
+        if self._moving is not None:
+            await self._await_answer(self._moving)
+
     async def report(self, last_s: float = LOOK_S) -> Report:
         return await self.by_any(lambda port: port.report(), last_s)
 
@@ -101,17 +109,11 @@ class LunPorts:
         paths = [path.dev for path in self.paths()]
         if self.nvme:
             return dict.fromkeys(paths, await self.by_any(command))
-        answers: dict[DevNum, T] = {}
-        errors: list[OSError] = []
-
-        async def send(*devs: DevNum) -> None:
-            for dev in devs:
-                try:
-                    answers[dev] = await self.by(dev, command)
-                except OSError as error:
-                    errors.append(error)
-
-        await (send(*paths) if in_turn else asyncio.gather(*map(send, paths)))
+        outcomes: list[T | OSError] = []
+        for group in [[dev] for dev in paths] if in_turn else [paths]:
+            outcomes += await most_answers((self.by(dev, command, wait_s(LOOK_S)) for dev in group), LOOK_S)
+        answers = {dev: each for dev, each in zip(paths, outcomes, strict=True) if not isinstance(each, OSError)}
+        errors = [each for each in outcomes if isinstance(each, OSError)]
         for error in errors:
             if isinstance(error, FileExistsError) or not answers:
                 raise error
@@ -129,7 +131,7 @@ class LunPorts:
         self._moving = next((p.dev for p in self.paths() if p.dev in among and not self._silent(p.dev)), None)
         if self._moving is None:
             raise _no_path()
-        return await self.by(self._moving, command, within_s)
+        return await self.by(self._moving, command, wait_s(within_s))
 
     async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> None:
         """Remove these keys of this node, by one path: see ``ports.unregister``."""
@@ -147,18 +149,29 @@ class LunPorts:
                 await self.rekey(path.dev, key, 0)
 
     async def by_any(self, command: Callable[[Port], T], last_s: float = LOOK_S) -> T:
-        """Send a command that may be repeated, by one path after the other. The last path has ``last_s``."""
+        """Send a command that may be repeated, until a path answers. The last path has at least ``last_s``."""
         failed: OSError = _no_path()
-        paths = self.paths()
-        for path in paths:
-            try:
-                return await self.by(path.dev, command, last_s if path is paths[-1] else LOOK_S)
-            except OSError as error:
-                if error.errno == errno.EEXIST:
-                    raise
-                # A path whose port is being mapped anew knows no command, and the others may.
-                failed = failed if failed.errno == errno.ENOTSUP else error
-        raise failed
+        paths = sorted((path.dev for path in self.paths()), key=self._silent)
+        if not paths:
+            raise failed
+        live = [path for path in paths if not self._silent(path)]
+
+        async def ask(path: DevNum) -> T:
+            await self._await_answer(path)
+            return await self.by(path, command, wait_s(last_s if [path] == live[-1:] else LOOK_S))
+
+        def passes(error: BaseException) -> bool:
+            nonlocal failed
+            if not isinstance(error, OSError) or error.errno == errno.EEXIST:
+                return False
+            # A path whose port is being mapped anew knows no command, and the others may.
+            failed = failed if failed.errno == errno.ENOTSUP else error
+            return True
+
+        try:
+            return await first_answer([partial(ask, path) for path in paths], LOOK_S, passes)
+        except OSError as error:
+            raise error if error.errno == errno.EEXIST else failed from None
 
     async def by(self, path: DevNum, command: Callable[[Port], T], within_s: float = LOOK_S) -> T:
         """Send a command by one path. It never overtakes an earlier one there."""
@@ -178,6 +191,12 @@ class LunPorts:
             raise
         self._good = path
         return answer
+
+    async def _await_answer(self, path: DevNum) -> None:
+        if self._silent(path) and left_s():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(left_s()):
+                    await self._commands.answered(str(path))
 
     def _silent(self, path: DevNum) -> bool:
         return path in self._late and self._commands.unanswered(str(path))

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError
+from enforcer.model.request_clock import own_limits, wait_s
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
@@ -78,7 +79,7 @@ class MapPaths:
                     return f"multipathd keeps {path.name} in the map, and that path cannot be registered"
         except OSError as error:
             return f"a path that cannot be registered is still in its map: {why(error)}"
-        with contextlib.suppress(OSError):  # they had their keys, so they refuse no use
+        with contextlib.suppress(OSError), own_limits():  # they had their keys, so they refuse no use
             await self._withhold_dead(member)
         return ""
 
@@ -134,7 +135,7 @@ class MapPaths:
                 if member.entry is not None and path.dev in member.registered:
                     self._keys[ports.lun, path.name] = member.entry.key
                 self._note(self.withheld | {(ports.lun, path.name)})
-                await self._multipathd.ask(f"del path {path.name}", MOVE_S)
+                await self._multipathd.ask(f"del path {path.name}", wait_s(MOVE_S))
             if path.dev in await self._mapped(ports):
                 return False
             member.registered.discard(path.dev)

@@ -104,6 +104,7 @@ class Membership:
 
     async def pursue(self, goal: Goal) -> Step:
         """Run until the goal is reached or refused, and return the last step. Raises nothing."""
+        await self.ports.await_last_move()
         if self.ports.unanswered:
             return Step(End.REFUSED, UNANSWERED)
         progress, self.joining = Progress(), bool(goal.leases)

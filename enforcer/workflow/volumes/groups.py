@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 
 from enforcer.model.clock import boot_ns
+from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm import label, metadata
@@ -152,7 +153,7 @@ class Groups:
         found = [dev for dev, disk in self._last.items() if disk.uuid in left and dev in self._devices.known]
         for dev in sorted(found, key=lambda dev: not self._devices.above(dev)):
             if dev in self._last and self._last[dev].uuid in left:
-                with contextlib.suppress(OSError, BadMetadata):
+                with contextlib.suppress(OSError, BadMetadata), own_limits():  # the request goes on without that disk
                     read[dev] = await self._read(dev)
                     left.discard(read[dev].uuid)
 
@@ -161,7 +162,7 @@ class Groups:
             found = await self._disks.ask(METADATA, dev, partial(self._read_now, dev, self._last.get(dev)))
         except TimeoutError:
             self._last.pop(dev, None)
-            raise TimeoutError(f"{dev} did not answer within {METADATA.within_s:g} s") from None
+            raise TimeoutError(f"{dev} did not answer in time") from None
         self._last[dev] = found
         if found.uuid and (known := self._devices.known.get(dev)):
             self._places.setdefault(found.uuid, set()).update(known.device.resources)

@@ -16,6 +16,8 @@ from lab_cluster import Node, until
 from lab_engines import ENGINES, WITH_ABSENCES, Absence, Engine
 from lab_sanlock import JOIN_S
 
+from enforcer.cluster import sqlite_store
+from enforcer.model import request_clock
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Liveness, Standing
 from enforcer.model.resource import ResourceId
@@ -265,5 +267,20 @@ def test_who_renews_stays_and_who_falls_silent_is_stranded_until_it_is_fenced(en
         assert alive == {"node-1": False, "node-2": True}
         await two.store.fence_confirm("node-1", "boot-of-node-1", "root")
         assert (await two.must_take("a")).token > held.token
+
+    play(engine, scenario)
+
+
+@pytest.mark.parametrize("engine", ENGINES, indirect=True)
+def test_a_read_for_a_request_gets_the_time_of_its_caller(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(engine: Engine) -> None:
+        node = await engine.boot("node-1")
+        await gets(node, "a")
+        with monkeypatch.context() as patch, request_clock.running(60.0):
+            patch.setattr(getattr(engine, "module", sqlite_store), "CALL_S", 1e-6)
+            patch.setattr(sqlite_store.SqliteStore._read, "__defaults__", (1e-6,))
+            assert len(await node.store.leases("a")) == 1
+            assert not await node.store.fences()
+            assert await node.store.nodes() is not None
 
     play(engine, scenario)

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from lab_disks import Does, LabDisks
 from lab_machine import A, C, Machine
 from lab_marks import PV
+from lab_waiting import wait_for
 
 from enforcer.model.resource import Device, DevNum
 from enforcer.settings import parse
@@ -23,6 +24,7 @@ from enforcer.storage import given_names
 from enforcer.storage.contents import HEAD_BYTES, read_marks
 from enforcer.storage.given_names import NamesOfDisks
 from enforcer.storage.identity import Identities
+from enforcer.storage.in_time import NOT_YET
 
 SDA, SDB, SDC, VDA, VDB = (DevNum.parse(text) for text in ("8:0", "8:16", "8:32", "254:0", "254:16"))
 FS, OTHER = uuid.UUID(int=0x1234 << 64), uuid.UUID(int=5)
@@ -181,6 +183,18 @@ def test_a_disk_that_hangs_is_refused_and_delays_no_other(san: Machine, monkeypa
         assert "sdd cannot be read, so nobody can tell if [disks] has a name for it" in node.of(DevNum(8, 48)).problem
     finally:
         answers.set()
+
+
+def test_an_answer_that_comes_late_still_names_its_disk(san: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(given_names, "WITHIN_S", 0.2)
+    node = Node(san, f"db = 'UUID={FS}'")
+    answers = node.disks.hang(Does.READ, SDC)
+    node.read(sdc=ext4(FS))
+    assert NOT_YET in node.of(SDC).problem
+    answers.set()
+    wait_for(lambda: SDC in node.names._arrived)
+    node.disks.fail(Does.READ, SDC)  # a second read would be as slow
+    assert node.names.learn() and node.name(SDC) == "given-db"
 
 
 def test_without_names_no_disk_is_read(san: Machine) -> None:

@@ -21,7 +21,7 @@ from enforcer.policy.rules import Match, Rule, RuleMode
 from enforcer.policy.rules import RuleVerdict as Wants
 from enforcer.storage.companions import Companions
 from enforcer.storage.dmtable import DmTable, DmTableError, DmTarget
-from enforcer.workflow.requests import resolver
+from enforcer.workflow.requests import answer_in_time, resolver
 from enforcer.workflow.requests.request import Request
 
 
@@ -184,14 +184,15 @@ def test_a_disk_whose_superblock_cannot_be_read_in_time_is_refused_and_keeps_few
         return Companions(())
 
     monkeypatch.setattr(resolver, "companions", hang)
-    court.rules(SAN, deadline_s=3600.0)  # later than the limit for one disk
+    court.rules(SAN, deadline_s=3600.0)
+    monkeypatch.setattr(answer_in_time, "ANSWER_S", 3000.0)  # so the clock cannot jump over both limits at once
 
     async def scenario() -> None:
         try:
             judge = court.in_time()
             for _ in range(6):
                 verdict = await in_vain(judge.verdict(Request.of(mount())), lambda: begun)
-                assert refuses(verdict) and "sdb did not answer within 60 s" in verdict.reason
+                assert refuses(verdict) and "sdb did not answer in time" in verdict.reason
             assert begun == [SECOND] * 4
         finally:
             answers.set()

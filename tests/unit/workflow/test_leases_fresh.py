@@ -298,7 +298,7 @@ def test_a_disk_that_answers_too_late_is_told_as_such(node: Node) -> None:
     async def scenario() -> None:
         answers = node.disks.hang(Does.TABLE, SECOND)
         denied = await in_vain(node.refused(node.there[SECOND]), lambda: node.disks.times(Does.TABLE, SECOND))
-        assert denied.reason == "the partition table of sdb cannot be read: sdb has not answered within 4 s"
+        assert denied.reason == "the partition table of sdb cannot be read: sdb has not answered in time"
         answers.set()
 
     run(scenario())

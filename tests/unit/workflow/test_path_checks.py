@@ -216,13 +216,13 @@ def test_a_disk_that_has_shown_the_kernel_no_page_is_not_asked(tmp_path):
     assert not host.array.asked
 
 
-def test_one_thread_waits_for_a_path_however_often_it_is_asked(host, monkeypatch):
+def test_one_question_waits_for_a_path_however_often_it_is_asked(host, monkeypatch):
     async def scenario():
         monkeypatch.setattr(path_checks, "FIRST_ANSWER_S", 0.01)
         host.array.silent = {SDD}
         for _ in range(5):
-            assert "no answer" in (await in_vain(host.ask(SDD), lambda: host.array.asked)).reason
-        assert host.array.asked == [SDD]
+            assert "no answer" in (await in_vain(host.ask(SDD), lambda: host.array.asked[1:])).reason
+        assert host.array.asked == [SDD, SDD]  # its two pages, side by side
         host.array.answers.set()
 
     run(scenario())
@@ -238,7 +238,7 @@ def test_a_healthy_lun_is_leased_while_a_hundred_others_hang(tmp_path):
         asyncio.get_running_loop().set_default_executor(Workers())
         waiting = [asyncio.create_task(host.ask(dev)) for dev in host.array.silent]
         try:
-            await until(lambda: len(host.array.asked) == 100)
+            await until(lambda: len(set(host.array.asked)) == 100)
             assert isinstance(await host.ask(), Granted)
         finally:
             host.array.answers.set()

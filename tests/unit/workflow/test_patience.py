@@ -11,6 +11,7 @@ from lab_disks import Does
 from lab_node import DISK, PART, SECOND, Node, run
 from lab_waiting import HANG_S, LONG_S, in_vain
 
+from enforcer.storage import disk_access
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 
 PATIENCE = Patience(LONG_S)
@@ -55,7 +56,8 @@ def test_one_kind_of_question_does_not_wait_for_another() -> None:
     run(scenario())
 
 
-def test_several_questions_have_one_thread_and_each_its_own_answer() -> None:
+def test_quick_questions_have_one_thread_and_each_its_own_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk_access, "_SLOW_S", LONG_S)
     threads: list[int] = []
 
     def fails() -> None:

@@ -23,8 +23,11 @@ from enforcer.workflow.reservations.lease_reservations import LOOK_S, UNANSWERED
 async def test_a_path_that_hangs_is_waited_for_once_and_leaves_the_map(world: World) -> None:
     node = world.node("node-1", "map")
     go_on = node.links[0].hang()
+    reached, reach = list[bool](), node.links[0].reach
+    node.links[0].reach = lambda: reached.append(True) or reach()
     mount = asyncio.ensure_future(node.mount())
-    await asyncio.sleep(0)
+    pass_s(0)
+    await until(lambda: reached)
     pass_s(LOOK_S)
     assert await mount == "" and node.table == [node.paths[1].dev] and node.writes() == [True]
     go_on()

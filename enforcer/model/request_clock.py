@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One clock for each request: a wait on its way gets what is left of the caller's deadline.
+
+Code that waits has a limit of its own, and asks :func:`wait_s` for the real one. The clock belongs to the task that
+judges the request. Other tasks do not inherit it, so background work and shared work keep their own limits. A context
+variable would leak into them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, NamedTuple, TypeVar
+
+_T = TypeVar("_T")
+
+
+class _Clock(NamedTuple):
+    end_s: float  # on the loop's clock
+    at_end: contextlib.ExitStack
+
+
+_CLOCKS: dict[asyncio.Task[Any] | None, _Clock] = {}
+
+
+def left_s() -> float:
+    """Tell how long the caller of this task can still wait. It is 0 if the task works for no caller."""
+    clock = _CLOCKS.get(asyncio.current_task())
+    return max(0.0, clock.end_s - asyncio.get_running_loop().time()) if clock else 0.0
+
+
+def wait_s(own_s: float) -> float:
+    """Lengthen a limit to the time that the caller has left. Whoever has started the clock ends a longer wait."""
+    return max(own_s, left_s())
+
+
+@contextlib.contextmanager
+def running(for_s: float) -> Iterator[None]:
+    """Give all waits of this task so many seconds from now."""
+    task = asyncio.current_task()
+    before = _CLOCKS.get(task)
+    with contextlib.ExitStack() as stack:
+        _CLOCKS[task] = _Clock(asyncio.get_running_loop().time() + for_s, stack)
+        try:
+            yield
+        finally:
+            if before is None:
+                del _CLOCKS[task]
+            else:
+                _CLOCKS[task] = before
+
+
+def own_limits() -> contextlib.AbstractContextManager[None]:
+    """Let the waits inside keep their own limits. Say why: as a rule, the request goes on without their answer."""
+    return running(0.0)
+
+
+def at_end(callback: Callable[[], object]) -> None:
+    """Call back when the clock of this task stops. Without a clock, nothing is called."""
+    if clock := _CLOCKS.get(asyncio.current_task()):
+        clock.at_end.callback(callback)
+
+
+def start(work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+    """Start a task on the clock of this one. It must be ended before the clock stops."""
+    task = asyncio.create_task(work)
+    if clock := _CLOCKS.get(asyncio.current_task()):
+        _CLOCKS[task] = clock
+        task.add_done_callback(_CLOCKS.pop)
+    return task

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Sends two independent commands to a disk side by side, so that a slow disk costs the time of one."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TypeVar
+
+_A = TypeVar("_A")
+_B = TypeVar("_B")
+
+
+def both(first: Callable[[], _A], second: Callable[[], _B]) -> tuple[_A, _B]:
+    """Return both answers, or raise the first one's error before the second one's. Not for an event loop.
+
+    It always waits for both, so the disk may be closed then, and a dead disk keeps one more thread at most.
+    """
+    answer: Future[_B] = Future()
+
+    def work() -> None:
+        try:
+            answer.set_result(second())
+        except BaseException as error:
+            answer.set_exception(error)
+
+    thread = threading.Thread(target=work, name="command", daemon=True)
+    thread.start()
+    try:
+        return first(), answer.result()
+    finally:
+        thread.join()
