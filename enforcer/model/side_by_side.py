@@ -48,8 +48,7 @@ async def first_answer(
     unasked = list(asks)
     waiting = set[asyncio.Task[_T]]()
     next_at_s = 0.0
-    tasks: list[asyncio.Task[_T]]
-    async with _ending(()) as tasks:
+    async with _ending(list[Coroutine[Any, Any, _T]]()) as tasks:
         while True:
             if unasked and (not tasks or tasks[-1].done() or clock() >= next_at_s):
                 tasks.append(request_clock.start(unasked.pop(0)()))
