@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import cache
 from typing import TypeVar
 
+from enforcer.model import request_clock
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess, Patience
 
@@ -38,10 +38,10 @@ async def ask_patiently(
     """As ``DiskAccess.ask``. With ``waits_on``, the end of the patience only makes the answer late."""
     if waits_on is None:
         return await disks.ask(patience, dev, question)
-    return await patiently(disks.ask(_longer(patience), dev, question), patience.within_s, waits_on)
+    return await patiently(lengthened(disks.ask(patience, dev, question), _LONGEST_S), patience.within_s, waits_on)
 
 
-@cache
-def _longer(patience: Patience) -> Patience:
-    """Always the same object, because the threads of a disk are counted by it."""
-    return Patience(_LONGEST_S, patience.at_once)
+async def lengthened(work: Awaitable[T], for_s: float) -> T:
+    """Give the waits of ``work`` so many seconds, as if a caller had them left."""
+    with request_clock.running(for_s):
+        return await work

@@ -29,6 +29,7 @@ from enforcer.model.volumes import is_change
 from enforcer.storage.disk_access import PROCESSES
 from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.grips import most_specific
+from enforcer.workflow.disks.long_waits import lengthened, patiently
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import MOMENT_NS, Uses
@@ -45,8 +46,11 @@ ALL_S = 1.0  # how often everything is looked at that is held
 REOPENED_POLL_S = 0.1  # how often to ask whether a program is done with a device that it has closed
 _LONGEST_PAUSE_S = 8.0  # after a failure; another node may wait for the lease
 _LEAVING_S = 2.0  # so long a release keeps its place while it ends a reservation, which also asks the store
+_STORE_LATE_S = 3.0  # then a release makes way for a caller who wants its LUN
+_STORE_S = 15.0  # a call that got lost must not keep the lease for long after the store is back
 _REST = 3  # times the duration of a look that has found a use, until the next look
 _LONGEST_REST_S = 60.0
+_NOT_TAKEN_BACK = "the lease store has not taken it back"
 _NOT_RULED_OUT = Kept(Cause.PROCESSES, "a look at all processes has not ruled out a use")
 
 
@@ -277,7 +281,7 @@ class Releases:
             others = (self._held[r].lease for r in self._held.on(resource.lun) if r != resource)
             if not is_pool(resource.lun):
                 await self._ledger.reservations.give_up(held.lease, others)
-            cause, what = Cause.STORE, "the lease store has not taken it back"
+            cause, what = Cause.STORE, _NOT_TAKEN_BACK
             if self._cleans is not None:
                 await self._cleans.release(held.lease, unused=held.stale, wait_for=wait_for)
             else:
@@ -290,9 +294,12 @@ class Releases:
 
     async def _store_call(self, held: Held, place: Place | None, call: Awaitable[None]) -> None:
         """Wait for the store. The release keeps its place meanwhile: more calls would only make a slow store slower."""
-        if place is not None:
-            place.left_s = math.inf
-        await call
+        if place is None:
+            await call
+            return
+        place.left_s = math.inf
+        late = Kept(Cause.STORE, f"{_NOT_TAKEN_BACK}: no answer")
+        await patiently(lengthened(call, _STORE_S), _STORE_LATE_S, partial(self._waits_on, held, late))
 
     def _only_in_flight(self, resource: ResourceId, held: Held) -> bool:
         """True every few seconds at most: nothing is open, but an open seems to be under way that never ends."""

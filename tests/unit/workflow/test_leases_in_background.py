@@ -16,6 +16,7 @@ from lab_waiting import HANG_S, pass_s, until
 
 from enforcer.model.kept import Cause
 from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.leasing import release_queue
@@ -196,6 +197,22 @@ def test_a_slow_disk_is_asked_once_and_waited_for(node: Node, what: Does, cause:
             assert kept.cause is cause
             await until(lambda: not node.store.ours())
         assert node.disks.times(what, SECOND) == 1
+
+    run(scenario())
+
+
+def test_a_slow_call_of_the_store_is_waited_for_and_not_begun_again(node: Node) -> None:
+    async def slow(call: str) -> None:
+        async with asyncio.timeout(wait_s(3.0)):  # as every store limits its calls
+            await asyncio.sleep(8.0 if call == "release" else 0.0)
+
+    async def scenario() -> None:
+        await node.hold(node.there[SECOND])
+        node.store.during = slow
+        async with giving_back(node):
+            await until(lambda: "release" in node.store.calls)
+            await seconds(10)
+            assert not node.store.ours() and node.store.calls.count("release") == 1
 
     run(scenario())
 
