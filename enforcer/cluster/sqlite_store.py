@@ -181,7 +181,7 @@ class SqliteStore:
                 _delete(db, lease)
             return [str(resource) for resource in sorted(resources - mine.keys())]
 
-        lost = await self._write(work)
+        lost = await self._write(work, wait_s(CALL_S))
         for resource in resources:
             if self._told.get(resource) == token:
                 del self._told[resource]
