@@ -267,7 +267,7 @@ class EtcdStore:
     async def _release(self, resources: frozenset[ResourceId], token: int, also: Sequence[Json]) -> None:
         """``also``: is written with the deletion."""
         clock = asyncio.get_running_loop().time
-        end = clock() + CALL_S
+        end = clock() + wait_s(CALL_S)
         granted_here = all(self._told.get(resource) == token for resource in resources)
         for resource in resources:
             if self._told.get(resource) == token:

@@ -272,15 +272,16 @@ def test_who_renews_stays_and_who_falls_silent_is_stranded_until_it_is_fenced(en
 
 
 @pytest.mark.parametrize("engine", ENGINES, indirect=True)
-def test_a_read_for_a_request_gets_the_time_of_its_caller(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_and_releases_get_the_time_of_their_caller(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(engine: Engine) -> None:
         node = await engine.boot("node-1")
-        await gets(node, "a")
+        granted = await node.must_take("a")
         with monkeypatch.context() as patch, request_clock.running(60.0):
             patch.setattr(getattr(engine, "module", sqlite_store), "CALL_S", 1e-6)
             patch.setattr(sqlite_store.SqliteStore._read, "__defaults__", (1e-6,))
             assert len(await node.store.leases("a")) == 1
             assert not await node.store.fences()
             assert await node.store.nodes() is not None
+            await node.store.release(frozenset({ResourceId("a")}), granted.token)
 
     play(engine, scenario)
