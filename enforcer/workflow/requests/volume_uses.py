@@ -44,12 +44,13 @@ async def is_leaving(request: Request, refusal: Verdict) -> bool:
     if all(is_change(held.lease.resource) for held in refusal.blocking):
         return True
     wanted = request.found.device.resources if request.found.device else ()
-    early = boot_ns() - request.entry.asked_ns < LEAVING_NS
-    return all(
-        (early and not any(map(lease.resource.meets, wanted)))
+    passing = (
+        not any(map(lease.resource.meets, wanted))
         or (is_command(lease.facts.get("comm", "")) and lease.facts.get("kind") == UseKind.WRITE_OPEN)
         for lease in (held.lease for held in refusal.blocking)
     )
+    # A lease names the command that took it even while a mount keeps it.
+    return all(passing) and boot_ns() - request.entry.asked_ns < LEAVING_NS
 
 
 class VolumeUses:

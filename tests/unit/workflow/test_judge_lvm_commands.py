@@ -16,7 +16,9 @@ from enforcer.audit.view import Record
 from enforcer.cli import group_table
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
+from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect
+from enforcer.model.lease import HeldLease, Liveness
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
 from enforcer.policy.rules import RuleMode
@@ -24,7 +26,7 @@ from enforcer.storage import guests, sources
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
 from enforcer.workflow.leasing.lease_client import LeaseClient
-from enforcer.workflow.requests import callers, volume_changes, volume_words
+from enforcer.workflow.requests import callers, volume_changes, volume_uses, volume_words
 from enforcer.workflow.volumes import groups, old_maps
 from enforcer.workflow.volumes.parts import VolumeParts
 
@@ -279,3 +281,13 @@ def test_a_command_for_a_disk_of_another_group_needs_nothing_of_this_one(lvm, li
     assert refuses(lvm.opens("pvchange -u -S pv_size>0 /dev/loop3")) and refuses(lvm.opens("pvchange -ua"))
     del lvm.readable[FAR_DISK], lvm.readable[THIRD_DISK]
     assert refuses(lvm.opens(line.format("/dev/loop3")))
+
+
+@pytest.mark.parametrize(("waited_ns", "waits_on"), [(-volume_uses.LEAVING_NS, True), (volume_uses.LEAVING_NS, False)])
+def test_a_lease_that_a_command_has_taken_is_waited_for_only_a_moment(lvm, waited_ns, waits_on):
+    """It still names the command while a mount keeps it."""
+    lease = lvm.store.hold(X_HERE, facts={"comm": "lvcreate", "kind": "write-open"})
+    found = SimpleNamespace(device=SimpleNamespace(resources=(X_HERE,)))
+    request = SimpleNamespace(found=found, entry=SimpleNamespace(asked_ns=boot_ns() - waited_ns))
+    refusal = SimpleNamespace(blocking=(HeldLease(lease, Liveness.LIVE),))
+    assert run(volume_uses.is_leaving(request, refusal)) is waits_on
