@@ -23,6 +23,7 @@ from enforcer.workflow.disks.lun_commands import Commands
 
 T = TypeVar("T")
 LOOK_S = 4.0  # for a path's answer. Then the next path is asked beside it, or the others do without it
+_OTHERS_S = LOOK_S + 1.0  # for the other paths, after one has known no reservations
 MOVE_S = 8.0  # for the storage to change the holder, where no caller waits
 ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
 UNANSWERED = "it has not answered an earlier command"
@@ -155,6 +156,7 @@ class LunPorts:
         if not paths:
             raise failed
         live = [path for path in paths if not self._silent(path)]
+        limit = asyncio.timeout(None)
 
         async def ask(path: DevNum) -> T:
             await self._await_answer(path)
@@ -166,10 +168,13 @@ class LunPorts:
                 return False
             # A path whose port is being mapped anew knows no command, and the others may.
             failed = failed if failed.errno == errno.ENOTSUP else error
+            if failed.errno == errno.ENOTSUP:  # the request goes on with this answer, so a hung path must leave it time
+                limit.reschedule(asyncio.get_running_loop().time() + _OTHERS_S)
             return True
 
         try:
-            return await first_answer([partial(ask, path) for path in paths], LOOK_S, passes)
+            async with limit:
+                return await first_answer([partial(ask, path) for path in paths], LOOK_S, passes)
         except OSError as error:
             raise error if error.errno == errno.EEXIST else failed from None
 

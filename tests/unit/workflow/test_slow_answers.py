@@ -7,6 +7,7 @@ The first two tests find the places by themselves: they hold each job of a threa
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import os
 import threading
@@ -142,6 +143,23 @@ async def test_a_slow_path_is_still_heard_if_the_next_one_is_dead(world: World):
     node.links[0].reach = holds.passes
     node.links[1].down = True
     assert await holds.during(_on_the_clock(node.reservations.member("wwn-a").ports.report())) is not None
+
+
+@pytest.mark.parametrize("hung", [0, 1])
+@story
+async def test_a_hung_path_is_not_waited_for_once_another_knows_no_reservations(world: World, hung: int):
+    def knows_none() -> None:
+        raise OSError(errno.ENOTSUP, "it knows no reservations")
+
+    node = world.node("node-1", "map")
+    answers = node.links[hung].hang()
+    node.links[1 - hung].reach = knows_none
+    look = asyncio.ensure_future(_on_the_clock(node.reservations.member("wwn-a").ports.report(), 1e9))
+    try:
+        await until(lambda: pass_s(1) or look.done())
+        assert look.exception().errno == errno.ENOTSUP
+    finally:
+        answers()
 
 
 @story
