@@ -76,10 +76,7 @@ class PoolJudge:
         if driver is None:
             return await self._judge.judge(request)
         if request.entry.dev is not None:
-            verdict = await self._member(request, request.entry.dev, driver)
-            if verdict.effect is Effect.PERMIT and verdict.token:
-                self._leases.permit_over(request.number)  # its entry as a member keeps the leases now
-            return verdict
+            return await self._member(request, request.entry.dev, driver)
         try:
             disks = await self._handed_to_zfs(request)
         except (OSError, ValueError) as error:
@@ -87,15 +84,12 @@ class PoolJudge:
                 "request %d: the disks of a ZFS command cannot be told: %s", request.number, str(error) or "too late"
             )
             return _LEFT_TO_GUARD
-        devices = (*disks.required, *disks.optional)
-        try:
-            for group in (devices[:1], devices[1:]):
-                parts = (self._part(request, dev, disks.pool, required=dev in disks.required) for dev in group)
-                for found, refusal in filter(None, await all_answers(parts)):
-                    request.found = found
-                    return refusal
-        finally:
-            self._leases.permit_over(request.number)  # not earlier, because all parts have this number
+        devices = list(enumerate((*disks.required, *disks.optional), 1))
+        for group in (devices[:1], devices[1:]):
+            parts = (self._part(request, number, dev, disks) for number, dev in group)
+            for found, refusal in filter(None, await all_answers(parts)):
+                request.found = found
+                return refusal
         return _LEFT_TO_GUARD
 
     async def _member(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
@@ -109,6 +103,7 @@ class PoolJudge:
                 within_ns = _TOOL_NS if request.caller.comm in TOOLS else PERMIT_NS
                 asker = Asker(request.entry.tgid, running(request.entry.tgid) or "", boot_ns() + within_ns)
                 self._devices.entries.put_member(PoolMember(device, driver, request.pools, asker))
+                self._leases.permit_over(request.permit_number)  # the entry keeps the leases now
                 self._watch.alert()
                 return verdict
             request.forget_found()
@@ -120,21 +115,22 @@ class PoolJudge:
             return self._readings.needed(device.dev, label.pools) <= request.pools
         return True
 
-    async def _part(
-        self, request: Request, dev: DevNum, pool: Pool | None, *, required: bool
-    ) -> tuple[Found, Verdict] | None:
+    async def _part(self, request: Request, number: int, dev: DevNum, disks: _Disks) -> tuple[Found, Verdict] | None:
         """Judge one disk of an ioctl. Returns the refusal of the whole ioctl, if this is one."""
+        required = dev in disks.required
         part = replace(request, entry=replace(request.entry, dev=dev))
+        part.part = number
         part.deadline_ns = request.deadline_ns
         part.noticed = request.noticed
         part.waits = required
         # Without the store, only a disk that ZFS has open can pass, such as a spare. The next round ties it.
-        part.joins = None if self._leases.waivers.needed() else pool
+        part.joins = None if self._leases.waivers.needed() else disks.pool
         known = self._devices.known.get(dev)
         repeated = known is not None and self._devices.table.pools.admits(known.device)
         try:
             verdict = await self._member(part, dev, PoolKind.ZFS)
         finally:
+            self._leases.permit_over(part.permit_number)
             request.unfinished |= required and part.unfinished
         if verdict.effect is Effect.REFUSE and required:
             return part.found, verdict

@@ -140,6 +140,7 @@ class Request:
     decision: Decision = field(init=False)  # of the policy
     judged: Judged | None = field(default=None, init=False)  # the same, for the record
     joins: Pool | None = field(default=None, init=False)  # ZFS is about to add the device to it
+    part: int = field(default=0, init=False)  # counts the disks of one ioctl, which are judged side by side
     waits: bool = field(default=True, init=False)  # for a lease, if its rule says so
     pools: frozenset[Pool] = field(default=frozenset(), init=False)  # whose leases it needs too
     want: Want = field(init=False)  # in which mode it needs its lease
@@ -176,8 +177,9 @@ class Request:
 
     @property
     def permit_number(self) -> int:
-        """Under this number, ``Leases`` keeps its permit."""
-        return -self.number if self.for_process else self.number
+        """Under this number, ``Leases`` keeps its permit. The refusal of one part must not end that of another."""
+        number = self.number + (self.part << 64)
+        return -number if self.for_process else number
 
     def _told(self) -> Found:
         return Found(self.entry.dev, from_bytes(self.entry.fstype), from_bytes(self.entry.source))

@@ -20,6 +20,7 @@ import pytest
 from lab_court import Court, entry, mount, refuses
 from lab_disks import Does
 from lab_node import DISK, ME, PART, SECOND, A, B, turn
+from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_reserving import TRANSPORTS, World, story
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 from test_pools import BOOKS, TANK, THIRD, Site
@@ -258,6 +259,33 @@ async def test_the_disks_of_an_import_go_side_by_side_after_the_first(site: Site
         site.node.disks.first[Does.MARKS, dev] = together.wait
     await site.zfs(Command.IMPORT, Config(TANK, (b"/dev/a", b"/dev/b", b"/dev/c")))
     assert site.admitted() == {DISK, SECOND, THIRD}
+
+
+@story
+async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site: Site):
+    node = site.node
+    node.disks.write(SECOND, 4096, bytes(4096))
+    site.label(TANK, DISK, SECOND)
+    node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
+    await site.watch.look()
+    label = site.watch.readings.label
+    permitted = threading.Event()
+
+    def unreadable() -> None:
+        permitted.wait(HANG_S)
+        raise OSError(errno.EIO, "Input/output error")
+
+    async def slow_under_the_lease(dev: Any, kind: Any) -> Any:
+        if dev == SECOND and B in node.store.ours():
+            permitted.set()
+            await until(lambda: (THIRD, Effect.REFUSE) in site.recorded)
+            await node.leases.release_unused()
+        return await label(dev, kind)
+
+    node.disks.first[Does.MARKS, THIRD] = unreadable
+    site.watch.readings.label = slow_under_the_lease
+    await site.zfs(Command.IMPORT, Config(TANK, (b"/dev/a", b"/dev/b"), auxiliary=(b"/dev/c",)))
+    assert set(node.store.ours()) == {A, B, TANK.resource} and site.admitted() == {DISK, SECOND}
 
 
 @story
