@@ -358,7 +358,7 @@ class Leases:
         denied = denied or (await want.check() if want.check else None)
         denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
         denied = denied or await self._client.session.until_live(budget_s)  # the disks may have taken long
-        if not denied and not all(pool in self._held for pool in pools):
+        if not denied and not all(pool in Unbroken(self._held) for pool in pools):
             denied = Denied(Standing.UNKNOWN, "the lease of its pool has gone meanwhile", remedy="try again")
         # what was granted is ours, refused or not: its uses are counted for it, and it is promised
         self._ledger.publish()

@@ -289,6 +289,18 @@ async def test_a_refused_spare_costs_no_other_disk_of_the_import_its_lease(site:
 
 
 @story
+async def test_a_member_is_refused_if_its_pool_is_lost_while_its_disk_is_slow(site: Site):
+    node = site.node
+    goes_on = node.disks.hang(Does.MARKS, SECOND)
+    asking = asyncio.ensure_future(site.asks(SECOND))
+    await until(node.looked)
+    del node.store.records[BOOKS.resource, ME.node]
+    await node.leases.refresh()
+    goes_on.set()
+    assert "its pool has gone" in (await asking).reason
+
+
+@story
 async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court: Court, tmp_path: Path):
     store = court.node.store
     store.joining = ""
