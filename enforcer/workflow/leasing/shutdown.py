@@ -21,7 +21,7 @@ from enforcer.workflow.leasing.leases import Leases
 log = logging.getLogger(__name__)
 END_S = 9.0  # a use that nobody counted is looked for every 5 s; the unit grants 30 s
 _MORE_S = 4.0  # after that, for as long as a lease goes within this time
-_MOST_S = 22.0
+_MOST_S = 18.0  # a trial and the threads may take 9 s more
 POLL_S = 0.1
 
 
