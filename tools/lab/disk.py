@@ -10,12 +10,15 @@ out: what the log does not have, the disk does not have either.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
+import signal
 import socket
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -191,6 +194,17 @@ class SharedDisk:
         if self._server is not None:
             process.stop(self._server)
             self._server = None
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Answer no request meanwhile, and fail none, as an array does while its controllers change over."""
+        if self._server is None:
+            raise DiskError(f"disk {self.name} was not started")
+        self._server.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._server.send_signal(signal.SIGCONT)
 
     def requests(self, *, since: int = 0) -> list[Request]:
         """All requests from a mark on, in the order in which they arrived."""
