@@ -135,8 +135,11 @@ class _Side:
 
 
 def _fewest(count: Callable[[], Count]) -> Count:
-    """Take the lowest of several counts. A periodic round of a daemon has fallen into the others."""
-    return min((count() for _ in range(_TRIES)), key=lambda each: each.whole)
+    """Take the lowest of several counts. A periodic round of a daemon has fallen into the others.
+
+    The shares are read a moment before and after the whole, so a round can also fall into them alone.
+    """
+    return min((count() for _ in range(_TRIES)), key=lambda each: each.whole + sum(each.shares.values()))
 
 
 def _leases(group: Group) -> int:
