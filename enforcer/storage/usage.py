@@ -11,7 +11,9 @@ Together: in use if any of them says so; free only if an exclusive open (``claim
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -28,6 +30,7 @@ from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir
 MOUNTED_AT = "mounted at "  # how the sentence begins that tells of a mount
 READ_ONLY = " (read-only)"  # how it ends if that mount cannot write
 _SILENT_S = 10.0  # a filesystem that has not described a file within this time has a dead server
+_FDINFO = re.compile(rb"flags:\s*([0-7]+)(?:\nmnt_id:\s*(\d+))?")
 _OF_NODES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over
 
 
@@ -76,7 +79,7 @@ class Stats:
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[int, float]] = {}  # by thread: the mount, and since when
 
-    def of(self, file: Path, mount_id: int) -> os.stat_result:
+    def of(self, file: str, mount_id: int) -> os.stat_result:
         """Describe a file of this mount. Raises OSError."""
         self._waiting[threading.get_ident()] = mount_id, time.monotonic()
         try:
@@ -232,23 +235,33 @@ def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> se
     the file itself looked at, and never on the mounts that are ``passed_over``.
     """
     found: set[DevNum] = set()
-    try:
-        entries = [entry.name for entry in (process / "fdinfo").iterdir()]
-    except OSError:
-        return found
-    for name in entries:
-        try:
-            fields = dict(
-                line.split(b":", 1) for line in (process / "fdinfo" / name).read_bytes().split(b"\n") if b":" in line
-            )
-            flags, mount_id = int(fields[b"flags"], 8), int(fields.get(b"mnt_id", b"-1"))
-            if flags & os.O_ACCMODE == os.O_RDONLY or mount_id in passed_over:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        # A node may have a million open files, so this loop does without pathlib and buffered files.
+        infos = os.open(process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
+        stack.callback(os.close, infos)
+        links = f"{process}/fd/"
+        for name in [entry.name for entry in os.scandir(infos)]:
+            try:
+                mount_id = _mount_if_writable(infos, name)
+                if mount_id is None or mount_id in passed_over:
+                    continue
+                if not os.readlink(links + name).startswith("/"):  # noqa: PTH115 - a Path costs more than the call
+                    continue
+                dev = nodes.number_of(stats.of(links + name, mount_id))
+            except OSError:
                 continue
-            if not (process / "fd" / name).readlink().is_absolute():
-                continue
-            dev = nodes.number_of(stats.of(process / "fd" / name, mount_id))
-        except (OSError, KeyError, ValueError):
-            continue
-        if dev is not None:
-            found.add(dev)
+            if dev is not None:
+                found.add(dev)
     return found
+
+
+def _mount_if_writable(infos: int, name: str) -> int | None:
+    """Read the mount's id from an entry of ``fdinfo``. None if the file is only read. Raises OSError."""
+    info = os.open(name, os.O_RDONLY, dir_fd=infos)
+    try:
+        fields = _FDINFO.search(os.read(info, 256))
+    finally:
+        os.close(info)
+    if fields is None or int(fields[1], 8) & os.O_ACCMODE == os.O_RDONLY:
+        return None
+    return int(fields[2] or -1)

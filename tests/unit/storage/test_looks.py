@@ -118,8 +118,8 @@ def test_a_scan_passes_over_a_mount_only_while_another_scan_is_stuck_on_it(tmp_p
     stats, over = Stats(), threading.Event()
     first = threading.Thread(target=usage.scan, args=(tmp_path,), kwargs={"stats": stats})
 
-    def stat(file: Path) -> os.stat_result:
-        pid = int(file.parts[-3])
+    def stat(file: str) -> os.stat_result:
+        pid = int(Path(file).parts[-3])
         if threading.current_thread() is first:
             over.wait(HANG_S)
         elif pid == 2 and answers:
