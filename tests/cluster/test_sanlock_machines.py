@@ -33,7 +33,9 @@ class SanlockCluster(Cluster):
         super().configure(node)
         number, dev = self.nodes.index(node) + 1, node.device(self.leases)
         store = f'device = "{dev}"\nhost_id = {number}\nio_timeout = "{IO_TIMEOUT_S}s"'
-        text = SETTINGS.format(name=f"node-{number}", kind="sanlock", endpoints=store, ttl_s=self.ttl_s)
+        text = SETTINGS.format(
+            name=f"node-{number}", kind="sanlock", endpoints=store, ttl_s=self.ttl_s, keeper=self.keeper
+        )
         node.put("/etc/enforcer/enforcer.toml", text, 0o644)
         daemon = f"sanlock daemon -w 0 -h 0 -l 0 -U root -G root -e host-{number}"
         wait = "for i in $(seq 100); do [ -S /run/sanlock/sanlock.sock ] && break; sleep 0.1; done"
