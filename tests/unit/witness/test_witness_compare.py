@@ -84,6 +84,11 @@ def test_they_agree(seen: list[Line], log: list[Line]) -> None:
     assert said(seen, log) == []
 
 
+def test_a_mount_that_the_kernel_has_passed_may_be_busy_and_is_recorded_after_the_next_try() -> None:
+    seen = [call(failed="EBUSY"), call(at=20.1)]
+    assert said(seen, [record(by="guard", at=21), record(by="guard", at=21.1, number=2)]) == []
+
+
 @pytest.mark.parametrize(
     ("seen", "log", "sentence"),
     [

@@ -206,8 +206,13 @@ def _match(entry: Entry, tried: list[Attempt], held: Mapping[int, list[Entry]], 
                 return index
         return None
     before = [index for index in mine if tried[index].began_ns <= entry.boot_ns]
-    fits = [i for i in before if not held.get(i) and bool(tried[i].errno) == (entry.effect == "refuse")]
+    fits = [i for i in before if not held.get(i) and _may_follow(tried[i].errno, entry)]
     return fits[0] if fits else before[-1] if before and entry.boot_ns <= end_ns else None
+
+
+def _may_follow(error: str | None, entry: Entry) -> bool:
+    """True if a call can end so after the kernel's own verdict. A local disk that has passed may still be busy."""
+    return bool(error) == (entry.effect == "refuse") or (error == "EBUSY" and entry.source == "guard")
 
 
 def _attempt(call: Line, context: _Context | None) -> Attempt | None:
