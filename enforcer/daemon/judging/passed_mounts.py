@@ -46,6 +46,11 @@ class PassedMounts:
         elif event.kind is EventKind.MOUNT_DONE and event.intent in self._events:
             self._end(event.intent, event.dev if EventFlag.PASSED in event.flags else None)
 
+    def close(self) -> None:
+        """Record the mounts that are under way. The next daemon hears only of their ends."""
+        for number, event in list(self._events.items()):
+            self._end(number, event.dev)
+
     def _end(self, number: int, dev: DevNum | None) -> None:
         """``dev``: None if the mount has another record."""
         self._under_way.pop(number).cancel()

@@ -88,6 +88,7 @@ async def wired(
     with_pools = PoolJudge(judge, devices, leases, pools, disks, record)
     in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
     reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)
+    passed = PassedMounts(devices, policy, recorder, base.store.name)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
     try:
         yield Judging(
@@ -97,8 +98,9 @@ async def wired(
                 recorder.tally.status,
                 kernel.status,
             ),
-            on_kernel_event=(PassedMounts(devices, policy, recorder, base.store.name).hear, reactions.handle),
+            on_kernel_event=(passed.hear, reactions.handle),
             loops=(kernel.watch,),
         )
     finally:
         await requests.close()
+        passed.close()
