@@ -3,10 +3,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from enforcer.cluster.store import LeaseStore
-from enforcer.model.lease import Denied, HeldLease, Holder, Standing
+from enforcer.model.lease import Denied, HeldLease, Holder, Lease, Liveness, Standing
+from enforcer.model.volumes import WISHES
 from enforcer.workflow.leasing.session_life import SessionLife
 
 
@@ -34,6 +35,11 @@ class LeaseClient:
         """True for a lease of this node in this boot, whichever session took it."""
         holder = held.lease.holder
         return (holder.node, holder.boot_id) == (self.me.node, self.me.boot_id)
+
+    def wishes_of_others(self, leases: Iterable[HeldLease]) -> list[Lease]:
+        """List the wishes of other nodes that are alive."""
+        wishes = (held for held in leases if held.lease.resource.lun == WISHES and not self.is_mine(held))
+        return [held.lease for held in wishes if held.liveness is Liveness.LIVE]
 
     def may_not_ask(self, luns: Collection[str]) -> Denied | None:
         """The refusal if the store knows this node alone and other nodes see one of these LUNs."""

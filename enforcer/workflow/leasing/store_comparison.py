@@ -9,6 +9,7 @@ from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.lease import TAKEN_OVER, Guarantee, HeldLease
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import AWAITED
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing.adoption import is_disk
@@ -16,7 +17,6 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.leasing.others_leases import OnLun
 from enforcer.workflow.portions import PORTION, in_portions
-from enforcer.workflow.volumes.wishes import wished
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,8 @@ class StoreComparison:
     async def refresh(self, now: Telling) -> tuple[HeldLease, ...]:
         """Learn from one look at the store, and return its leases."""
         everything = await now.leases()
-        self._ledger.wished = frozenset(wished(self._client, everything))
+        wishes = self._client.wishes_of_others(everything)
+        self._ledger.wished = frozenset(ResourceId.parse(w.facts[AWAITED]) for w in wishes if AWAITED in w.facts)
         stored, theirs = dict[ResourceId, tuple[int, Guarantee]](), list[HeldLease]()
         async for known in in_portions(everything):
             if not is_disk(known.lease.resource):

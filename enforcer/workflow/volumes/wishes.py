@@ -10,18 +10,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, HeldLease, Lease, Liveness
 from enforcer.model.request_clock import own_limits, wait_s
 from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.volumes import WISHES, is_change
+from enforcer.model.volumes import AWAITED, WISHES, is_change
 from enforcer.workflow.leasing.lease_client import LeaseClient
 
 WRITE_S = 1.5
 FOR, GUEST = "for", "guest"  # its facts
-_AWAITED = "awaited"  # a fact: the lease that a caller waits for. Its holder gives that back before its other ones.
 _MOST_AWAITED = 4  # each costs two writes, and if all are first, none is
 _WAITED_S = 2.0  # most waits are over sooner
 
@@ -59,7 +58,7 @@ class Wishes:
                 self._awaiting[resource] = asyncio.create_task(self._tell_holder(resource))
 
     async def _tell_holder(self, resource: ResourceId) -> None:
-        name = f"{_AWAITED}-{next(self._numbers)}"
+        name = f"{AWAITED}-{next(self._numbers)}"
         try:
             await asyncio.sleep(_WAITED_S / 2)
             while True:
@@ -67,7 +66,7 @@ class Wishes:
                 await asyncio.sleep(_WAITED_S / 2)
                 if resource not in self._still_awaited:
                     break
-                await self.make(name, "", more={_AWAITED: str(resource)})
+                await self.make(name, "", more={AWAITED: str(resource)})
             await self.end(name)
         finally:
             del self._awaiting[resource]
@@ -84,7 +83,7 @@ class Wishes:
 
     def of_others(self, leases: Iterable[HeldLease]) -> list[Lease]:
         """The wishes of other nodes that live."""
-        return _of_others(self._client, leases)
+        return self._client.wishes_of_others(leases)
 
     async def tidy(self, leases: Iterable[HeldLease]) -> None:
         """Take away what an earlier daemon or a lost answer has left."""
@@ -101,16 +100,6 @@ class Wishes:
     async def _release(self, resource: ResourceId, token: int) -> None:
         with contextlib.suppress(EnforcerError):
             await self._client.store.release(frozenset({resource}), token)
-
-
-def wished(client: LeaseClient, leases: Iterable[HeldLease]) -> Iterator[ResourceId]:
-    """List the leases that callers on other nodes wait for."""
-    return (ResourceId.parse(wish.facts[_AWAITED]) for wish in _of_others(client, leases) if _AWAITED in wish.facts)
-
-
-def _of_others(client: LeaseClient, leases: Iterable[HeldLease]) -> list[Lease]:
-    wishes = (held for held in leases if held.lease.resource.lun == WISHES and not client.is_mine(held))
-    return [held.lease for held in wishes if held.liveness is Liveness.LIVE]
 
 
 def _resource(request: int | str) -> ResourceId:
