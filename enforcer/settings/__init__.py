@@ -110,7 +110,7 @@ def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) 
     except SettingsErrors:
         if path is not None or (only_if_pinned and not Path(Paths().bpffs).exists()):
             raise
-        return Settings()
+        return Settings(paths=Paths())
 
 
 def parse(content: bytes | str, file: str = "<settings>", *, private: bool = False, fencing: bool = True) -> Settings:
