@@ -114,14 +114,16 @@ def test_without_a_quorum_mounts_are_refused_and_the_kernel_stops_by_itself(
     leader = etcd.leader()
     for member in (leader, (leader + 1) % 3):
         etcd.kill(member)
+    opens = one.spawn(f"{STOP_BOTH} && exec /run/attempt open {second}")  # at once: the lease is live only for a ttl
     mounts = [  # of LUNs that nobody has
         two.spawn(f"exec /run/attempt mount {ext4} {ways.MOUNT_POINT} ext4"),
         two.spawn(f"exec /run/attempt fsconfig {ext4} {ways.MOUNT_POINT} ext4"),
         two.spawn(f"exec /run/attempt fsconfig {xfs} {ways.MOUNT_POINT} xfs"),
     ]
-    story.works(one, STOP_BOTH)
+    if opens.wait(10) is None:
+        raise pace.TooLate("the open asks a stopped daemon, although the lease was live")
+    assert opens.wait(0) == 0, opens.output()
     stopped = time.monotonic()
-    story.works(one, f"/run/attempt open {second}")  # nobody is there to be asked, and the lease is live
 
     outcomes = [(mount.wait(30), mount.output().partition(": ")[2].strip()) for mount in mounts]
     eperm, ebusy = (3, "errno 1 (Operation not permitted)"), (1, "errno 16 (Device or resource busy)")
