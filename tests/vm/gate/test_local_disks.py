@@ -91,6 +91,8 @@ def local(story: Story, cluster: Cluster) -> Local:
 
 def test_a_local_disk_mounts_while_the_daemon_is_stopped_and_has_its_record(local: Local) -> None:
     group = "/sys/fs/cgroup/outer.slice/inner.mount"
+    local.do(f"ln -sf {local.disk} /run/other-name")
+    local.record("/run/attempt mount /run/other-name /run/m ext4")  # no record waits for the first, slow build id
     before = local.cluster.now_ns(local.node)
     with local.stopped():
         for api in (*APIS, "mount"):  # no mount makes the kernel forget
@@ -106,7 +108,6 @@ def test_a_local_disk_mounts_while_the_daemon_is_stopped_and_has_its_record(loca
     assert records[3]["caller"]["cgroup"] == "/outer.slice/inner.mount"
     assert records[4]["target"] == "/run/second"
 
-    local.do(f"ln -sf {local.disk} /run/other-name")
     asked, passed = local.record("/run/attempt mount /run/other-name /run/m ext4"), records[0]
     assert (asked["source"], passed["source_path"]) == ("policy", local.disk)
     assert asked.keys() == passed.keys()
