@@ -19,7 +19,7 @@ from enforcer.model.workload import Pod, Workload
 
 log = logging.getLogger(__name__)
 FIND_S = 4.0  # then a request goes on with the claim that is known
-_EARLIER_S = 1.0  # than the API's own limit: its error would count as no claim
+_EARLIER_S = 1.0  # the search ends so much before the API's own limit, whose error would count as "no claim"
 _INLINE = {"csi", "iscsi", "fc"}
 
 

@@ -35,7 +35,7 @@ from enforcer.workflow.requests.resolver import TABLES
 log = logging.getLogger(__name__)
 _TOOL_NS = 600_000_000_000  # the tools prepare one disk after the other, and hand all to the driver at their end
 _TRIES = 3
-_OTHERS_S = 8.0  # at least; half of the caller's time is for slow labels, and then it goes on without their disks
+_OTHERS_S = 8.0  # slow labels get half of this or of the caller's time; then the request goes on without their disks
 _NEW_DISKS = (Command.CREATE, Command.ADD, Command.ATTACH)
 _IMPORTS = (Command.IMPORT, Command.TRYIMPORT)
 _LEFT_TO_GUARD = Verdict(Effect.PERMIT, 0, Source.POLICY, "the guard judges each disk", final=False)

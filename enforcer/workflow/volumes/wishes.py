@@ -21,8 +21,8 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 
 WRITE_S = 1.5
 FOR, GUEST = "for", "guest"  # its facts
-_MOST_AWAITED = 4  # each costs two writes, and if all are first, none is
-_WAITED_S = 2.0  # most waits are over sooner
+_MOST_AWAITED = 4  # each costs two writes, and the holder can put only a few releases first
+_WAITED_S = 2.0  # the holder is told only after this, because most waits are over sooner
 
 
 class Wishes:
