@@ -12,6 +12,7 @@ Together: in use if any of them says so; free only if an exclusive open (``claim
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import threading
@@ -19,6 +20,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.files import ASK_THEIR_SERVER, cached_stat
@@ -32,6 +34,9 @@ READ_ONLY = " (read-only)"  # how it ends if that mount cannot write
 _SILENT_S = 10.0  # a filesystem that has not described a file within this time has a dead server
 _FDINFO = re.compile(rb"flags:\s*([0-7]+)(?:\nmnt_id:\s*(\d+))?")
 _OF_NODES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+_SHORTAGE_PAUSE_S = 0.1
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,11 +173,23 @@ def _stays_claimed(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claiman
     return not for_partition() and claimant(dev) is Claimant.OTHER and not for_partition()
 
 
+def _despite_shortage(read: Callable[..., _T], *arguments: object) -> _T:
+    """Repeat a read of /proc while descriptors or memory are short. Giving up would hide a writer."""
+    while True:
+        try:
+            return read(*arguments)
+        except OSError as error:
+            if error.errno not in _SHORTAGES:
+                raise
+        time.sleep(_SHORTAGE_PAUSE_S)
+
+
 def _processes(root: Path) -> list[Path]:
     try:
-        found = [entry for entry in (root / "proc").iterdir() if entry.name.isascii() and entry.name.isdigit()]
+        names = _despite_shortage(os.listdir, root / "proc")
     except OSError:
         return []
+    found = [root / "proc" / name for name in names if name.isascii() and name.isdigit()]
     return sorted(found, key=lambda entry: int(entry.name))
 
 
@@ -237,12 +254,12 @@ def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> se
     found: set[DevNum] = set()
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         # A node may have a million open files, so this loop does without pathlib and buffered files.
-        infos = os.open(process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
+        infos = _despite_shortage(os.open, process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, infos)
         links = f"{process}/fd/"
-        for name in [entry.name for entry in os.scandir(infos)]:
+        for name in _despite_shortage(os.listdir, infos):
             try:
-                mount_id = _mount_if_writable(infos, name)
+                mount_id = _despite_shortage(_mount_if_writable, infos, name)
                 if mount_id is None or mount_id in passed_over:
                     continue
                 if not os.readlink(links + name).startswith("/"):  # noqa: PTH115 - a Path costs more than the call

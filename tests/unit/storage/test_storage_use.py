@@ -199,6 +199,31 @@ def test_an_open_for_writing_is_a_use_and_one_for_reading_is_not(san: Machine, m
     assert DevNum(8, 48) not in found, "on a filesystem that would ask its server"
 
 
+@pytest.mark.parametrize("good_calls", range(4))
+def test_a_shortage_of_descriptors_hides_no_writer(
+    san: Machine, monkeypatch: pytest.MonkeyPatch, good_calls: int
+) -> None:
+    nodes_for(san, monkeypatch, sda="8:0")
+    one = process(san, 7, "1", line(30, "0:5", "/dev", "devtmpfs", "dev"), comm="dd")
+    (one / "fd/3").symlink_to(san.root / "dev/sda")
+    san.write(one / "fdinfo/3", "pos:\t0\nflags:\t0100001\nmnt_id:\t30\n")
+    fails = [False] * good_calls + [True]
+
+    def short_once(call):
+        def called(name, *rest, **more):
+            in_proc = isinstance(name, int) or "dir_fd" in more or str(name).endswith(("/proc", "/fdinfo"))
+            if in_proc and fails and fails.pop(0):
+                raise OSError(errno.EMFILE, "Too many open files")
+            return call(name, *rest, **more)
+
+        return called
+
+    monkeypatch.setattr(os, "open", short_once(os.open))
+    monkeypatch.setattr(os, "listdir", short_once(os.listdir))
+    assert usage.scan(san.root)[DevNum(8, 0)].sentence() == "open for writing by dd (pid 7)"
+    assert not fails
+
+
 def test_this_machines_own_uses_are_found() -> None:
     found = usage.scan()
     dev = nodes.filesystem_of(Path("/").stat())
