@@ -5,104 +5,30 @@ from __future__ import annotations
 
 import dataclasses
 import subprocess
-from collections.abc import Iterator
 from itertools import groupby
-from typing import Any
 
-import pytest
+from lab_pods import (
+    ONE,
+    PATHS,
+    REFUSED,
+    TAINT,
+    TTL_S,
+    TWO,
+    leases,
+    start_writer,
+    tidy,
+    verdicts,
+    wait_detached,
+    wait_refused,
+    wait_shown,
+)
 
 from tools.lab import pace
 from tools.lab.kubernetes.site import API_CARD, Site
 from tools.lab.kubernetes.workloads import READ, STAMP, Claim
 
-ONE, TWO = "node-1", "node-2"
-REFUSED = "DiskLeaseRefused"
-TAINT = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-TTL_S = 40  # as the setup writes it
 RULE = "/etc/enforcer/policy.d/70-kubernetes.toml"
 DROP_INS = "/etc/systemd/system/enforcerd.service.d"
-PATHS = pytest.mark.parametrize("paths", [1, 2], ids=["one path", "multipath"])
-
-
-@pytest.fixture(scope="module")
-def enforcing(new_site: Site) -> Site:
-    new_site.enforce()
-    return new_site
-
-
-@pytest.fixture
-def site(enforcing: Site) -> Iterator[Site]:
-    """Fails a case in which a daemon has told of a conflict."""
-    before = conflicts(enforcing)
-    yield enforcing
-    tidy(enforcing)
-    assert conflicts(enforcing) == before
-
-
-def conflicts(site: Site) -> list[str]:
-    return [each["reason"] for node in site.nodes for each in site.records(node) if each["kind"] == "conflict"]
-
-
-def tidy(site: Site) -> None:
-    """Bring both nodes back, and end their pods and leases. No daemon may have raised an alarm."""
-    site.plane.call("PATCH", f"/api/v1/nodes/{ONE}", {"spec": {"taints": None}})
-    for name, node in site.nodes.items():
-        if not node.alive:
-            node.start()
-        node.link(True, API_CARD)
-        site.sh(name, "systemctl start kubelet")
-        site.wait_granting(name)
-    site.pods.delete(*site.pods.names())
-    pace.until(180, lambda: not leases(site), lambda: f"leases are left: {leases(site)}", every_s=2)
-    assert [site.status(name)["counters"]["alarms"] for name in site.nodes] == [0, 0]
-
-
-def leases(site: Site) -> list[str]:
-    return site.plane.kubectl("get", "diskleases", "--no-headers").splitlines()
-
-
-def wait_shown(site: Site, claim: Claim, *words: str) -> None:
-    """Wait until ``kubectl get diskleases`` has the words in the line of a claim's disk."""
-
-    def shown() -> bool:
-        return any({claim.volume.lun, *words} <= set(line.replace(",", " ").split()) for line in leases(site))
-
-    pace.until(60, shown, lambda: f"kubectl does not show {words}: {leases(site)}", every_s=2)
-
-
-def verdicts(site: Site, node: str, claim: Claim, effect: str) -> list[dict[str, Any]]:
-    """List a node's audit records of one effect on a claim's disk."""
-    found = [record for record in site.records(node) if record.get("effect") == effect and record["device"]]
-    return [record for record in found if claim.volume.lun in record["device"]["resources"]]
-
-
-def wait_refused(site: Site, node: str, claim: Claim, kind: str = "mount", holder: str = "live") -> dict[str, Any]:
-    """Wait until a node has refused a use because of a holder in that state. A kubelet tries every two minutes."""
-
-    def found() -> list[dict[str, Any]]:
-        refused = verdicts(site, node, claim, "refuse")
-        return [each for each in refused if (each["kind"], (each["holder"] or {}).get("liveness")) == (kind, holder)]
-
-    def instead() -> str:
-        refused = [each["reason"] for each in verdicts(site, node, claim, "refuse")]
-        return f"{node} refuses no {kind} for a {holder} holder, but {refused}; writers: {site.writers(claim)}"
-
-    return pace.until(240, found, instead, every_s=2)[0]
-
-
-def wait_detached(site: Site, node: str, claim: Claim) -> None:
-    """Wait until a kubelet is done with a volume. Its last step is an exclusive open, if the device is still there."""
-
-    def told() -> str:
-        return site.sh(node, f"journalctl -b -u kubelet -o cat | grep -E 'Un(map|mount)Device .*pv-{claim.name}'; true")
-
-    pace.until(60, lambda: "succeeded" in told(), lambda: f"{node} does not detach {claim.name}: {told()}", every_s=5)
-
-
-def start_writer(site: Site, pod: str, node: str, claim: Claim) -> None:
-    site.pods.create(pod, node, claim)
-    site.pods.wait_running(pod)
-    site.wait_writing(node, claim)
 
 
 def check_moved(site: Site, claim: Claim, pod: str) -> None:
