@@ -81,6 +81,22 @@ MUTANTS = (
         f"{TESTS}_outage.py::test_the_session_goes_on_when_the_kubelet_rotates_its_certificate",
     ),
     Mutant(
+        "clean-record-outlives-a-grant",
+        "No record of a clean release is left for the node that takes over from a crash.",
+        f"{CODE}/records.py",
+        "untouched(self.stored.spec, touching)",
+        "untouched(self.stored.spec, ())",
+        f"{TESTS}_cleans.py::test_no_record_is_left_after_a_holder_that_gave_nothing_back",
+    ),
+    Mutant(
+        "restored-clean-record-counts",
+        "A record of a clean release is void after a rebuild.",
+        f"{CODE}/grants.py",
+        "cleans.read(disk.stored.spec, state.base)",
+        "cleans.read(disk.stored.spec)",
+        f"{TESTS}_cleans.py::test_a_record_from_before_a_rebuild_is_void_and_a_later_one_counts",
+    ),
+    Mutant(
         "late-write-kept",
         "A lease that a late release may still remove is written anew.",
         f"{CODE}/grants.py",

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads and writes DiskLeases. It remembers those that this node has a lease in, or was refused by."""
+"""Reads and writes DiskLeases. It remembers those that this node has a lease in, or was refused by.
+
+A DiskLease without a lease stays only for its records of clean releases. Nobody tells when a volume is deleted, and the
+API server scans all objects for each list. So each node deletes the oldest of those that it has left.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +12,17 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Seque
 from contextlib import AsyncExitStack, asynccontextmanager
 from weakref import WeakValueDictionary
 
-from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes import cleans
+from enforcer.cluster.kubernetes.api import GROUP, Api, Json
 from enforcer.cluster.kubernetes.objects import Objects, label
 from enforcer.cluster.kubernetes.records import DiskLease
 from enforcer.model.lease import Lease
+from enforcer.model.resource import ResourceId
 
 _HOLDER = "holder"
+_LEFT_BY = "left-by"
+_FREE = f"is.{GROUP}/free"  # a label for people who use kubectl
+MOST_LEFT = 100  # by one node; a kubelet runs 110 pods by default
 
 
 class DiskLeases:
@@ -24,6 +33,7 @@ class DiskLeases:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self.known: dict[str, DiskLease] = {}
         self.unanswered = False  # a write has got no answer since the last look for this node's leases
+        self._last_left = 0  # the version of the last DiskLease that it has left since the last trim
 
     @asynccontextmanager
     async def turn(self, luns: Iterable[str]) -> AsyncIterator[None]:
@@ -47,23 +57,32 @@ class DiskLeases:
         return [*map(DiskLease.read, await self._objects.all(holder and label(_HOLDER, holder), since=since))]
 
     async def write(self, old: DiskLease, leases: Collection[Lease]) -> DiskLease | None:
-        """Replace the leases, and delete an object without any. None if it has changed, perhaps by this write."""
+        """Replace the leases, and delete an empty object. None if it has changed, perhaps by this write."""
         stored, labels = old.stored, {label(_HOLDER, lease.holder.node) for lease in leases}
+        spec = old.spec_with(leases)
+        if stays := not leases and bool(cleans.read(spec)):
+            labels = {label(_LEFT_BY, self._node), _FREE}
         try:
-            if old.leases or leases:
-                if (done := await self._objects.swap(stored, old.spec_with(leases), labels, held=bool(leases))) is None:
+            if old.leases or leases or stays:
+                if (done := await self._objects.swap(stored, spec, labels, held=bool(leases))) is None:
                     return None
                 stored = done
             new = self._note(DiskLease.read(stored))
-            if not leases:
+            if not leases and not stays:
                 await self._objects.delete(stored)
+            self._last_left = stored.version if stays else self._last_left
             return new
         except BaseException:
             self.unanswered = True
             raise
 
-    async def change(self, lun: str, change: Callable[[Sequence[Lease]], Sequence[Lease]]) -> None:
-        """Write what ``change`` makes of the leases, and read again until that has won."""
+    async def change(
+        self, lun: str, change: Callable[[Sequence[Lease]], Sequence[Lease]], clean: Json | None = None
+    ) -> None:
+        """Write what ``change`` makes of the leases, and read again until that has won.
+
+        ``clean``: the entry of a clean release. It is written only together with a change.
+        """
         while True:
             found = await self.get(lun)
             before = found.leases if found else ()
@@ -71,19 +90,45 @@ class DiskLeases:
                 return
             if found is None:
                 await self.ensure(lun)
-            elif await self.write(found, after):
+            elif await self.write(found.having(cleans.adding(found.stored.spec, clean) if clean else {}), after):
                 return
 
-    async def remove(self, lun: str, goes: Callable[[Lease], bool]) -> list[Lease]:
-        """Remove some leases, and return them."""
+    async def remove(self, lun: str, goes: Callable[[Lease], bool], clean: Json | None = None) -> list[Lease]:
+        """Remove some leases, and return them. For ``clean`` see :meth:`change`."""
         gone: list[Lease] = []
 
         def without(leases: Sequence[Lease]) -> list[Lease]:
             gone.extend(lease for lease in leases if goes(lease) and lease not in gone)
             return [lease for lease in leases if not goes(lease)]
 
-        await self.change(lun, without)
+        await self.change(lun, without, clean)
         return gone
+
+    async def clear_clean(self, lun: str, resources: Collection[ResourceId]) -> bool:
+        """Delete the records of clean releases of these resources. False if there was none."""
+        cleared = False
+        while found := await self.get(lun):
+            spec = found.stored.spec
+            if not (records := [record for record in cleans.read(spec) if record.resource in resources]):
+                break
+            await self.write(found.having(cleans.without(spec, records)), found.leases)
+            cleared = True
+        return cleared
+
+    async def trim(self) -> None:
+        """Delete the oldest DiskLeases that this node has left. It needs no turn, because each deletion compares."""
+        if since := self._last_left:
+            self._last_left = 0
+            left = map(DiskLease.read, await self._objects.all(label(_LEFT_BY, self._node), since=since))
+            free = sorted((disk.stored for disk in left if not disk.leases), key=lambda stored: stored.version)
+            for stored in free[:-MOST_LEFT]:
+                await self._objects.delete(stored)
+
+    async def inherit(self, node: str) -> None:
+        """Count the DiskLeases that a retired node has left as this node's, so that somebody trims them."""
+        for disk in map(DiskLease.read, await self._objects.all(label(_LEFT_BY, node))):
+            async with self.turn([disk.stored.of]):
+                await self.write(disk, disk.leases)
 
     def _note(self, found: DiskLease) -> DiskLease:
         lun = found.stored.of

@@ -24,8 +24,10 @@ from dataclasses import replace
 
 from enforcer.cluster.claims import Ruling, refusal
 from enforcer.cluster.etcd.records import trim_facts, utc_now
+from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.records import DiskLease, StoreState
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import LeaseLost
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease
 from enforcer.model.resource import ResourceId
@@ -79,7 +81,9 @@ class Grants:
         for resource in ruling.mine:
             parts.sure.pop(resource, None)
         if await self._write(disks, ruling, new) and await self._still_there(luns, new, state):
-            return self._granted(ruling, token, new)
+            before = (x for disk in disks for x in cleans.read(disk.stored.spec, state.base))
+            taken = tuple(record for record in before if record.resource in ruling.wanted)
+            return replace(self._granted(ruling, token, new), clean_before=taken)
         return None
 
     async def _refused(self, disks: Sequence[DiskLease]) -> None:
@@ -87,7 +91,7 @@ class Grants:
         for disk in disks:
             if disk.leases:
                 self._disks.known[disk.stored.of] = disk
-            else:
+            elif not cleans.read(disk.stored.spec):
                 await self._disks.write(disk, ())
 
     async def _write(self, disks: Sequence[DiskLease], ruling: Ruling, new: Sequence[Lease]) -> bool:
@@ -128,13 +132,14 @@ class Grants:
         self._parts.sure.update((lease.resource, lease) for lease in leases)
         return Granted(token, leases, fresh)
 
-    async def release(self, resources: frozenset[ResourceId], token: int) -> None:
+    async def release(self, resources: frozenset[ResourceId], token: int, clean: CleanRelease | None = None) -> None:
         """See LeaseStore.release. The copy goes first, because a copy without its lease would bring that back."""
 
         def goes(lease: Lease) -> bool:
             return self._own.is_mine(lease) and lease.resource in resources and lease.token == token
 
         luns = {resource.lun for resource in resources}
+        entry = cleans.written(clean, self._parts.standing.base) if clean else None
         async with self._disks.turn(luns):
             for resource in resources:
                 self._parts.sure.pop(resource, None)
@@ -144,7 +149,7 @@ class Grants:
             gone = [lease for lun in luns for lease in copies.get(lun, ()) if goes(lease)]
             await self._own.drop(goes)
             for lun in luns:
-                gone += await self._disks.remove(lun, goes)
+                gone += await self._disks.remove(lun, goes, entry)
         if lost := resources - {lease.resource for lease in gone}:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(map(str, sorted(lost)))}")
 

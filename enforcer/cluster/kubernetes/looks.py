@@ -120,6 +120,7 @@ class Looks:
         if session is not None and session.holder == parts.me:
             await self._neighbours.refresh()
         self._heard.clear()
+        await parts.disk_leases.trim()
 
     async def _is_handing_over(self) -> bool:
         """A guest that moves with its logical volume cannot wait for a sweep. So their holders read the wishes."""

@@ -5,7 +5,7 @@
 kind           spec; each also has ``v`` and ``nonce``, and an empty field is left out
 =============  ========================================================================================================
 DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, since, facts, extents?, handover?);
-               shown: the columns of kubectl
+               clean: see ``cleans.py``; shown: the columns of kubectl
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint;
                other nodes write fenced (boot -> by, at), unheard, retired
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
@@ -19,10 +19,11 @@ Every reader raises StoreUnavailable for a record that it does not understand.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from enforcer.cluster import terms
 from enforcer.cluster.board import DoubleUse
+from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.api import Json
 from enforcer.cluster.kubernetes.objects import Stored, number, reading, text, texts
 from enforcer.model import disk_facts
@@ -86,6 +87,10 @@ class DiskLease:
             leases = [_read_lease(stored.of, node, each) for node, records in holders for each in _records(records)]
         return cls(stored, tuple(sorted(leases, key=lambda lease: lease.token)))
 
+    def having(self, fields: Json) -> DiskLease:
+        """Return it with other fields beside the leases, for the next write."""
+        return replace(self, stored=replace(self.stored, spec=self.stored.spec | fields))
+
     def spec_with(self, leases: Collection[Lease]) -> Json:
         """The spec for these leases. A record that stays is written as it was read, with keys that we do not know."""
         holders: dict[str, list[Json]] = {}
@@ -98,7 +103,11 @@ class DiskLease:
         columns = {key: _column(lease.facts.get(key, "") for lease in leases) for key in (POD, CLAIM)}
         columns |= {"node": _column(holders), "mode": _column(lease.mode.value for lease in leases)}
         columns |= {"since": min((lease.since for lease in leases), default="")}
-        return {"holders": holders, "shown": {key: shown for key, shown in columns.items() if shown}}
+        shown = {key: column for key, column in columns.items() if column} or {"mode": "free"}
+        # A reader that was there already changes nothing, so a fellow reader can give its record back.
+        tokens = {lease.token for lease in self.leases}
+        touching = [lease for lease in leases if lease.mode is not Mode.PR or lease.token not in tokens]
+        return {"holders": holders, "shown": shown, **cleans.untouched(self.stored.spec, touching)}
 
 
 def _column(values: Iterable[str]) -> str:

@@ -40,6 +40,7 @@ class Standing:
         self._me, self._sessions, self._stops, self._own = me, sessions, stops, own
         self._deadlines, self._run_dir, self._facts = deadlines, run_dir, facts
         self.join_s = deadlines.renew_s + 2 * ROUND_S
+        self.base = 0  # of the last state under which this node could use the store
 
     def reached_since_ns(self) -> int:
         """Boot clock since which the keeper reaches the store without a gap; 0 if it does not now."""
@@ -77,6 +78,7 @@ class Standing:
             raise StoreStopped(f"the lease store is stopped: {state.stopped}", hint=REBUILD)
         if state.stop not in ("", (await self._own.read()).report.stop):
             raise StoreStopped("the lease store was rebuilt, and this node has not reported yet", hint="try again")
+        self.base = state.base
         return state
 
     async def check(self) -> StoreState:

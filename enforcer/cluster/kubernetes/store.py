@@ -26,6 +26,7 @@ from enforcer.cluster.kubernetes.standing import Standing as OwnStanding
 from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import UNHEARD, Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
@@ -96,6 +97,17 @@ class KubernetesStore:
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         await self._grants.release(resources, token)
 
+    async def release_clean(self, record: CleanRelease, token: int) -> None:
+        """See KeepsCleanReleases."""
+        await self._grants.release(frozenset({record.resource}), token, record)
+
+    async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
+        """See KeepsCleanReleases."""
+        disks = self._parts.disk_leases
+        luns = {resource.lun for resource in resources}
+        async with disks.turn(luns):
+            return any([await disks.clear_clean(lun, resources) for lun in luns])
+
     async def note(self, resources: Collection[ResourceId], facts: Mapping[str, str]) -> None:
         """Add facts for people to leases of this node. Raises StoreUnavailable."""
         await self._grants.note(resources, facts)
@@ -164,6 +176,7 @@ class KubernetesStore:
             for lun in {lease.resource.lun for lease in leases}:
                 async with parts.disk_leases.turn([lun]):
                     await parts.disk_leases.remove(lun, partial(_is_among, leases))
+            await parts.disk_leases.inherit(node)
             if record is not None and not await parts.own.objects.delete(record):
                 continue
             if session is None or await parts.sessions.change(session, retired=True):

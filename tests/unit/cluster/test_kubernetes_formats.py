@@ -11,9 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.objects import Stored, name_of
 from enforcer.cluster.kubernetes.records import DiskLease, NodeDisk, NodeSession, StoreState, write_lease
 from enforcer.cluster.kubernetes.volume_paths import keys_of, named_by
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
@@ -89,13 +91,23 @@ JSON = st.recursive(
 )
 
 
-@given(st.dictionaries(st.sampled_from([*KEYS, "base", "stop"]), JSON, max_size=2))
+@given(st.dictionaries(st.sampled_from([*KEYS, "base", "stop", "clean"]), JSON, max_size=2))
 def test_any_spec_is_read_or_refused(odd):
     leases = {"n": [LEASE | odd]}
     for spec in (odd, {"holders": leases, "copies": leases}):
         for kind in (DiskLease, NodeSession, NodeDisk, StoreState):
             with contextlib.suppress(StoreUnavailable):
                 kind.read(stored(spec))
+
+
+RECORD = CleanRelease(ResourceId("wwn-a", ("p1",)), "n", "then", "ext4 1 2 3", ((2048, 8),))
+
+
+@given(JSON, st.dictionaries(st.sampled_from([*RECORD.written(), "base"]), JSON | st.text(), max_size=2))
+def test_a_damaged_record_of_a_clean_release_hides_no_other(odd, changed):
+    entry = cleans.written(RECORD, 0)
+    assert cleans.read({"clean": odd}) == []
+    assert cleans.read({"clean": [odd, entry | changed, entry]}, 0)[-1] == RECORD
 
 
 def test_a_lease_of_a_later_version_is_written_back_with_its_unknown_keys():

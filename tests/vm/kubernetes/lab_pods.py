@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tools.lab import pace
+from tools.lab.kubernetes.control_plane import GROUP
 from tools.lab.kubernetes.site import API_CARD, Site
 from tools.lab.kubernetes.workloads import Claim
 
@@ -38,7 +39,8 @@ def tidy(site: Site) -> None:
 
 
 def leases(site: Site) -> list[str]:
-    return site.plane.kubectl("get", "diskleases", "--no-headers").splitlines()
+    """List the DiskLeases that are held."""
+    return site.plane.kubectl("get", "diskleases", "--no-headers", "-l", f"!is.{GROUP}/free").splitlines()
 
 
 def wait_shown(site: Site, claim: Claim, *words: str) -> None:

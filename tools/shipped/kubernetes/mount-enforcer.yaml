@@ -23,7 +23,7 @@ spec:
         - {name: Since, type: date, jsonPath: .spec.shown.since}
       schema:
         openAPIV3Schema:
-          description: All leases on one disk.
+          description: All leases on one disk, and the state in which its filesystem was last unmounted.
           type: object
           properties:
             spec: {type: object, x-kubernetes-preserve-unknown-fields: true, x-kubernetes-map-type: atomic}

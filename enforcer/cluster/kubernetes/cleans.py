@@ -1,0 +1,60 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Records of clean releases, in the field ``clean`` of a DiskLease. No I/O.
+
+A record is written with its release, and goes with the next write of a lease that touches it. An older version drops
+the field with each of its writes. So no record outlives a holder that crashes, whichever version that ran.
+
+A restore brings old records back. So each names the ``base`` of the last rebuild, and is void after the next one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from enforcer.cluster.kubernetes.api import Json
+from enforcer.model import clean_release
+from enforcer.model.clean_release import CleanRelease
+from enforcer.model.lease import Lease
+
+_FIELD = "clean"
+_MOST = 300  # on one disk; the oldest go
+
+
+def written(record: CleanRelease, base: int) -> Json:
+    """Make the entry for a record."""
+    return {**record.written(), "base": base}
+
+
+def _entries(spec: Json) -> Iterator[tuple[Json, CleanRelease]]:
+    """Skip what cannot be read: that costs a veto, and frees nothing."""
+    entries = spec.get(_FIELD)
+    for entry in entries if isinstance(entries, list) else ():
+        if record := clean_release.read(entry):
+            yield entry, record
+
+
+def read(spec: Json, base: int | None = None) -> list[CleanRelease]:
+    """Read the records that count under this base, or all of them."""
+    return [record for entry, record in _entries(spec) if base in (None, entry.get("base", -1))]
+
+
+def adding(spec: Json, entry: Json) -> Json:
+    """Return the field with one more entry, which replaces that of the same resource."""
+    others = [each for each, _ in _entries(spec) if each["resource"] != entry["resource"]]
+    return {_FIELD: [*others, entry][-_MOST:]}
+
+
+def without(spec: Json, records: Collection[CleanRelease]) -> Json:
+    """Return the field without these records."""
+    return {_FIELD: [entry for entry, record in _entries(spec) if record not in records]}
+
+
+def untouched(spec: Json, leases: Collection[Lease]) -> Json:
+    """Return the field without the records that one of these leases touches."""
+    return {
+        _FIELD: [
+            entry
+            for entry, record in _entries(spec)
+            if not any(record.is_touched_by(lease.resource, lease.extents) for lease in leases)
+        ]
+    }
