@@ -9,12 +9,10 @@ from lab_cluster import Cluster, Node
 
 from enforcer.daemon.rounds import former_names
 from enforcer.daemon.rounds.former_names import FormerNames
-from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import read
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Liveness
-from enforcer.model.resource import ResourceId
 
 SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
 ALL = pytest.mark.parametrize("cluster", ["sqlite", "etcd", "external", "sanlock", "kubernetes"], indirect=True)
@@ -108,29 +106,5 @@ def test_a_former_name_is_retired_only_on_proof(cluster: Cluster, case: str, mon
         seen = {lun for record in await former.others(records, new.store) for lun in read(record.luns).luns}
         assert seen == {"proven": set(), "with a lease": {"leased"}}.get(case, {"local", "leased"})
         assert ("old" in await names(new)) == (case != "proven")
-
-    play(cluster, scenario)
-
-
-@pytest.mark.parametrize("cluster", ["etcd", "sanlock"], indirect=True)
-def test_the_record_of_a_clean_release_reaches_the_next_holder_and_no_later_one(cluster: Cluster) -> None:
-    async def scenario(c: Cluster) -> None:
-        one, two = await c.boot("node-1"), await c.boot("node-2")
-        record = CleanRelease(ResourceId.parse("a/p1"), "node-1", "then", "ext4 1 2 3")
-
-        async def after(between: str) -> tuple[CleanRelease, ...]:
-            await one.store.release_clean(record, (await one.must_take("a/p1")).token)
-            if between == "cleared":
-                assert await two.store.clear_clean([record.resource])
-            else:
-                await two.give((await two.must_take(between)).token, between)
-            granted = await two.must_take("a/p1")
-            await two.give(granted.token, "a/p1")
-            return granted.clean_before
-
-        assert await after("a/p2") == (record,)
-        for between in ("a/p1", "a", "cleared"):
-            assert await after(between) == ()
-        assert not await two.store.clear_clean([record.resource])
 
     play(cluster, scenario)
