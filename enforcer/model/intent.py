@@ -65,6 +65,7 @@ class Intent:
     asked_ns: int = 0  # CLOCK_BOOTTIME at which the kernel asked
     source_cut: bool = False  # the source was longer than the kernel hands on: ``source`` is only how it begins
     workload: Workload | None = None  # in Kubernetes
+    arguments: tuple[str, ...] = field(default=(), repr=False)  # the caller's, in Kubernetes; never recorded
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,8 @@ from enforcer.cluster.kubernetes.sessions import TAINT
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect, Intent, Verdict
-from enforcer.model.lease import POD, Liveness
+from enforcer.model.lease import CLAIM, POD, Lease, Liveness
+from enforcer.model.resource import Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY, Pod
 
 log = logging.getLogger(__name__)
@@ -23,22 +24,54 @@ MOST_WAITING = 200
 MOST_CHARACTERS = 1000
 
 
-def message(intent: Intent, verdict: Verdict) -> str:
-    """Say which disk was refused, who has it, and what helps."""
+def message(intent: Intent, verdict: Verdict, *, by_path: bool = True) -> str:
+    """Say which disk was refused, who has it, and what helps. ``by_path``: a path of the kubelet named the pod."""
     workload, disks = intent.workload, ", ".join(map(str, intent.device.resources if intent.device else ()))
     claim = f" of claim {workload.claim}" if workload and workload.claim else ""
     refused = "is refused" if verdict.effect is Effect.REFUSE else "would be refused"
     said, remedies = f"Disk {disks}{claim} {refused}: {verdict.reason}", [verdict.remedy]
     for held in verdict.blocking[:1]:
         holder, pod = held.lease.holder, held.lease.facts.get(POD, "")
-        if holder.node not in verdict.reason or pod not in verdict.reason:  # a rule has put it in its own words
+        if holder.node not in verdict.reason:  # a rule has put it in its own words
             said += f" (node {holder.node}{f', pod {pod}' if pod else ''})"
+        elif pod not in verdict.reason:
+            said += f" (pod {pod})"
         if held.liveness is Liveness.STRANDED and not held.namesake:
             taint = f"kubectl taint node {holder.node} {TAINT}=nodeshutdown:NoExecute"
             remedies = [f"once {holder.node} is switched off: {taint}", f"or on a node: {verdict.remedy}"]
-        elif workload and READ_ONLY_MANY in workload.modes and not workload.block and not intent.read_only:
-            remedies = ["to share a ReadOnlyMany volume, set readOnly: true where the pods name its claim"]
+        elif held.liveness is Liveness.LIVE and not verdict.remedy:
+            remedies = [_to_share(intent, held.lease, by_path=by_path) or _to_free(held.lease)]
     return for_terminal("; ".join(filter(None, (said, *remedies))), MOST_CHARACTERS)
+
+
+def _to_share(intent: Intent, lease: Lease, *, by_path: bool) -> str:
+    """Say why the pods of a ReadOnlyMany claim do not share its filesystem; "" if a writer of another claim has it."""
+    workload = intent.workload
+    if workload is None or READ_ONLY_MANY not in workload.modes or workload.block:
+        return ""
+    claim = lease.facts.get(CLAIM, "" if intent.read_only else workload.claim)
+    if claim != workload.claim and lease.mode is not Mode.PR:
+        return ""
+    if intent.kind is UseKind.DM_LOAD or (intent.read_only and not by_path):
+        return "its driver uses a map, or mounts in a place of its own, and that is exclusive: run its pods on one node"
+    if intent.read_only and lease.facts.get("read_only"):
+        return f"the read-only mount on {lease.holder.node} is exclusive: if that lasts, start its pod again"
+    return (
+        "to share a ReadOnlyMany volume, set readOnly: true where the pods name its claim, and for a CSI driver "
+        "mountOptions: [ro] in its PersistentVolume; then start its pods again"
+    )
+
+
+def _to_free(lease: Lease) -> str:
+    """A kubelet may not read the pods of other nodes, so the advice must hold for a deleted pod too."""
+    node = lease.holder.node
+    uses = f"enforcer uses {lease.resource}"
+    if not (pod := lease.facts.get(POD)):
+        return f"on {node}, this shows who has it: {uses}"
+    return (
+        f"end {pod}; if that is deleted already, {node} has not released its volume: "
+        f"check the kubelet and the CSI driver there, and run there: {uses}"
+    )
 
 
 class Events:
@@ -49,11 +82,11 @@ class Events:
         self._waiting: dict[tuple[Pod, str], int] = {}
         self._work = asyncio.Event()
 
-    def hear(self, intent: Intent, verdict: Verdict) -> None:
-        """Take note of a verdict."""
+    def hear(self, intent: Intent, verdict: Verdict, *, by_path: bool = True) -> None:
+        """Take note of a verdict. ``by_path``: see :func:`message`."""
         if intent.workload is None or verdict.effect is Effect.PERMIT:
             return
-        for key in ((pod, message(intent, verdict)) for pod in intent.workload.pods):
+        for key in ((pod, message(intent, verdict, by_path=by_path)) for pod in intent.workload.pods):
             if key in self._waiting or len(self._waiting) < MOST_WAITING:
                 self._waiting[key] = self._waiting.get(key, 0) + 1
         self._work.set()

@@ -37,6 +37,7 @@ class Pods:
     def __init__(self, api: Api, node: str) -> None:
         self._api, self._node = api, node
         self._volumes: dict[tuple[str, str], _Volume] = {}  # by the pod's uid and its name for the volume
+        self._pending = set[str]()  # the uids of pods that wait for their start
         self._turn, self._listed_ns, self._trouble = asyncio.Lock(), 0, ""
 
     async def find(self, paths: Iterable[str]) -> Workload | None:
@@ -62,6 +63,12 @@ class Pods:
                 raise
         return self._known(named)
 
+    async def waiting(self) -> list[tuple[frozenset[str], Workload]]:
+        """List the volumes of the pods that have not started, each with its keys. Raises StoreUnavailable."""
+        async with self._turn:
+            await self._list()
+        return [(each.keys, each.workload) for (uid, _), each in self._volumes.items() if uid in self._pending]
+
     def _known(self, named: Named) -> Workload | None:
         found = [each.workload for each in self._volumes.values() if each.keys & named.keys]
         found = [each for each in found if not named.pods or each.pods[0].uid in named.pods]
@@ -74,9 +81,12 @@ class Pods:
 
     async def _list(self) -> None:
         began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
+        pending = set[str]()
         for item in await self._api.items("/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, since=0):
             with reading("Pod", "on this node"):
                 pod = Pod(*(text(item["metadata"][key]) for key in ("namespace", "name", "uid")))
+                if item.get("status", {}).get("phase") == "Pending" and "deletionTimestamp" not in item["metadata"]:
+                    pending.add(pod.uid)
                 if item.get("status", {}).get("phase") not in ("Succeeded", "Failed"):
                     wanted |= {(pod.uid, text(each["name"])): (pod, each) for each in item["spec"].get("volumes", ())}
         self._volumes = {key: volume for key, volume in self._volumes.items() if key in wanted}
@@ -86,6 +96,7 @@ class Pods:
                     self._volumes[key] = volume
             except StoreUnavailable as error:  # one claim must not hide the others
                 self._complain(str(error))
+        self._pending = pending
         self._listed_ns = began_ns
 
     async def _volume(self, pod: Pod, volume: Json) -> _Volume | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
+from functools import partial
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
@@ -25,7 +26,9 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.cluster.kubernetes.events import Events
     from enforcer.cluster.kubernetes.pods import Pods
     from enforcer.cluster.kubernetes.store import KubernetesStore
+    from enforcer.daemon.kubernetes.claim_notes import ClaimNotes
     from enforcer.daemon.kubernetes.pod_notes import PodNotes
+    from enforcer.daemon.kubernetes.refused_pods import RefusedPods
     from enforcer.workflow.disks.lent_flags import LentFlags
     from enforcer.workflow.requests.pod_stage import PodStage
 
@@ -35,6 +38,8 @@ def wire(base: Base, core: Core) -> Kubernetes:
     flags = LentFlags(devices, leases.uses, leases.readers, base.disks, base.run_dir)
     stage = PodStage(pods.find, devices, flags, base.disks)
     notes = PodNotes(pods.find, store.note, devices, leases, base.disks)
+    claims = ClaimNotes(pods.waiting, store.note, leases)
+    refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
     leases.want_in_use = stage.want_in_use
 
     async def keep_up() -> None:
@@ -44,5 +49,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
             await notes.once()
 
     return Kubernetes(
-        stages=PodStages(stage.recognise, stage.share), on_verdict=(events.hear,), loops=(events.run, keep_up)
+        stages=PodStages(stage.recognise, stage.share),
+        on_verdict=(events.hear, refused.hear, claims.hear),
+        loops=(events.run, refused.run, claims.run, keep_up),
     )

@@ -168,7 +168,7 @@ def _remedy(request: Request, denied: Denied) -> str:
     way = read_only_way(request.intent.caller.comm) if request.kind is UseKind.WRITE_OPEN else ""
     if request.kind is UseKind.MOUNT and request.intent.read_only:
         way = _reader_way(request, denied)
-    if not way or not denied.blocking:
+    if not way or not denied.blocking or request.workload:  # nobody types the commands for a pod
         return denied.remedy
     first = denied.remedy or f"end its use on {denied.blocking[0].lease.holder.node}"
     return f"{first}; or, only to read: {way}"

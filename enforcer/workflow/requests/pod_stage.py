@@ -53,8 +53,8 @@ class PodStage:
         if request.kind is not UseKind.MOUNT and (bound := await self._find(await self._binds(device))):
             return bound
         # A caller's memory may hang, and mount(8) tells the kernel its target only after the gate.
-        paths = [request.intent.target, *await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)]
-        found = await self._find(paths)
+        request.arguments = tuple(await asyncio.to_thread(arguments, self._disks.root, request.entry.tid))
+        found = await self._find([request.intent.target, *request.arguments])
         return found and replace(found, block=False)
 
     async def share(self, request: Request) -> Verdict | None:

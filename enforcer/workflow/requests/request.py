@@ -134,6 +134,7 @@ class Request:
     prepared: bool = field(default=False, init=False)  # a rule has steps for it
     unfinished: bool = field(default=False, init=False)  # an enforcing rule awaits its steps, or a new lease
     workload: Workload | None = field(default=None, init=False)  # its pods and their claim
+    arguments: tuple[str, ...] = field(default=(), init=False, repr=False)  # its caller's, if they were read for that
     claim_late: bool = field(default=False, init=False)  # the API server has not told that in time
     volume: Load | None = field(default=None, init=False)  # it is the table of a volume with a lease of its own
     because: str = field(default="", init=False)  # why it needs the lease of the whole disk, if that is not plain
@@ -214,6 +215,7 @@ class Request:
             asked_ns=self.asked_ns,
             source_cut=abi.AskFlag.SOURCE_CUT in entry.flags,
             workload=self.workload,
+            arguments=self.arguments,
         )
 
     def permit(self, source: Source, reason: str) -> Verdict:
