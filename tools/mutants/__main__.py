@@ -34,6 +34,7 @@ from tools.mutants import (
     chaos,
     cluster,
     cut,
+    drivers,
     guests,
     kubernetes,
     lint,
@@ -55,7 +56,7 @@ from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
-    *(model, cluster, chaos, lint),
+    *(drivers, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]

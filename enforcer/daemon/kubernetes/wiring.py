@@ -29,8 +29,10 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.daemon.kubernetes.claim_notes import ClaimNotes
     from enforcer.daemon.kubernetes.pod_notes import PodNotes
     from enforcer.daemon.kubernetes.refused_pods import RefusedPods
+    from enforcer.storage.replay import replay
     from enforcer.workflow.disks.lent_flags import LentFlags
     from enforcer.workflow.requests.pod_stage import PodStage
+    from enforcer.workflow.requests.replay_stage import ReplayStage
 
     store, devices, leases = base.store, core.devices, core.leases
     assert isinstance(store, KubernetesStore), "backends.py makes it for this kind"
@@ -38,6 +40,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     flags = LentFlags(devices, leases.uses, leases.readers, base.disks, base.run_dir)
     stage = PodStage(pods.find, devices, flags, base.disks)
     notes = PodNotes(pods.find, store.note, devices, leases, base.disks)
+    replays = ReplayStage(leases, flags, base.disks, partial(replay, base.disks.root))
     claims = ClaimNotes(pods.waiting, store.note, leases)
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
     leases.want_in_use = stage.want_in_use
@@ -49,7 +52,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
             await notes.once()
 
     return Kubernetes(
-        stages=PodStages(stage.recognise, stage.share),
+        stages=PodStages(stage.recognise, stage.share, replays.judge),
         on_verdict=(events.hear, refused.hear, claims.hear),
         loops=(events.run, refused.run, claims.run, keep_up),
     )

@@ -6,7 +6,9 @@ docs/architecture.md follows one mount through them. Whatever is not clear to a 
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Verdict
@@ -21,6 +23,10 @@ from enforcer.workflow.requests.resolver import Resolver
 
 
 async def _go_on(_request: Request) -> None:
+    return GO_ON
+
+
+async def _no_replay(_lease: Stage, _request: Request) -> None:
     return GO_ON
 
 
@@ -40,6 +46,7 @@ class PodStages:
 
     recognise: Stage = _go_on
     share: Stage = _go_on
+    replay: Callable[[Stage, Request], Awaitable[Verdict | None]] = _no_replay  # it is given the leasing stages
 
 
 class Judge:
@@ -61,6 +68,10 @@ class Judge:
         pools: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
+
+        async def lease(request: Request) -> Verdict:
+            return await volumes.use(request) or await agreement.reach(request)
+
         # The first column is the name under which the audit record tells how long these stages took.
         self._stages: tuple[tuple[str, Stage], ...] = (
             ("classify", self_test.answer),  # is it the daemon's own test?
@@ -80,6 +91,7 @@ class Judge:
             ("store", agreement.possible),  # does the store have a name for it, and is it in use on one node at most?
             ("store", pools),  # does it need the lease of an md array or a pool too?
             ("store", lease_mode.choose),  # alone, or shared by a cluster filesystem?
+            ("store", partial(pods.replay, lease)),  # must a journal be replayed before the pod can read?
             ("store", pods.share),  # does the pod's claim let nodes share it?
             ("store", readers.judge if readers else _go_on),  # is it a reader? Then it goes through the last two there
             ("store", volumes.use),  # is it the use of a volume, or a guest that moves here?
