@@ -32,6 +32,11 @@ class Workload:
     modes: frozenset[str] = frozenset()  # the claim's access modes
     block: bool = False  # its volumeMode is Block
 
+    @property
+    def shares_block(self) -> bool:
+        """True for a block volume that several nodes may have open."""
+        return self.block and not self.modes.isdisjoint((READ_WRITE_MANY, READ_ONLY_MANY))
+
     def facts(self) -> dict[str, str]:
         """The words for leases and audit records."""
         pods = ",".join(map(str, self.pods[:MOST_NAMED]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +42,16 @@ def _number(root: Path, node: bytes) -> DevNum | None:
     except OSError:
         return None
     return DevNum(os.major(found.st_rdev), os.minor(found.st_rdev)) if found and stat.S_ISBLK(found.st_mode) else None
+
+
+def looped_for_writing(root: Path) -> set[str]:
+    """List the paths that a loop device holds open for writing. Raises nothing."""
+    found = set()
+    for loop in (root / "sys/block").glob("loop*"):
+        with suppress(OSError):  # it has no file, or has just lost it
+            if content(f"{loop}/ro").strip() == b"0":
+                found.add(os.fsdecode(content(f"{loop}/loop/backing_file").rstrip(b"\n").removesuffix(b" (deleted)")))
+    return found
 
 
 def arguments(root: Path, tid: int) -> list[str]:

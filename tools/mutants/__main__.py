@@ -46,6 +46,7 @@ from tools.mutants import (
     proofs,
     reserved,
     running,
+    shared_block,
     story,
     stress,
     volumes,
@@ -56,7 +57,7 @@ from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
-    *(drivers, model, cluster, chaos, lint),
+    *(drivers, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]

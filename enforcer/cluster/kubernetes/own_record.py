@@ -13,6 +13,8 @@ from enforcer.model.lease import Holder, Lease
 from enforcer.model.resource import Mode
 
 HOLDS, SEES, TELLS = "holds", "sees", "tells"  # the relations of its labels
+ASKS = "asks"
+ANSWERS = "answers"  # every record of this version has that label: see ``questions.py``
 
 
 class OwnRecord:
@@ -48,6 +50,7 @@ class OwnRecord:
                 if spec == now.stored.spec and not self._unanswered:
                     return now
                 related = {HOLDS: spec.get("copies", ()), SEES: luns_in(spec.get("luns", ())), TELLS: spec.get("tells")}
+                related |= {ASKS: spec.get("asks"), ANSWERS: [""]}
                 labels = [label(relation, each) for relation, names in related.items() for each in names or ()]
                 self._now, self._unanswered = None, True
                 if done := await self.objects.swap(now.stored, spec, labels):

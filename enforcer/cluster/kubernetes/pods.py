@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 from urllib.parse import quote
 
@@ -69,6 +69,34 @@ class Pods:
             await self._list()
         return [(each.keys, each.workload) for (uid, _), each in self._volumes.items() if uid in self._pending]
 
+    async def deleted(self, uids: Collection[str]) -> set[str]:
+        """Tell which of these pods Kubernetes counts as ended without the kubelet's word. Raises StoreUnavailable.
+
+        A pod that is only terminating is not among them, nor one that has succeeded.
+        """
+        gone = set(uids)
+        for listed in await self._items():
+            with reading("Pod", "on this node"):
+                namespace, name, uid = (text(listed["metadata"][key]) for key in ("namespace", "name", "uid"))
+                if uid not in gone:
+                    continue
+                # The list may be old. This reads one key of etcd. A GET of a deleted pod may be forbidden to a node.
+                only = {"fieldSelector": f"spec.nodeName={self._node},metadata.name={name}"}
+                now = await self._api.items(f"/api/v1/namespaces/{namespace}/pods", only)
+                gone -= {pod["metadata"]["uid"] for pod in now if _exists(pod)}
+        self._volumes = {key: volume for key, volume in self._volumes.items() if key[0] not in gone}
+        return gone
+
+    async def await_shared_block(self, bound: Iterable[str]) -> bool:
+        """Tell whether a pod has a shared block volume that none of these paths names. Raises StoreUnavailable."""
+        keys = named_by(bound).keys
+        async with self._turn:
+            await self._list()
+        return any(each.workload.shares_block and not each.keys & keys for each in self._volumes.values())
+
+    async def _items(self) -> list[Json]:
+        return await self._api.items("/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, since=0)
+
     def _known(self, named: Named) -> Workload | None:
         found = [each.workload for each in self._volumes.values() if each.keys & named.keys]
         found = [each for each in found if not named.pods or each.pods[0].uid in named.pods]
@@ -82,7 +110,7 @@ class Pods:
     async def _list(self) -> None:
         began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
         pending = set[str]()
-        for item in await self._api.items("/api/v1/pods", {"fieldSelector": f"spec.nodeName={self._node}"}, since=0):
+        for item in await self._items():
             with reading("Pod", "on this node"):
                 pod = Pod(*(text(item["metadata"][key]) for key in ("namespace", "name", "uid")))
                 if item.get("status", {}).get("phase") == "Pending" and "deletionTimestamp" not in item["metadata"]:
@@ -121,3 +149,9 @@ class Pods:
         if why != self._trouble:
             log.warning("the claim of a volume cannot be found, so its lease is exclusive: %s", why)
         self._trouble = why
+
+
+def _exists(pod: Json) -> bool:
+    """A finalizer can keep a pod that was deleted by force. The control plane fails the pods of a lost node."""
+    forced = pod["metadata"].get("deletionGracePeriodSeconds") == 0
+    return not (forced or pod.get("status", {}).get("phase") == "Failed")

@@ -19,6 +19,7 @@ from enforcer.cluster.kubernetes.neighbours import Neighbours
 from enforcer.cluster.kubernetes.own_leases import OwnLeases
 from enforcer.cluster.kubernetes.own_record import OwnRecord
 from enforcer.cluster.kubernetes.parts import Parts
+from enforcer.cluster.kubernetes.questions import Questions
 from enforcer.cluster.kubernetes.rebuild import KubernetesRebuild
 from enforcer.cluster.kubernetes.records import NodeSession, place
 from enforcer.cluster.kubernetes.sessions import Sessions
@@ -49,6 +50,7 @@ class KubernetesStore:
         parts = self._parts = Parts(holder, DiskLeases(api, holder.node), sessions, own, stops, self.standing)
         self._grants, self._own_leases, self._neighbours = Grants(parts), OwnLeases(parts), Neighbours(holder, own)
         self._looks = Looks(parts, self._own_leases, self._neighbours)
+        self.questions = Questions(parts)
         self._rebuild = KubernetesRebuild(parts, deadlines.ttl_s, self._looks.sweep_soon)
 
     @property

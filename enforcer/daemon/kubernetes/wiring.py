@@ -33,6 +33,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.workflow.disks.lent_flags import LentFlags
     from enforcer.workflow.requests.pod_stage import PodStage
     from enforcer.workflow.requests.replay_stage import ReplayStage
+    from enforcer.workflow.requests.shared_writers import SharedWriters
 
     store, devices, leases = base.store, core.devices, core.leases
     assert isinstance(store, KubernetesStore), "backends.py makes it for this kind"
@@ -43,6 +44,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     replays = ReplayStage(leases, flags, base.disks, partial(replay, base.disks.root))
     claims = ClaimNotes(pods.waiting, store.note, leases)
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
+    writers = SharedWriters(pods, store.questions, devices, leases, base.disks)
     leases.want_in_use = stage.want_in_use
 
     async def keep_up() -> None:
@@ -52,7 +54,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
             await notes.once()
 
     return Kubernetes(
-        stages=PodStages(stage.recognise, stage.share, replays.judge),
+        stages=PodStages(stage.recognise, stage.share, replays.judge, join=writers.join),
         on_verdict=(events.hear, refused.hear, claims.hear),
-        loops=(events.run, refused.run, claims.run, keep_up),
+        loops=(events.run, refused.run, claims.run, keep_up, writers.run),
     )

@@ -36,6 +36,7 @@ _PLAIN = ("bool", "int", "float", "str")
 _ONLY_WITH = {  # collaborators that the other stores do not need
     "LeaseClient.multi_attached": {StoreKind.SQLITE},
     "Neighbours.initiators": {StoreKind.ETCD, StoreKind.SANLOCK},
+    "PodStages.join": {StoreKind.KUBERNETES},
     "PodStages.recognise": {StoreKind.KUBERNETES},
     "PodStages.replay": {StoreKind.KUBERNETES},
     "PodStages.share": {StoreKind.KUBERNETES},

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps a new pod from a ReadWriteMany block volume while another node may write to it for a deleted pod.
+
+After a force delete, a controller starts the successor at once, and the shared lease alone would let both write. So
+each other holder must confirm that its pods exist. This is asked after the grant. Of two nodes that come at one time,
+the later one then finds the other, and checks the pods of both.
+
+A pod has *begun* once the kubelet's loop device holds its bind open for writing (MapBlockVolume in
+pkg/volume/util/util.go). That open was permitted, so the pod's later opens wait for nobody. The kernel remembers this
+over a restart of the daemon.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection
+from dataclasses import replace
+from functools import partial
+
+from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.cluster.kubernetes.questions import Questions
+from enforcer.cluster.kubernetes.volume_paths import named_by
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.intent import Source, Verdict
+from enforcer.model.lease import Denied, Standing
+from enforcer.model.resource import Device, Mode, ResourceId
+from enforcer.model.workload import READ_WRITE_MANY
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.kubelet_mounts import kubelet_mounts, looped_for_writing
+from enforcer.workflow.disks.catalogue import KnownDevices
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests.request import GO_ON, Request
+from enforcer.workflow.ticks import tick
+
+_MOST_WAIT_S = 15.0  # for an answer, or for the renewal of an older node
+_LAST_STAGES_S = 2.0  # of the caller's time is kept for what follows
+
+
+class SharedWriters:
+    """Asks for this node's new pods, and answers for those that it has."""
+
+    def __init__(
+        self, pods: Pods, questions: Questions, devices: KnownDevices, leases: Leases, disks: DiskAccess
+    ) -> None:
+        self._pods = pods
+        self._questions = questions
+        self._devices = devices
+        self._leases = leases
+        self._disks = disks
+
+    async def join(self, request: Request) -> Verdict | None:
+        """Make a shared open depend on the other holders, unless it is for a pod that has begun."""
+        workload = request.workload
+        device = request.found.device
+        if not request.want.raw or device is None or workload is None or READ_WRITE_MANY not in workload.modes:
+            return GO_ON
+        try:
+            _, begun = await asyncio.to_thread(self._bound, device.resources)
+        except OSError:
+            begun = frozenset()
+        pods = {pod.uid for pod in workload.pods}
+        check = partial(self._objection, device, pods - begun or pods, request.deadline_ns)
+        request.want = replace(request.want, check=check)
+        cgroup = request.caller.cgroup.replace("_", "-")  # systemd's slices spell a uid with underscores
+        if pods <= begun or any(uid in cgroup for uid in begun) or not self._shares(device):
+            return GO_ON
+        if (denied := await check()) is None:  # no grant follows that would make the check
+            return GO_ON
+        return replace(request.refuse(Source.STORE, denied.reason, denied.remedy), blocking=denied.blocking)
+
+    def _shares(self, device: Device) -> bool:
+        """True if this node has the shared lease already, and nothing has to be done before a use."""
+        met = (self._leases.of(whole) for resource in device.resources for whole in resource.wholes())
+        shared = any(held is not None and held.lease.mode is Mode.CW and not held.stale for held in met)
+        return shared and self._leases.covered(device)
+
+    async def _objection(self, device: Device, pods: Collection[str], deadline_ns: int) -> Denied | None:
+        try:
+            if not (holders := await self._questions.holders(device.resources)):
+                return None
+            if await self._pods.deleted(pods) == set(pods):  # a slow kubelet may still start it
+                return Denied(Standing.UNKNOWN, f"its pod was deleted, and {holders[0].lease.holder.node} uses it")
+            until_ns = min(boot_ns() + _MOST_WAIT_S * 1e9, deadline_ns - _LAST_STAGES_S * 1e9)
+            return await self._questions.ask(holders, int(until_ns))
+        except StoreUnavailable as error:
+            return Denied(Standing.UNKNOWN, f"its other writers cannot be asked: {error}", remedy=error.hint)
+
+    async def run(self) -> None:
+        """Answer in each round, until it is cancelled."""
+        while True:
+            await tick(ROUND_S)
+            await self.answer()
+
+    async def answer(self) -> None:
+        """Answer the other nodes once. It costs one request if this node shares a lease, else none. Raises nothing."""
+        with contextlib.suppress(OSError, StoreUnavailable):
+            await self._questions.withdraw()
+            if not any(lease.mode is Mode.CW for lease, _ in self._leases.held()):
+                return
+            writers: dict[str, frozenset[str]] = {}
+            for question, resources in (await self._questions.unanswered()).items():
+                bound, begun = await asyncio.to_thread(self._bound, resources)
+                writers[question] = begun or bound  # the kubelet leaves the bind of a refused pod behind
+            if writers:
+                deleted = await self._pods.deleted(frozenset[str]().union(*writers.values()))
+                await self._questions.answer({question: _answer(pods, deleted) for question, pods in writers.items()})
+
+    def _bound(self, resources: Collection[ResourceId]) -> tuple[frozenset[str], frozenset[str]]:
+        """Find the uids of the pods with a bind of these resources, and of those that have begun. Raises OSError."""
+        paths = set[str]()
+        for mount in kubelet_mounts(self._disks.root):
+            known = self._devices.known.get(mount.dev)
+            if mount.raw and known and any(own.meets(each) for own in known.device.resources for each in resources):
+                paths.add(mount.path)
+        return named_by(paths).pods, named_by(paths & looped_for_writing(self._disks.root)).pods
+
+
+def _answer(pods: frozenset[str], deleted: Collection[str]) -> str:
+    if gone := pods.intersection(deleted):
+        return f"may still write to it for a pod that was deleted or has failed (uid {min(gone)})"
+    return "" if pods else "may still write to it without a pod"

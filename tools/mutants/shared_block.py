@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""ReadWriteMany block volumes in Kubernetes: who may join their writers."""
+
+from __future__ import annotations
+
+from tools.mutants.row import Mutant
+
+_STORE = "enforcer/cluster/kubernetes"
+_WRITERS = "enforcer/workflow/requests/shared_writers.py"
+_TESTS = "tests/stores/kubernetes/test_kubernetes_shared_block.py"
+
+MUTANTS = (
+    Mutant(
+        "writer-joins-unasked",
+        "No writer joins a node that is cut off.",
+        _WRITERS,
+        "replace(request.want, check=check)",
+        "replace(request.want)",
+        f"{_TESTS}::test_no_writer_joins_a_node_that_is_cut_off_until_that_is_fenced",
+    ),
+    Mutant(
+        "deleted-pod-confirmed",
+        "No writer joins a live node whose pod was deleted.",
+        f"{_STORE}/pods.py",
+        " for pod in now if _exists(pod)}",
+        " for pod in now}",
+        f"{_TESTS}::test_no_writer_joins_a_live_node_whose_pod_was_deleted",
+    ),
+    Mutant(
+        "old-answer-counts",
+        "An answer counts only for its own question.",
+        f"{_STORE}/questions.py",
+        "os.urandom(8).hex()",
+        '"same"',
+        f"{_TESTS}::test_an_answer_to_an_earlier_question_lets_nobody_in",
+    ),
+    Mutant(
+        "shared-lease-admits-all",
+        "A new pod is checked also where its node has the shared lease.",
+        _WRITERS,
+        "if pods <= begun or ",
+        "if begun or ",
+        f"{_TESTS}::test_a_new_pod_is_checked_on_a_node_that_shares_already_and_the_running_one_is_not",
+    ),
+)
