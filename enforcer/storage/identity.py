@@ -111,6 +111,7 @@ class Identities:
         self.node = node or sysfs.read_text(f"{root}/proc/sys/kernel/hostname") or "unnamed"
         self.system: Mapping[DevNum, str] = system or {}
         self._names, self._learns = DiskNames(root, self.node, given), given is not None
+        self.passive: Callable[[str, DevNum], bool] = lambda *_: False  # the map of this name only carries that device
 
     def devices(self) -> tuple[DevNum, ...]:
         """The number of every block device there is now. Raises Unreadable if sysfs itself cannot be listed."""
@@ -154,7 +155,7 @@ class Identities:
         return self._resolve(dev, _Walk(lambda _: hardware.Hardware("")), ()).below
 
     def carries(self, dev: DevNum, *, if_unheld: bool = False) -> bool:
-        """True if only carriers hold the device: multipath maps, their pieces, volumes with leases of their own.
+        """True if only carriers hold the device: multipath maps, their pieces, volumes leased alone, passive maps.
 
         ``if_unheld``: the answer if nothing holds it.
         """
@@ -163,7 +164,7 @@ class Identities:
             above = list(holders(directory)) if directory is not None else []
         except sysfs.Unreadable:
             return False
-        others = [(name, uuid) for name, uuid in above if not carries_paths(uuid)]
+        others = [(name, uuid) for name, uuid in above if not carries_paths(uuid) and not self.passive(name, dev)]
         if not others:
             return bool(above) or if_unheld
         disk = self.resolve(dev)

@@ -51,6 +51,10 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,
     )
+    if store.kind is StoreKind.KUBERNETES:
+        from enforcer.workflow.disks.passive_maps import PassiveMaps
+
+        identities.passive = PassiveMaps(devices, base.policy, base.disks).holds
     if not kernel.adopted:
         kernel.tables.configure(enforce=0)
     tell_fstypes(base.policy.now, kernel.tables)

@@ -31,6 +31,8 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.daemon.kubernetes.refused_pods import RefusedPods
     from enforcer.storage.replay import replay
     from enforcer.workflow.disks.lent_flags import LentFlags
+    from enforcer.workflow.disks.passive_maps import PassiveMaps
+    from enforcer.workflow.requests.driver_maps import DriverMaps
     from enforcer.workflow.requests.pod_stage import PodStage
     from enforcer.workflow.requests.replay_stage import ReplayStage
     from enforcer.workflow.requests.shared_writers import SharedWriters
@@ -45,6 +47,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     claims = ClaimNotes(pods.waiting, store.note, leases)
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
     writers = SharedWriters(pods, store.questions, devices, leases, base.disks)
+    maps = DriverMaps(pods, PassiveMaps(devices, base.policy, base.disks), devices, leases, base.disks)
     leases.want_in_use = stage.want_in_use
 
     async def keep_up() -> None:
@@ -54,7 +57,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
             await notes.once()
 
     return Kubernetes(
-        stages=PodStages(stage.recognise, stage.share, replays.judge, join=writers.join),
+        stages=PodStages(stage.recognise, stage.share, replays.judge, join=writers.join, load=maps.load),
         on_verdict=(events.hear, refused.hear, claims.hear),
         loops=(events.run, refused.run, claims.run, keep_up, writers.run),
     )

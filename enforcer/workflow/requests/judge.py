@@ -48,6 +48,7 @@ class PodStages:
     share: Stage = _go_on
     replay: Callable[[Stage, Request], Awaitable[Verdict | None]] = _no_replay  # it is given the leasing stages
     join: Stage = _go_on
+    load: Stage = _go_on
 
 
 class Judge:
@@ -95,6 +96,7 @@ class Judge:
             ("store", partial(pods.replay, lease)),  # must a journal be replayed before the pod can read?
             ("store", pods.share),  # does the pod's claim let nodes share it?
             ("store", pods.join),  # do the pods of its other writers still exist?
+            ("store", pods.load),  # is it a driver's map on a volume that nodes share?
             ("store", readers.judge if readers else _go_on),  # is it a reader? Then it goes through the last two there
             ("store", volumes.use),  # is it the use of a volume, or a guest that moves here?
             ("store", agreement.reach),  # does the cluster manager object, and does the store grant the lease?

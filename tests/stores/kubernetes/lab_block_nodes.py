@@ -19,7 +19,9 @@ from lab_node import SECOND, B, disk
 from enforcer.cluster.kubernetes.pods import Pods
 from enforcer.storage import kubelet_mounts
 from enforcer.workflow.disks.lent_flags import LentFlags
+from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.requests import resolver
+from enforcer.workflow.requests.driver_maps import DriverMaps
 from enforcer.workflow.requests.judge import PodStages
 from enforcer.workflow.requests.pod_stage import PodStage
 from enforcer.workflow.requests.shared_writers import SharedWriters
@@ -57,7 +59,9 @@ class BlockNode:
         flags = LentFlags(node.devices, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
         stage = PodStage(self.pods.find, node.devices, flags, node.disks)
         self.writers = SharedWriters(self.pods, store.questions, node.devices, node.leases, node.disks)
-        self.court = Court(node, pods=PodStages(stage.recognise, stage.share, join=self.writers.join))
+        passive = PassiveMaps(node.devices, node.current, node.disks)
+        maps = DriverMaps(self.pods, passive, node.devices, node.leases, node.disks)
+        self.court = Court(node, pods=PodStages(stage.recognise, stage.share, join=self.writers.join, load=maps.load))
 
     def write(self, path, content):
         (file := self.node.sysfs / path).parent.mkdir(parents=True, exist_ok=True)

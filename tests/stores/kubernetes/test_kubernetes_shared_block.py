@@ -4,18 +4,22 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from lab_asking import play
-from lab_block_nodes import BlockNode
+from lab_block_nodes import DEVICES, BlockNode
 from lab_cluster import until
-from lab_court import refuses
+from lab_court import TABLE, entry, mount, refuses
 from lab_kubernetes import DEFAULT
-from lab_node import SECOND, B
+from lab_node import SECOND, B, disk
 
 from enforcer.cluster.kubernetes import events
+from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
 from enforcer.model.resource import DevNum, Mode
+from enforcer.storage import dmtable
+from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.requests import callers, shared_writers
 
 TAINT = "once node-1 is switched off: kubectl taint node node-1 node.kubernetes.io/out-of-service="
@@ -253,5 +257,59 @@ def test_a_damaged_question_keeps_no_other_from_its_answer(pair, garbage):
         await one.run("source")
         async with one.answering():
             await two.run("target")
+
+    pair(scenario)
+
+
+async def load(node, monkeypatch, kind="linear"):
+    """Load the table of a map on sdb. The map is there if that is permitted."""
+    params = b"aes-xts-plain64 00 0 8:16 0" if kind == "crypt" else b"8:16 0"
+    table = DmTable("pv-vm", "", MAP, (DmTarget(0, 2048, kind, params),))
+    monkeypatch.setattr(dmtable, "read_table", lambda *_: table)
+    monkeypatch.setattr(dmtable, "named", lambda _disks, told: told)
+    verdict = await node.judge(TABLE)
+    if verdict.effect is Effect.PERMIT:
+        node.node.add(disk(MAP, "dm-0", B, below=(SECOND,), size_bytes=1 << 20))
+    return verdict
+
+
+@pytest.mark.parametrize("kind", ["linear", "crypt"])
+def test_both_nodes_load_a_map_and_only_the_kubelets_bind_lets_the_second_write(pair, monkeypatch, kind):
+    async def scenario(c, one, two):
+        source, target = await one.schedule("source"), await two.schedule("target")
+        assert (await load(one, monkeypatch, kind)).carrier
+        assert await holders(one) == []
+        assert (await one.map(source, dev=MAP)).shared
+        assert (await load(two, monkeypatch, kind)).carrier
+        two.write(f"proc/{entry().tid}/cmdline", f"dd\0{DEVICES}/pv-vm/dev/{target}\0")
+        for asked in (entry(dev=MAP), entry(), mount(MAP)):
+            assert refused(await two.judge(asked)).startswith("in use on node-1")
+
+        async with one.answering():
+            assert (await two.map(target, dev=MAP)).shared
+        assert (await load(two, monkeypatch, kind)).carrier, "the driver gives the map a new table for the same LUN"
+        assert refuses(await two.judge(mount(MAP)))
+
+    pair(scenario)
+
+
+def test_a_map_is_exclusive_unless_a_pod_waits_for_a_shared_block_volume(pair, monkeypatch):
+    async def scenario(c, one, two):
+        claim(c, "own", "ReadWriteOnce")
+        await two.schedule("db", "own")
+        two.node.add(disk(DevNum(8, 32), "sdc", replace(B, lun="wwn-c")))
+        two.bind(await two.schedule("has-its-volume"), dev=DevNum(8, 32))
+        await one.run("old")
+        assert refused(await load(two, monkeypatch)).startswith("in use on node-1")
+
+    pair(scenario)
+
+
+def test_the_refusal_of_cryptsetup_says_that_luks_cannot_be_shared(pair):
+    async def scenario(c, one, two):
+        await one.run("source")
+        await two.schedule("target")
+        assert "nodes cannot share a LUKS volume" in refused(await two.judge(entry(comm=b"cryptsetup")))
+        assert "LUKS" not in refused(await two.judge())
 
     pair(scenario)

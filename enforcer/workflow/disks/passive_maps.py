@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Recognises the maps that storage drivers of Kubernetes put on a disk, and that write nothing by themselves.
+
+Such a *passive* map has only linear and crypt targets, has the resources of its disk, and is guarded as strictly. So
+each use of it is judged by its own number, and it can be a carrier, as a multipath map is.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from enforcer.model.resource import DevNum
+from enforcer.policy.engine import guards
+from enforcer.storage import dmtable, names
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.dmtable import DmTable
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+
+_PASSIVE = frozenset({"linear", "crypt"})
+
+
+class PassiveMaps:
+    """Remembers nothing, so a new daemon sees the same."""
+
+    def __init__(self, devices: Devices, policy: CurrentPolicy, disks: DiskAccess) -> None:
+        self._devices = devices
+        self._policy = policy
+        self._disks = disks
+
+    def would_be(self, table: DmTable, below: DevNum) -> bool:
+        """True if a table makes a passive map on this device. It must have the name, uuid and number of its map."""
+        disk = self._devices.known.get(below)
+        if disk is None or table.dev is None or any(target.type not in _PASSIVE for target in table.targets):
+            return False
+        if names.lvm_uuid(table.uuid) or names.kpartx_part(table.uuid):
+            return False  # it is a part of the disk, with a lease of its own
+        name = f"dm-{table.dev.minor}"
+        aliases = (*map(str, disk.device.resources), name, f"/dev/{name}", *names.of_map(table.name, table.uuid))
+        coming = replace(disk.device, dev=table.dev, name=name, aliases=aliases, below=(below, *disk.device.below))
+        guarding = guards(self._policy.now, coming, disk.facts)
+        return guarding.guarded and (disk.guarding.audit or not guarding.audit)
+
+    def holds(self, name: str, below: DevNum) -> bool:
+        """True if the map of this name on that device is passive, also with its loaded table. Not for the loop."""
+        try:  # a holder that is no map has no name, and the kernel finds none
+            table = dmtable.named(self._disks, DmTable(name, "", None, ()))
+            if table.dev is None or not self.would_be(table, below):
+                return False  # its table need not be read
+            return self.would_be(replace(table, targets=dmtable.all_targets(self._disks, table.dev)), below)
+        except OSError:
+            return False

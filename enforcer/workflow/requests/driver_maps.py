@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stage for a map that a driver puts on a block volume which nodes share, as Longhorn v2 does.
+
+The table comes before the kubelet's bind, so nothing tells yet which claim it is for. While a pod of this node waits
+for such a volume, every passive map loads without a lease. That permits no write: an open of the map is shared only
+with the kubelet's bind, and a mount is exclusive.
+
+LUKS cannot be shared so. Before its table, cryptsetup opens the disk for writing (device_info in lib/utils_device.c),
+and only its name could tell that open from any other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.intent import Source, Verdict
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.kubelet_mounts import kubelet_mounts
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.passive_maps import PassiveMaps
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests.request import GO_ON, Request
+
+_LUKS = "cryptsetup opens the disk for writing before the kubelet binds it, so nodes cannot share a LUKS volume"
+
+
+class DriverMaps:
+    """Any other table goes on to the exclusive lease."""
+
+    def __init__(self, pods: Pods, maps: PassiveMaps, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
+        self._pods = pods
+        self._maps = maps
+        self._devices = devices
+        self._leases = leases
+        self._disks = disks
+
+    async def load(self, request: Request) -> Verdict | None:
+        """Permit the table of a passive map as a carrier, if a shared block volume may need it."""
+        found = request.found
+        if request.kind is UseKind.WRITE_OPEN and request.caller.comm == "cryptsetup" and not request.want.raw:
+            request.because = request.because or (_LUKS if await self._is_wanted(request) else "")
+        table = found.named
+        if table is None or table.dev is None or found.device is None or found.others or request.pools:
+            return GO_ON
+        if not self._maps.would_be(table, found.device.dev) or not await self._is_wanted(request):
+            return GO_ON
+        if self._disks.exists(table.dev) and not self._leads_to_the_same(table.dev, found.device):
+            return GO_ON
+        return replace(request.permit(Source.POLICY, "the map needs no lease until it is used"), carrier=True)
+
+    async def _is_wanted(self, request: Request) -> bool:
+        """True if the disk is bound for a claim that nodes share, or if a pod here waits for such a volume."""
+        if request.workload is not None and request.workload.block:
+            return request.workload.shares_block
+        try:
+            mounts = await asyncio.to_thread(kubelet_mounts, self._disks.root)
+            return await self._pods.await_shared_block(mount.path for mount in mounts if mount.raw)
+        except (OSError, StoreUnavailable):
+            return False
+
+    def _leads_to_the_same(self, dev: DevNum, disk: Device) -> bool:
+        """True if no open file of a map gets to a disk without its lease by a table on this disk."""
+        known = self._devices.known.get(dev)
+        if known is None or not known.guarding.guarded or known.device.resources != disk.resources:
+            return False
+        stack = (known.device, *self._devices.above(dev))
+        used = (each for each in stack if each.in_use or self._leases.uses.seems_used(each.dev))
+        return all(map(self._leases.covered, used))
