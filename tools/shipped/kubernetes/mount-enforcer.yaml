@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-# The lease store of mount-enforcer, for Kubernetes 1.30 or later: four kinds, a role and an admission policy.
+# The lease store of mount-enforcer, for Kubernetes 1.30 or later: four kinds, a role, a FlowSchema and admission policies.
 # Apply it once with "kubectl apply -f". Then run "enforcer setup --kubernetes" on each node.
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -116,6 +116,21 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: mount-enforcer}
 subjects:
   - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: "system:nodes"}
+---
+# A renewal gets the priority of the kubelet's own Lease. Its read of the Node has that already.
+apiVersion: flowcontrol.apiserver.k8s.io/v1
+kind: FlowSchema
+metadata:
+  name: mount-enforcer
+spec:
+  matchingPrecedence: 450  # before system-nodes (500), which takes all other requests of a node
+  priorityLevelConfiguration: {name: node-high}
+  distinguisherMethod: {type: ByUser}
+  rules:
+    - subjects:
+        - {kind: Group, group: {name: "system:nodes"}}
+      resourceRules:
+        - {apiGroups: [mount-enforcer.internal], resources: [nodesessions], verbs: [get, create, update], clusterScope: true}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
