@@ -15,6 +15,7 @@ from enforcer.cluster.kubernetes.sessions import TAINT
 from enforcer.model.deadlines import margin_s
 from enforcer.model.lease import Denied, Holder, Liveness, Standing
 from enforcer.settings import Store, StoreKind
+from tools.lab import pace
 from tools.lab.kubernetes.control_plane import ControlPlane
 
 DEFAULT = "/api/v1/namespaces/default"
@@ -101,6 +102,17 @@ class KubernetesCluster(Cluster):
         self.plane.call("POST", "/api/v1/nodes", {"metadata": {"name": node}})
         taints = [{"key": TAINT, "value": "nodeshutdown", "effect": "NoExecute"}] * tainted
         self.admin("PATCH", f"/api/v1/nodes/{node}", {"spec": {"taints": taints}})
+
+    def wait_for_cache(self):
+        """Wait until the server's memory has the sessions and the Nodes as etcd has them."""
+
+        def versions(path):
+            return [item["metadata"]["resourceVersion"] for item in self.admin("GET", path)["items"]]
+
+        for path in ("nodesessions", "/api/v1/nodes"):
+            pace.until(
+                30, lambda p=path: set(versions(p)) == set(versions(f"{p}?resourceVersion=0")), path, every_s=0.01
+            )
 
     def delete_by_force(self, lun):
         self.admin("PATCH", f"diskleases/{lun}", {"metadata": {"finalizers": None}})

@@ -3,7 +3,7 @@
 
 One fleet grows from size to size. At each size, all nodes do each piece of work in turn, and nothing waits until it is
 due. The requests of a quiet node do not grow with the fleet. But the server scans all objects of a kind for a list by
-label, and a sweep has two. So a second figure extends the sweep's cost along the line through two sizes.
+label, and a sweep has several. So a second figure extends the sweep's cost along the line through two sizes.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ SIZES = (10, 300)
 DERIVED = 1000  # nodes
 APART = 200  # nodes; a line through two closer sizes would only extend their noise
 RENEW_S = 10.0  # as enforcer setup --kubernetes writes it, with a ttl of 40 s
+WATCHES = 2  # looks for taints between two sweeps, with that ttl
 TIMES = 600  # for each piece of quiet work, so that the server's garbage collection is in the mean
 GRANTS = 60
 IDLE_S = 5.0
@@ -42,6 +43,7 @@ SETTLING = 2  # sweeps of each node: in one it hears that a LUN is shared, in th
 RENEWAL = "a renewal of the session"
 QUIET = "a round without a sweep"
 SWEEP = "a round with a sweep"
+WATCH = "a round with a look for taints"
 GRANT = "a grant with its release"
 
 
@@ -55,7 +57,8 @@ class Fleet:
 
     def a_second(self) -> Cost:
         """The mean cost of a node while nothing changes."""
-        rates = {RENEWAL: 1 / RENEW_S, SWEEP: 1 / SWEEP_S, QUIET: 1 / EVERY_S - 1 / SWEEP_S}
+        rates = {RENEWAL: 1 / RENEW_S, SWEEP: 1 / SWEEP_S, WATCH: WATCHES / SWEEP_S}
+        rates[QUIET] = 1 / EVERY_S - rates[SWEEP] - rates[WATCH]
         return a_second([(self.costs[what], rate) for what, rate in rates.items()])
 
 
@@ -91,6 +94,7 @@ async def measured(nodes: Sequence[KubernetesNode], meter: Meter) -> Fleet:
     costs = [
         await cost(SWEEP, TIMES, partial(KubernetesNode.round, sweeps=True)),
         await cost(RENEWAL, TIMES, KubernetesNode.renew),
+        await cost(WATCH, TIMES, partial(KubernetesNode.round, watches=True)),
         await cost(QUIET, TIMES, KubernetesNode.round),
         await cost(GRANT, GRANTS, lambda node: node.use(node.spare)),
     ]
@@ -126,9 +130,10 @@ def comparison(few: Fleet, many: Fleet) -> str:
         f"{large.server_s * DERIVED:.2f} cores if each costs what it does among {many.nodes:,}"
     )
     if many.nodes - few.nodes >= APART:
-        slope = max(0.0, many.costs[SWEEP].server_s - few.costs[SWEEP].server_s) / (many.nodes - few.nodes)
+        more = {what: max(0.0, many.costs[what].server_s - few.costs[what].server_s) for what in (SWEEP, WATCH)}
+        slope = (more[SWEEP] + WATCHES * more[WATCH]) / (many.nodes - few.nodes)
         extended = large.server_s + slope * (DERIVED - many.nodes) / SWEEP_S
-        lines.append(f"  {extended * DERIVED:.2f} cores if the cost of a sweep grows on in a straight line")
+        lines.append(f"  {extended * DERIVED:.2f} cores if the cost of its lists grows on in a straight line")
     return "\n".join(lines)
 
 

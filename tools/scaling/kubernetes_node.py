@@ -72,8 +72,9 @@ class KubernetesNode(Node):
     async def renew(self) -> None:
         await self.session.renew(budget_s=WITHIN_S)
 
-    async def round(self, *, sweeps: bool = False) -> None:
-        """Do one whole round of the daemon, with the sweep due or not."""
+    async def round(self, *, sweeps: bool = False, watches: bool = False) -> None:
+        """Do one whole round of the daemon, with the sweep and the look for taints due or not."""
+        self.store._taints._next_ns = 0 if watches else 1 << 62
         self.store._looks._next_ns = 0 if sweeps else 1 << 62
         await self._daemon.reconciler.once()
         assert not self._daemon.state.trouble, self._daemon.state.trouble

@@ -55,6 +55,7 @@ class Looks:
         self._state = StoreState()
         self._next_ns, self._since_ns = 0, 0  # of the next sweep, and of the keeper's contact at the last one
         self._heard: set[str] = set()  # the nodes whose sessions were read since the last sweep
+        self.sweeps = 0  # counts them
 
     async def everything(self) -> Look:
         """List all records."""
@@ -120,6 +121,7 @@ class Looks:
         if session is not None and session.holder == parts.me:
             await self._neighbours.refresh()
         self._heard.clear()
+        self.sweeps += 1
         await parts.disk_leases.trim()
 
     async def _is_handing_over(self) -> bool:

@@ -11,7 +11,7 @@ import hashlib
 import os
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from enforcer.cluster.kubernetes.api import GROUP, ROOT, Api, Json
@@ -99,6 +99,14 @@ class Objects:
         """List all, or those with a label. For ``since`` see Api.items."""
         query = {"labelSelector": labelled} if labelled else {}
         return [*map(self._read, await self._api.items(self._path, query, since=since))]
+
+    async def readable(self, labelled: str) -> list[Stored]:
+        """List those with a label from the server's memory, and skip the malformed ones. No grant may go by that."""
+        found = []
+        for item in await self._api.items(self._path, {"labelSelector": labelled}, since=0):
+            with suppress(StoreUnavailable):
+                found.append(self._read(item))
+        return found
 
     async def ensure(self, of: str) -> Stored:
         """Read one, and create it if there is none."""

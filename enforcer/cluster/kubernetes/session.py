@@ -17,6 +17,7 @@ import logging
 from pathlib import Path
 
 from enforcer.cluster.etcd.records import MOST_AFTER, utc_now
+from enforcer.cluster.kubernetes import ring
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.cluster.kubernetes.mark import Mark, read_mark, write_mark
 from enforcer.cluster.kubernetes.records import NodeSession
@@ -24,6 +25,7 @@ from enforcer.cluster.kubernetes.sessions import Sessions
 from enforcer.cluster.kubernetes.stops import Stops
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Holder
 from enforcer.settings import Store
@@ -44,6 +46,7 @@ class KubernetesSession:
         self._sessions, self._stops, self._ca = Sessions(api, holder), Stops(api), Path(store.ca)
         self._deadlines, self._run_dir, self._state_dir = store.deadlines(), run_dir, state_dir
         self._mark, self._renewed_ns = Mark(), 0
+        self._began_ns = boot_ns()
         self._last: NodeSession | None = None
         self._saving: asyncio.Task[None] | None = None
 
@@ -118,6 +121,7 @@ class KubernetesSession:
         sent_ns = boot_ns()
         done = self._last = await self._sessions.change(
             found,
+            labels=[ring.WATCHING] * self._is_watching(),
             boot=me.boot_id,
             session=me.session,
             after=[boot for boot in after if boot and boot != me.boot_id][:MOST_AFTER],
@@ -131,6 +135,11 @@ class KubernetesSession:
             self._renewed_ns = self._deadlines.renewed_ns(self._renewed_ns, sent_ns, boot_ns())
             await self._note(self._mark._replace(beat=done.beat))
         return done
+
+    def _is_watching(self) -> bool:
+        """True if the daemon watches taints, or may be about to. Otherwise another node takes over its wards."""
+        last_ns = max(self._began_ns, ring.last_watch_ns(self._run_dir))
+        return boot_ns() - last_ns <= (self._deadlines.ttl_s / 2 + 2 * ROUND_S) * 1e9
 
     def _recall(self) -> Mark:
         """The mark of this boot, or else of an earlier one. A node that has joined another cluster has none."""

@@ -7,20 +7,24 @@ its own boot clock. So a process that has only begun to watch a node calls it li
 **The taint** becomes a fencing fact about a node's last boot, if that boot is gone and its last renewal did not see the
 taint. So a forgotten taint does not fence the next boot, nor a node that ran on under it. A deleted Node proves
 nothing. The fact is written into the session's own object, so of a fact and a renewal only one can win.
+A node looks for the taint of a neighbour and of whoever is in its way. ``taints.py`` watches all the others.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 
 from enforcer.cluster.claims import Witness
 from enforcer.cluster.etcd.records import utc_now
-from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes import ring
+from enforcer.cluster.kubernetes.api import Api, Json
 from enforcer.cluster.kubernetes.objects import Objects, name_of, reading
 from enforcer.cluster.kubernetes.records import NodeSession
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import margin_s
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
 
 log = logging.getLogger(__name__)
@@ -51,10 +55,25 @@ class Sessions:
         self._last = {each.holder.node: self._last[each.holder.node] for each in found}
         return found
 
-    async def change(self, old: NodeSession, **fields: object) -> NodeSession | None:
-        """Write these fields. None if the session has changed."""
+    async def labelled(self, selector: str) -> list[NodeSession]:
+        """List some sessions, as ``Objects.readable`` does."""
+        found = []
+        for stored in await self._objects.readable(selector):
+            with suppress(StoreUnavailable):
+                found.append(NodeSession.read(stored))
+        return found
+
+    async def only(self, selectors: Iterable[str]) -> list[NodeSession]:
+        """List the sessions with one of these labels, and forget all others."""
         asked_ns = boot_ns()
-        stored = await self._objects.swap(old.stored, old.stored.spec | fields)
+        found = [self._saw(each, asked_ns) for selector in selectors for each in await self.labelled(selector)]
+        self._last = {each.holder.node: self._last[each.holder.node] for each in found}
+        return found
+
+    async def change(self, old: NodeSession, *, labels: Iterable[str] = (), **fields: object) -> NodeSession | None:
+        """Write these fields, and these labels of ``ring.py``. None if the session has changed."""
+        asked_ns = boot_ns()
+        stored = await self._objects.swap(ring.placed(old.stored), old.stored.spec | fields, labels)
         return None if stored is None else self._saw(NodeSession.read(stored), asked_ns)
 
     async def fence(self, old: NodeSession, boot_id: str, by: str) -> NodeSession | None:
@@ -63,9 +82,7 @@ class Sessions:
 
     async def tainted(self, node: str) -> bool:
         """True if the Node exists and has the taint."""
-        found = await self._api.get(f"/api/v1/nodes/{name_of(node)}") or {}
-        with reading("Node", node):
-            return any(taint["key"] == TAINT for taint in found.get("spec", {}).get("taints") or ())
+        return has_taint(node, await self._api.get(node_path(node)))
 
     async def witness(self, nodes: Collection[str]) -> Witness:
         """Read the sessions of these nodes, and the taints of those that are gone."""
@@ -100,15 +117,29 @@ class Sessions:
         """Seconds for which a session that was just read must still stand still to be gone; 0 if it is gone."""
         if not session.holder.boot_id or session.holder.boot_id in session.fenced:
             return 0.0
+        return max(0.0, session.ttl_s + margin_s(session.ttl_s) - self.still_s(session))
+
+    def still_s(self, session: NodeSession) -> float:
+        """Seconds for which a session that was just read has been seen without a renewal."""
         last, since_ns, asked_ns = self._last.get(session.holder.node, (session, 0, 0))
-        still_s = (asked_ns - since_ns) / 1e9 if _renewal(last) == _renewal(session) else 0.0
-        return max(0.0, session.ttl_s + margin_s(session.ttl_s) - still_s)
+        return (asked_ns - since_ns) / 1e9 if _renewal(last) == _renewal(session) else 0.0
 
     def _saw(self, session: NodeSession, asked_ns: int) -> NodeSession:
         last, since_ns, _ = self._last.get(session.holder.node, (None, 0, 0))
         same = last is not None and _renewal(last) == _renewal(session)
         self._last[session.holder.node] = session, since_ns if same else boot_ns(), asked_ns
         return session
+
+
+def node_path(node: str) -> str:
+    """Make the path of a Node."""
+    return f"/api/v1/nodes/{name_of(node)}"
+
+
+def has_taint(node: str, found: Json | None) -> bool:
+    """Tell whether a Node exists and has the taint. Raises StoreUnavailable."""
+    with reading("Node", node):
+        return any(taint["key"] == TAINT for taint in (found or {}).get("spec", {}).get("taints") or ())
 
 
 def _renewal(session: NodeSession) -> tuple[int, str]:

@@ -25,6 +25,7 @@ from enforcer.cluster.kubernetes.records import NodeSession, place
 from enforcer.cluster.kubernetes.sessions import Sessions
 from enforcer.cluster.kubernetes.standing import Standing as OwnStanding
 from enforcer.cluster.kubernetes.stops import Stops
+from enforcer.cluster.kubernetes.taints import Taints
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.clean_release import CleanRelease
@@ -49,6 +50,7 @@ class KubernetesStore:
         self.standing = OwnStanding(holder, sessions, stops, own, deadlines, run_dir, session)
         parts = self._parts = Parts(holder, DiskLeases(api, holder.node), sessions, own, stops, self.standing)
         self._grants, self._own_leases, self._neighbours = Grants(parts), OwnLeases(parts), Neighbours(holder, own)
+        self._taints = Taints(api, holder, parts.disk_leases, deadlines.ttl_s, run_dir)
         self._looks = Looks(parts, self._own_leases, self._neighbours)
         self.questions = Questions(parts)
         self._rebuild = KubernetesRebuild(parts, deadlines.ttl_s, self._looks.sweep_soon)
@@ -119,8 +121,11 @@ class KubernetesStore:
         return await self._looks.everything()
 
     async def nearby(self) -> Look:
-        """See TellsNearby."""
-        return await self._looks.nearby()
+        """See TellsNearby. Each round calls it, so it drives the watch for taints too."""
+        sweeps = self._looks.sweeps
+        seen = await self._looks.nearby()
+        await self._taints.watch(sweeps=self._looks.sweeps != sweeps)
+        return seen
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         return (await self.look()).held if lun is None else await self._looks.on(lun)

@@ -13,23 +13,25 @@ from tools.scaling.kubernetes_node import KubernetesNode
 from tools.scaling.traffic import Traffic
 
 
-async def asked(node: KubernetesNode, *, sweeps: bool) -> Traffic:
+async def asked(node: KubernetesNode, *, sweeps: bool, watches: bool = False) -> Traffic:
     before = node.client.traffic
-    await node.round(sweeps=sweeps)
+    await node.round(sweeps=sweeps, watches=watches)
     return node.client.traffic - before
 
 
 def test_no_quiet_node_asks_more_among_24_than_among_4(kubernetes: KubernetesCluster, tmp_path: Path) -> None:
     """All nodes see one LUN, so each of them could take all others for its neighbours."""
 
-    async def dearest_sweeps() -> list[Traffic]:
+    async def dearest_rounds() -> list[Traffic]:
         found = []
         async for nodes in kubernetes_fleet.grown(kubernetes.plane, (4, 24), tmp_path):
-            sweeps = [await asked(node, sweeps=True) for node in nodes]
-            found.append(Traffic(max(each.requests for each in sweeps), max(each.bytes for each in sweeps)))
+            for sweeps in (True, False):
+                rounds = [await asked(node, sweeps=sweeps, watches=True) for node in nodes]
+                found.append(Traffic(max(each.requests for each in rounds), max(each.bytes for each in rounds)))
             assert {await asked(node, sweeps=False) for node in nodes} == {Traffic(0, 0)}
         return found
 
-    few, many = asyncio.run(dearest_sweeps())
-    assert 0 < many.requests <= few.requests
-    assert many.bytes < 1.02 * few.bytes  # versions and tokens get more digits
+    found = asyncio.run(dearest_rounds())
+    for few, many in zip(found[:2], found[2:], strict=True):
+        assert 0 < many.requests <= few.requests
+        assert many.bytes < 1.02 * few.bytes  # versions and tokens get more digits

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Records the taint of a dead node as a fencing, although no pod asks for its disks and no node sees them.
+
+Operators remove the taint, or the Node, once the old pods are gone. So each node has *wards*: the sessions that follow
+it on the ring, up to the first that renews and watches too. Dead nodes, older versions and nodes without a daemon do
+not end that stretch. So every session has one watcher as long as any node watches, and a death wakes only that one.
+
+A quiet node reads a few sessions and one Node in each quarter of a ttl. While a ward is silent or tainted, it reads in
+each round. It records the fencing when it has seen the taint for the ward's ttl, under the conditions of
+``sessions.py``. All times are of this node's boot clock.
+
+The reads come from the server's memory, and may be old. That frees nothing: the fencing reads the taint anew, and its
+write fails if the session has changed.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+from enforcer.cluster.kubernetes import ring
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes.disk_leases import DiskLeases
+from enforcer.cluster.kubernetes.records import NodeSession
+from enforcer.cluster.kubernetes.sessions import Sessions, has_taint, node_path
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import SECOND_NS, margin_s
+from enforcer.model.errors import StoreUnavailable
+from enforcer.model.lease import Holder
+
+log = logging.getLogger(__name__)
+LOOKS_IN_TTL = 4
+_AHEAD = 3  # watchers whose sessions are read, so that the silence of nodes that die together is timed together
+_MOST_PLACED = 100  # sessions of an older version, in one sweep
+
+
+class Taints:
+    """One node's watch. It has its own ``Sessions``, because no grant may go by a read that can be old."""
+
+    def __init__(self, api: Api, me: Holder, disk_leases: DiskLeases, ttl_s: float, run_dir: Path) -> None:
+        self._api = api
+        self._node = me.node
+        self._sessions = Sessions(api, me)
+        self._disk_leases = disk_leases
+        self._pause_ns = int(ttl_s / LOOKS_IN_TTL * SECOND_NS)
+        self._run_dir = run_dir
+        self._within = ring.WHOLE >> 12  # it widens, so that no start lists a large cluster
+        self._tainted_ns: dict[str, int] = {}  # ward -> since when each look has shown its taint
+        self._next_ns = 0
+        self._trouble = ""
+
+    async def watch(self, *, sweeps: bool) -> None:
+        """Look at the wards, if that is due or this round sweeps. Raises nothing: no lease here depends on it."""
+        if not sweeps and boot_ns() < self._next_ns:
+            return
+        urgent = False
+        try:
+            urgent = await self._look()
+            ring.note_watch(self._run_dir)
+            for session in (await self._sessions.labelled(ring.UNPLACED))[:_MOST_PLACED] if sweeps else ():
+                urgent |= await self._sessions.change(session) is not None
+            self._trouble = ""
+        except (StoreUnavailable, OSError) as error:
+            if not self._trouble:
+                log.warning("the taints of other nodes are not watched: %s", error)
+            self._trouble = str(error)
+            urgent = bool(self._tainted_ns)
+        self._next_ns = 0 if urgent else boot_ns() + self._pause_ns
+
+    async def _look(self) -> bool:
+        """Return True if the next round must look again."""
+        wards = await self._wards()
+        heeded = [ward for ward in wards if ward is wards[0] or self._is_silent(ward) or not _is_open(ward)]
+        nodes = {ward.holder.node for ward in heeded}
+        self._tainted_ns = {node: since_ns for node, since_ns in self._tainted_ns.items() if node in nodes}
+        urgent = any(map(self._is_silent, heeded))
+        for ward in heeded:
+            if await self._heed(ward):
+                await self._sessions.change(ward, labels=[ring.SETTLED])
+        return urgent or bool(self._tainted_ns)
+
+    async def _wards(self) -> Sequence[NodeSession]:
+        while True:
+            found = await self._sessions.only(ring.following(self._node, self._within))
+            found.sort(key=lambda session: ring.distance(self._node, session.holder.node))
+            watchers = [session for session in found if self._watches(session)]
+            wards = found[: found.index(watchers[0]) + 1] if watchers else found
+            wanted = _AHEAD + 2 * sum(map(self._is_silent, wards))  # a long row of dead nodes takes few steps
+            if len(watchers) >= wanted:
+                self._within = max(1, ring.distance(self._node, watchers[wanted - 1].holder.node))
+                return wards
+            if self._within == ring.WHOLE:
+                return wards
+            self._within = min(ring.WHOLE, 4 * self._within)
+
+    def _is_silent(self, session: NodeSession) -> bool:
+        return self._sessions.still_s(session) >= session.ttl_s / LOOKS_IN_TTL
+
+    def _watches(self, session: NodeSession) -> bool:
+        return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
+
+    async def _heed(self, ward: NodeSession) -> bool:
+        """Time the taint of a ward, and record the fencing when that is due. True if the ward is settled."""
+        node = ward.holder.node
+        is_gone = not self._sessions.left_s(ward)
+        if ward.saw_taint or not _is_open(ward):
+            self._tainted_ns.pop(node, None)
+            return is_gone or ward.retired
+        asked_ns = boot_ns()
+        found = await self._api.get(f"{node_path(node)}?resourceVersion=0")
+        if not has_taint(node, found):
+            self._tainted_ns.pop(node, None)
+            # Few administrators retire the nodes that an autoscaler has deleted.
+            return is_gone and found is None and not await self._disk_leases.all(node, since=0)
+        stood_s = (asked_ns - self._tainted_ns.setdefault(node, boot_ns())) / SECOND_NS
+        if stood_s >= ward.ttl_s + margin_s(ward.ttl_s):
+            await self._sessions.heed_taints([node])
+        return False
+
+
+def _is_open(session: NodeSession) -> bool:
+    """True if its last boot may still need a fencing."""
+    return bool(session.holder.boot_id) and session.holder.boot_id not in session.fenced and not session.retired

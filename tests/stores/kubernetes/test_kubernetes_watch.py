@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A taint that stands for a ttl on a dead node counts, although no other node sees its disks or asks for them.
+
+The tests move the clock of the nodes, so they have the default times and do not wait for them.
+"""
+
+from __future__ import annotations
+
+import pytest
+from lab_asking import play
+from lab_kubernetes import refused
+
+from enforcer.cluster.kubernetes import looks, ring, session, sessions, standing, taints
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
+
+RENEW_S = 10
+TTL_S = 40  # as enforcer setup --kubernetes writes them
+
+
+class Time:
+    """Lets rounds pass. ``keepers`` renew, and ``daemons`` have their rounds."""
+
+    def __init__(self, cluster, patch):
+        self._cluster = cluster
+        self._began_ns = boot_ns()
+        self.now_s = 0.0
+        self.keepers = []
+        self.daemons = []
+        cluster.ttl_s = TTL_S
+        for module in (looks, ring, session, sessions, standing, taints):
+            patch.setattr(module, "boot_ns", lambda: self._began_ns + int(self.now_s * 1e9))
+
+    def run(self, *nodes):
+        self.keepers += nodes
+        self.daemons += nodes
+
+    async def passes(self, seconds):
+        self._cluster.wait_for_cache()
+        for _ in range(int(seconds // ROUND_S)):
+            self.now_s += ROUND_S
+            if self.now_s % RENEW_S < ROUND_S:
+                for node in self.keepers:
+                    await node.session.renew(budget_s=30)
+                self._cluster.wait_for_cache()
+            for node in self.daemons:
+                await node.store.nearby()
+
+
+@pytest.fixture
+def time(kubernetes, monkeypatch):
+    return Time(kubernetes, monkeypatch)
+
+
+async def in_ring_order(c, count):
+    """Boot nodes with a Node each. Each is followed by the next."""
+    names = sorted((f"node-{n}" for n in range(count)), key=lambda name: ring.distance("node-0", name))
+    for name in names:
+        c.taint(name, tainted=False)
+    return [await c.boot(name) for name in names]
+
+
+async def fenced(node):
+    return {name for name, _ in await node.store.fences()}
+
+
+@pytest.mark.parametrize(
+    ("dead_for_s", "stands_s", "end"), [(0, 54, "the taint is removed"), (27, 45, "the Node is deleted")]
+)
+def test_the_disk_is_free_after_the_taint_has_gone(kubernetes, time, dead_for_s, stands_s, end):
+    """The node dies just after a look of its watcher, which is the worst moment."""
+
+    async def scenario(c):
+        watcher, dead = await in_ring_order(c, 2)
+        time.run(watcher)
+        await dead.must_take("a")
+        await time.passes(ROUND_S)
+        await dead.session.renew(budget_s=30)
+        await time.passes(dead_for_s)
+        c.taint("node-1")
+        await time.passes(stands_s)
+        c.taint("node-1", tainted=False) if "taint" in end else c.admin("DELETE", "/api/v1/nodes/node-1")
+        await (await c.boot("newcomer")).must_take("a")
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("what", ["two short taints", "a deleted Node", "a taint that it saw", "a taint while it runs"])
+def test_nothing_else_is_recorded(kubernetes, time, what):
+    async def scenario(c):
+        watcher, other = await in_ring_order(c, 2)
+        time.run(watcher)
+        await other.must_take("a")
+        if what == "two short taints":
+            await time.passes(48)
+            for _ in range(2):
+                c.taint("node-1")
+                await time.passes(TTL_S - 1)
+                c.taint("node-1", tainted=False)
+                await time.passes(ROUND_S)
+        elif what == "a deleted Node":
+            c.admin("DELETE", "/api/v1/nodes/node-1")
+            await time.passes(2 * TTL_S)
+        else:
+            c.taint("node-1")
+            await other.session.renew(budget_s=30)
+            time.keepers += [other] * what.endswith("runs")
+            await time.passes(2 * TTL_S)
+        assert await fenced(watcher) == set()
+        refused(await watcher.take("a"))
+
+    play(kubernetes, scenario)
+
+
+def test_one_survivor_records_all_nodes_that_died_together(kubernetes, time):
+    async def scenario(c):
+        survivor, *dead = await in_ring_order(c, 8)
+        time.run(survivor)
+        await time.passes(ROUND_S)
+        await time.passes(39)  # Kubernetes takes longer to call a node not ready
+        for node in dead[1:]:
+            c.taint(node.holder.node)
+        await time.passes(45)
+        assert await fenced(survivor) == {node.holder.node for node in dead[1:]}
+
+    play(kubernetes, scenario)
+
+
+def test_only_the_nearest_node_with_a_daemon_reads_a_dead_node(kubernetes, time):
+    async def scenario(c):
+        before, watcher, without_daemon, dead, after = await in_ring_order(c, 5)
+        time.run(before, watcher, after)
+        time.keepers.append(without_daemon)
+        await time.passes(42)
+        c.taint(dead.holder.node)
+        wires = [c.wire(node) for node in time.daemons]
+        await time.passes(45)
+        assert await fenced(watcher) == {dead.holder.node}
+        asked = [any(f"/{dead.holder.node}" in path for _, path in wire.requests) for wire in wires]
+        assert asked == [False, True, False]
+
+    play(kubernetes, scenario)
+
+
+def test_nodes_that_are_gone_for_good_cost_nothing_until_one_returns(kubernetes, time):
+    async def scenario(c):
+        watcher, deleted, confirmed, holder = await in_ring_order(c, 4)
+        time.run(watcher)
+        await holder.must_take("a")
+        await watcher.store.fence_confirm(confirmed.holder.node, confirmed.holder.boot_id, "root", force=True)
+        for node in (deleted, holder):
+            c.admin("DELETE", f"/api/v1/nodes/{node.holder.node}")
+        await time.passes(48)
+        c.taint(holder.holder.node)  # it has a lease, so it is still watched
+        await time.passes(54)
+        assert holder.holder.node in await fenced(watcher)
+        wire = c.wire(watcher)
+        await time.passes(12)
+        assert not [path for _, path in wire.requests if "/node-" in path and "/node-0" not in path]
+
+        await deleted.session.renew(budget_s=30)
+        c.taint(deleted.holder.node)
+        await time.passes(54)
+        assert deleted.holder.node in await fenced(watcher)
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("edit", [{"v": 2}, {"beat": "many"}])
+def test_a_session_that_cannot_be_read_hides_no_other(kubernetes, time, edit):
+    async def scenario(c):
+        watcher, damaged, dead = await in_ring_order(c, 3)
+        time.run(watcher)
+        c.admin("PATCH", f"nodesessions/{damaged.holder.node}", {"spec": edit})
+        c.taint(dead.holder.node)
+        await time.passes(45)
+        assert c.admin("GET", f"nodesessions/{dead.holder.node}")["spec"]["fenced"]
+
+    play(kubernetes, scenario)
