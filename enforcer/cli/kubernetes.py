@@ -4,24 +4,33 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 import shlex
 import time
 from argparse import Namespace
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
+from enforcer.cli.redaction import LEFT_OUT, Redaction
 from enforcer.install import units
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.install.pair.services import OURS, START_OURS, Command, Runner, Services, run_command
 from enforcer.linux import mountinfo
-from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, PrerequisiteMissing, UsageError
+from enforcer.model.errors import (
+    EnforcerError,
+    Exit,
+    PermissionRefused,
+    PrerequisiteMissing,
+    StoreUnavailable,
+    UsageError,
+)
 from enforcer.model.escape import for_terminal
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy
@@ -30,9 +39,8 @@ from enforcer.settings import Settings, Store, StoreKind
 JOIN_S = 180.0
 RULE = "kubernetes"  # the id in the shipped policy file
 _OF_A_POD = re.compile(rb"/plugins/[^/]+[.][^/]+/|/pods/[^/]+/volume")
-_NO_ROTATION = (
-    "the client certificate is embedded in {file}, so its copy does not rotate; run this again after each renewal"
-)
+_NO_ROTATION = "the {proof} is embedded in {file}, so its copy does not rotate; run this again after each renewal"
+_LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 
 
@@ -42,6 +50,12 @@ def _ask_server(store: Store, node: str) -> str:
     return asyncio.run(api.check(store, node))
 
 
+def _ask_identity(store: Store) -> tuple[str, list[str]]:
+    from enforcer.cluster.kubernetes import api
+
+    return asyncio.run(api.identity(store))
+
+
 @dataclass(frozen=True, slots=True)
 class Node:
     """The files below ``root``, and the ways to systemctl and the API server. Without systemd, ``runner`` is None."""
@@ -49,6 +63,7 @@ class Node:
     root: Path
     runner: Runner | None
     ask_server: Callable[[Store, str], str] = _ask_server
+    ask_identity: Callable[[Store], tuple[str, list[str]]] = _ask_identity
 
 
 def run(options: Namespace, output: Output, node: Node | None = None) -> int:
@@ -57,11 +72,14 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     node = node or _this_node()
     process = kubelet.running(node.root)
     file = options.kubeconfig or process.kubeconfig or kubelet.usual_kubeconfig(node.root)
-    access = kubeconfig.read(file)
+    access = kubeconfig.read(file, process.environment)
+    if not access.node:  # it need not be the host's name
+        with _on_trial(access) as store:
+            access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
     chosen, policy, planned = files.plan(node.root, access, process.unit)
     if not planned[-1].path.exists():  # the policy file
         _check_own_mounts(node.root, chosen, policy)
-    with files.on_trial(chosen.store, access) as store:
+    with _on_trial(access, chosen.store) as store:
         node.ask_server(store, access.node)
     new = [each for each in planned if not each.is_there()]
     client = Client(options.socket)
@@ -82,8 +100,9 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     tell("read", str(file))
     for each in planned:
         tell("wrote" if each in new else "kept", str(each.path), each.lines)
-    if isinstance(access.cert, bytes):
-        tell("note", _NO_ROTATION.format(file=file))
+    for proof, copied in (("client certificate", access.cert), ("token", access.token_file)):
+        if isinstance(copied, bytes):
+            tell("note", _NO_ROTATION.format(proof=proof, file=file))
     if node.runner:
         for command in commands:
             Services(node.runner).run(command)
@@ -96,6 +115,22 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     elif node.runner:
         output.line(f"{access.node} has joined. Its leases show in: kubectl get diskleases")
     return Exit.OK
+
+
+@contextlib.contextmanager
+def _on_trial(access: kubeconfig.Access, store: Store | None = None) -> Iterator[Store]:
+    """Only this command shows why a plug-in has failed, because that text may hold a secret."""
+    from enforcer.cluster.kubernetes.exec_plugin import PluginFailed
+
+    store = store or Store(StoreKind.KUBERNETES, endpoints=(access.endpoint,), server_name=access.server_name)
+    try:
+        with files.on_trial(store, access) as tried:
+            yield tried
+    except PluginFailed as error:
+        said = _LIKE_A_SECRET.sub(LEFT_OUT, Redaction(()).output(error.complaint.decode(errors="replace").strip()))
+        last = for_terminal(said.rpartition("\n")[2], 400)
+        hint = "mend the plug-in, or its args and env in the kubeconfig, and run this again"
+        raise StoreUnavailable(f"{error}: {last}" if last else str(error), hint=hint) from None
 
 
 def _check_options(options: Namespace) -> None:
@@ -168,5 +203,5 @@ def _wait_until_joined(client: Client) -> None:
             return
         if time.monotonic() > end:
             what = f"all files are written, but this node has not joined after {JOIN_S:.0f} s"
-            raise EnforcerError(what, hint="enforcer status")
+            raise EnforcerError(what, hint="enforcer status; journalctl -u enforcer-keeper")
         time.sleep(0.5)

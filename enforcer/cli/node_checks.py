@@ -124,17 +124,24 @@ def machine_identity(root: Path = Path("/")) -> Check:
 
 
 def kubelet_checks(chosen: Settings, root: Path = Path("/")) -> list[Check]:
-    """Check that this node has its certificate's name, and that the kubelet's unit waits for the gate."""
+    """Check that this node has its credential's name, and that the kubelet's unit waits for the gate."""
     from enforcer.install.kubernetes import certificate, files, kubelet
 
-    def name() -> str:
+    def known_as() -> str:
+        if not chosen.store.cert:
+            from enforcer.cluster.kubernetes import api
+
+            return asyncio.run(api.identity(chosen.store))[0]
         try:
-            user = certificate.identity(Path(chosen.store.cert).read_bytes())[0]
+            return certificate.identity(Path(chosen.store.cert).read_bytes())[0]
         except ValueError:
             raise EnforcerError(f"{chosen.store.cert} holds no certificate") from None
-        if user != f"system:node:{chosen.node.name}":
-            raise EnforcerError(f"this node is called {chosen.node.name}, but its certificate is that of {user}")
-        return f"{chosen.node.name}, as in its certificate"
+
+    def name() -> str:
+        proof = "certificate" if chosen.store.cert else "credential"
+        if (user := known_as()) != f"system:node:{chosen.node.name}":
+            raise EnforcerError(f"this node is called {chosen.node.name}, but its {proof} is that of {user}")
+        return f"{chosen.node.name}, as in its {proof}"
 
     found = [_tried("node name", name, "remove name from [node], and run enforcer setup --kubernetes")]
     if unit := kubelet.running(root).unit:

@@ -89,6 +89,7 @@ async def run(
     keep: int,
     most: int = ENDLESS,
     with_errors: bool = False,
+    errors_to: int = DEVNULL,
     reads: bytes | None = None,
     env: Mapping[str, str] | None = None,
     umask: int = -1,
@@ -101,8 +102,8 @@ async def run(
 
     Raises TimeoutError after ``within_s``, TooMuchOutput after ``most`` bytes, and OSError if it cannot be started.
 
-    Standard error counts as output ``with_errors``, and is dropped otherwise. Standard input holds ``reads``, in a file
-    that exists only in memory. A process that the command leaves behind is not waited for.
+    Standard error counts as output ``with_errors``, and goes to ``errors_to`` otherwise. Standard input holds
+    ``reads``, in a file that exists only in memory. A process that the command leaves behind is not waited for.
 
     ``kill`` is called however the run ends. A child that waits for a dead disk outlives that: after ``end_s`` it is
     reaped in the background.
@@ -117,7 +118,7 @@ async def run(
                 *command,
                 stdin=DEVNULL if reads is None else _in_memory(reads, for_child),
                 stdout=theirs,
-                stderr=theirs if with_errors else DEVNULL,
+                stderr=theirs if with_errors else errors_to,
                 env=env,
                 cwd="/",
                 umask=umask,

@@ -90,12 +90,15 @@ def _check_access(store: Store, document: Document) -> None:
 
 def _check_kubernetes(store: Store, document: Document) -> None:
     remedy = "Run enforcer setup --kubernetes, which takes them from the kubelet"
+    proofs = [key for key in ("cert", "token_file", "exec_file") if getattr(store, key)]
     if not store.endpoints:
         document.problem(("store", "kind"), "the kubernetes store has no endpoints", remedy)
     elif not store.endpoints[0].startswith("https:"):
         document.problem(("store", "endpoints", 0), "an API server is reached by https", "Make the endpoints https")
-    elif not store.cert and not store.key:
-        document.problem(("store", "kind"), "the kubernetes store needs cert and key", remedy)
+    elif not proofs and not store.key:
+        document.problem(("store", "kind"), "the kubernetes store needs cert and key, token_file or exec_file", remedy)
+    elif len(proofs) > 1:
+        document.problem(("store", proofs[1]), f'"{proofs[1]}" does not go with "{proofs[0]}"', "Remove one of them")
 
 
 def _check_external(store: Store, document: Document) -> None:

@@ -34,7 +34,8 @@ def path_problem(value: str) -> str:
 def _read_path(table: Fields, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and (what := path_problem(value)):
-        named = "its value" if setting.key == "password_file" else f'"{value}"'  # perhaps it is the password itself
+        secret = setting.key in ("password_file", "token_file", "exec_file")  # perhaps it is the secret itself
+        named = "its value" if secret else f'"{value}"'
         table.problem(setting.key, f"{named} {what}", "Write it from / on, without //, ./ and ../")
     return value
 

@@ -86,6 +86,8 @@ class Store:
     ttl_s: float = _setting(30.0, "How long this node's session lives without renewal", key="ttl", kind="duration")
     renew_s: float = _setting(5.0, "How often the session is renewed", key="renew", kind="duration")
     schema: int = _setting(1, "Of the external store's protocol: 1, or 2 for leases of single volumes", kind="number")
+    token_file: str = _setting("", "File with a bearer token for the API server, instead of cert", kind="path")
+    exec_file: str = _setting("", "JSON file with the exec plug-in of a kubeconfig, instead of cert", kind="path")
 
     @property
     def knows_extents(self) -> bool:

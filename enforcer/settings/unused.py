@@ -13,6 +13,7 @@ _OF_SERVERS = ("endpoints", "ca", "cert", "key", "server_name", "ttl", "renew") 
 _ONLY_FOR = {
     StoreKind.SQLITE: ("path",),
     StoreKind.ETCD: (*_OF_SERVERS, "username", "password_file"),
+    StoreKind.KUBERNETES: ("token_file", "exec_file"),
     StoreKind.EXTERNAL: ("command", "socket", "schema"),
     StoreKind.SANLOCK: ("host_id", "io_timeout"),
 }
@@ -35,7 +36,7 @@ def _ignored(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
     """Section and key of all that these settings ignore, with the cause and the way to make it count."""
     kind = settings.store.kind
     with_store = f"with the {kind} store"
-    own = _OF_SERVERS if kind is StoreKind.KUBERNETES else _ONLY_FOR[kind]
+    own = (*_ONLY_FOR[kind], *(_OF_SERVERS if kind is StoreKind.KUBERNETES else ()))
     for other, keys in _ONLY_FOR.items():
         yield from (("store", key, with_store, f'set kind = "{other}" in [store]') for key in keys if key not in own)
     if kind is StoreKind.KUBERNETES:

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import base64
 import io
+import json
 from pathlib import Path
 
 from enforcer import settings
 from enforcer.cli import kubernetes
 from enforcer.cli.arguments import parser
 from enforcer.cli.output import Output
+from enforcer.linux import atomic_file
 
 # As a kubelet writes it after it has joined with kubeadm's token.
 KUBEADM = """\
@@ -35,6 +37,57 @@ users:
     client-certificate: {pem}
     client-key: {pem}
 """
+
+
+V1 = "client.authentication.k8s.io/v1"
+_PLUGIN = """\
+#!/bin/sh
+here=${0%/*}
+printf '%s\\0' "$@" > "$here/arguments"
+cat /proc/$$/environ > "$here/environment"
+echo $$ >> "$here/runs"
+. "$here/act"
+"""
+
+
+class Plugin:
+    """An exec plug-in in a directory of its own. It notes how it was run."""
+
+    def __init__(self, place: Path, version: str = V1) -> None:
+        place.mkdir(parents=True)
+        self.place = place
+        self.program = place / "get-token"
+        self.program.write_text(_PLUGIN)
+        self.program.chmod(0o755)
+        self.table = {"apiVersion": version, "command": str(self.program)}
+        self.file = place / "exec.json"
+        self.file.write_text(json.dumps(self.table))
+        self.file.chmod(0o600)
+        (place / "runs").touch()
+
+    def does(self, script: str) -> None:
+        atomic_file.write(self.place / "act", f"{script}\n")
+
+    def prints(self, **status: object) -> None:
+        printed = {"kind": "ExecCredential", "apiVersion": self.table["apiVersion"], "spec": {}, "status": status}
+        self.does(f"cat <<'EOF'\n{json.dumps(printed)}\nEOF")
+
+    def prints_certificate(self, pem: bytes, **status: object) -> None:
+        cert, end, key = pem.decode().partition("-----END CERTIFICATE-----\n")
+        self.prints(clientCertificateData=cert + end, clientKeyData=key, **status)
+
+    def hangs(self) -> None:
+        self.does("exec sleep 600")
+
+    def runs(self) -> list[int]:
+        """The pid of each run."""
+        return [*map(int, (self.place / "runs").read_text().split())]
+
+    def arguments(self) -> list[str]:
+        return (self.place / "arguments").read_text().split("\0")[:-1]
+
+    def environment(self) -> dict[str, str]:
+        return dict(each.split("=", 1) for each in (self.place / "environment").read_text().split("\0")[:-1])
 
 
 def encoded(data: bytes) -> str:
@@ -73,6 +126,12 @@ class JoinedNode:
     def embed_identity(self) -> None:
         for key in ("client-certificate", "client-key"):
             self.change(f"{key}: {self.pem}", f"{key}-data: {encoded(self.identity)}")
+
+    def prove_by(self, user: object) -> None:
+        """Replace the certificate in the kubeconfig."""
+        self.kubeconfig.write_text(
+            f"{self.kubeconfig.read_text().rpartition('  user:')[0]}  user: {json.dumps(user)}\n"
+        )
 
     def set_up(self, *words: object) -> str:
         """Run the command, and return its output."""

@@ -40,7 +40,7 @@ def run(options: Namespace, output: Output) -> int:
         named_cluster = found.store.kind is not settings.StoreKind.KUBERNETES  # that store ignores the name
         store = f"store {found.store.kind}" + (f", cluster {found.store.cluster}" if named_cluster else "")
         output.line(for_terminal(f"{where}: in order; node {found.node.name}, {store}", 1024))
-        for key in ("ca", "cert", "key", "password_file"):
+        for key in ("ca", "cert", "key", "password_file", "token_file", "exec_file"):
             named = getattr(found.store, key)
             if named and not Path(named).exists():
                 output.line(for_terminal(f"warning: [store] {key} names {named}, which is not on this machine", 1024))

@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
+from enforcer.linux.descriptors import memfd_create
 from enforcer.model.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
@@ -58,10 +59,11 @@ class _Loaded:
 
 
 class Tls:
-    """The context for new connections. Belongs to one event loop."""
+    """The context for new connections. Belongs to one event loop. ``own``: a certificate and key that have no file."""
 
-    def __init__(self, files: TlsFiles) -> None:
+    def __init__(self, files: TlsFiles, own: bytes = b"") -> None:
         self.files = files
+        self._own = own
         self.generation = 0  # grows whenever other files are in use
         self._loaded: _Loaded | None = None
         self._trouble: StoreUnavailable | None = None  # of the files as they are now
@@ -84,12 +86,12 @@ class Tls:
 
     def check(self) -> None:
         """Read the files, at once. Raises StoreUnavailable, naming the one that cannot be used."""
-        _load(self.files, None)
+        _load(self.files, None, self._own)
 
     async def _refresh(self) -> None:
         old = self._loaded
         try:
-            new = await asyncio.to_thread(_load, self.files, old.stamp if old else None)
+            new = await asyncio.to_thread(_load, self.files, old.stamp if old else None, self._own)
         except StoreUnavailable as error:
             if old is not None and str(error) != str(self._trouble):
                 log.warning("%s; the certificates read before are used on", error)
@@ -117,6 +119,8 @@ class Tls:
         reason = error.reason or ""
         if "ALERT" in reason and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason):
             cert = self.files.cert
+            if self._own:
+                return "it refuses the client certificate of the exec plug-in", "see whether the kubelet is let in"
             if not cert:
                 return "it wants a client certificate", "set cert and key in [store] of enforcer.toml"
             if dated := self._dated(cert):
@@ -169,7 +173,7 @@ def first_end(files: TlsFiles) -> tuple[datetime, str] | None:
     return min(((end, path) for path, (_, end) in spans.items()), default=None)
 
 
-def _load(files: TlsFiles, known: tuple[object, ...] | None) -> _Loaded | None:
+def _load(files: TlsFiles, known: tuple[object, ...] | None, own: bytes = b"") -> _Loaded | None:
     """The context, or None if the files are those that are known. Raises StoreUnavailable."""
     paths = [path for path in (files.ca, files.cert, files.key) if path]
     stamp = tuple(_stamp(path) for path in paths)
@@ -186,7 +190,21 @@ def _load(files: TlsFiles, known: tuple[object, ...] | None) -> _Loaded | None:
     if files.cert:
         validity |= _validity(files.cert, _read(files.cert)[0])
         _load_own(context, files)
+    if own:
+        _load_from_memory(context, own)
     return _Loaded(context, stamp, validity)
+
+
+def _load_from_memory(context: ssl.SSLContext, pem: bytes) -> None:
+    """The ssl module takes a key only by a path."""
+    try:
+        with open(memfd_create("certificate"), "wb") as file:
+            file.write(pem)
+            file.flush()
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
+    except OSError as error:
+        why = "they are no pair in PEM" if isinstance(error, ssl.SSLError) else error.strerror
+        raise StoreUnavailable(f"its certificate and key cannot be used: {why}") from None
 
 
 def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:

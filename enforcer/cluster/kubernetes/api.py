@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""JSON requests to the API servers of [store], with the kubelet's certificate.
+"""JSON requests to the API servers of [store], with the kubelet's certificate, token or exec plug-in.
 
 Every write of ours names the version that it replaces, or creates an object. So a request may be sent twice, and a
-conflict may mean that its first copy was carried out. A request that got 429 was not carried out.
+conflict may mean that its first copy was carried out. A request that got 401 or 429 was not carried out.
 """
 
 from __future__ import annotations
@@ -17,8 +17,11 @@ from urllib.parse import urlencode
 
 from enforcer.cluster.etcd.http1 import Connection, Endpoint
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
+from enforcer.cluster.kubernetes import exec_plugin
+from enforcer.cluster.kubernetes.credentials import Credential, Credentials
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
+from enforcer.model.left_out import LEFT_OUT
 from enforcer.model.request_clock import wait_s
 from enforcer.model.side_by_side import first_answer
 from enforcer.settings import Store
@@ -34,6 +37,7 @@ APPLY = "apply the manifest mount-enforcer.yaml with kubectl"
 LOOK = "kubectl get --raw /readyz; enforcer doctor"
 
 Json = dict[str, Any]
+_WHO = "/apis/authentication.k8s.io/v1/selfsubjectreviews"
 _HEADERS = {"Accept": "application/json", "Content-Type": "application/json", "User-Agent": "mount-enforcer"}
 _PATCH_HEADERS = _HEADERS | {"Content-Type": "application/merge-patch+json"}
 
@@ -43,21 +47,37 @@ class Api:
 
     def __init__(self, store: Store) -> None:
         self._endpoints, self._tls = _way(store)
+        self._credentials = Credentials(store)
         self._at = random.randrange(len(self._endpoints))
         self._idle: list[tuple[Connection, float]] = []
 
     def change(self, store: Store) -> bool:
-        """Use other endpoints and certificates from now on; False if they are the same. Raises EnforcerError."""
+        """Use other endpoints and credentials from now on; False if they are the same. Raises EnforcerError."""
         endpoints, tls = _way(store)
-        if (endpoints, tls.files) == (self._endpoints, self._tls.files):
+        credentials = Credentials(store)
+        same = (tls.files, credentials.source) == (self._tls.files, self._credentials.source)
+        if same and endpoints == self._endpoints:
             return False
         tls.check()
+        if not same:
+            credentials.check()
+            self._credentials.close()
+            self._credentials = credentials
         self._endpoints, self._tls, self._at = endpoints, tls, 0
         return True
 
     async def close(self) -> None:
-        """Drop idle connections."""
+        """Drop idle connections, and end a plug-in that runs."""
+        self._credentials.close()
         self._drop_idle()
+
+    async def authenticate(self) -> None:
+        """Wait for a credential as long as a plug-in may take. A request would give up sooner."""
+        try:
+            async with asyncio.timeout(exec_plugin.WITHIN_S + CALL_S):
+                await self._credentials.current()
+        except TimeoutError:
+            raise StoreUnavailable(f"{self._credentials.awaited} cannot be read: its disk hangs", hint=LOOK) from None
 
     async def get(self, path: str) -> Json | None:
         """Read one object, linearizably. None if the server knows its kind and not the object."""
@@ -97,6 +117,9 @@ class Api:
                     await asyncio.sleep(BUSY_S * random.uniform(0.5, 1.5))
                     status, raw = await self._ask(method, path, payload)
         except TimeoutError:
+            if source := self._credentials.awaited:
+                what = f"{source} gave no credential within {within_s:.2g} s"
+                raise StoreUnavailable(what, hint=exec_plugin.SEE) from None
             how = "is overloaded (429), and did not serve this node" if status == 429 else "did not answer"
             raise StoreUnavailable(f"the API server {how} within {within_s:.2g} s", hint=LOOK) from None
         answer = _parsed(raw)
@@ -105,7 +128,7 @@ class Api:
         # A 404 that names no object may be for a whole kind. It must not pass for a free disk.
         if answer.get("reason") in otherwise and isinstance(about := answer.get("details"), dict) and about.get("name"):
             return None
-        raise _refusal(status, answer)
+        raise _refusal(status, answer, path)
 
     async def _ask(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
         """Ask the next server beside a slow one, as long as a caller waits."""
@@ -122,14 +145,31 @@ class Api:
         return await first_answer(asks, CALL_S, lambda error: isinstance(error, StoreUnavailable))
 
     async def _ask_any(self, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
-        context, troubles = await self._tls.context(), list[str]()
+        credentials = self._credentials
+        used = await credentials.current()
+        status, raw = await self._ask_with(used, method, path, payload)
+        if status == 401 and await credentials.replaced(used):
+            used = await credentials.current()
+            status, raw = await self._ask_with(used, method, path, payload)
+        if status != 401:
+            credentials.accepted(used)
+        if status >= 300 and used.token:  # a proxy may quote the request
+            raw = raw.replace(used.token.encode(), LEFT_OUT.encode())
+        return status, raw
+
+    async def _ask_with(self, credential: Credential, method: str, path: str, payload: bytes) -> tuple[int, bytes]:
+        tls = credential.tls or self._tls
+        headers = _PATCH_HEADERS if method == "PATCH" else _HEADERS
+        if credential.token:
+            headers = headers | {"Authorization": f"Bearer {credential.token}"}
+        context, troubles = await tls.context(), list[str]()
         while len(troubles) < len(self._endpoints):
-            at, epoch, answered = self._at, (self._tls, self._tls.generation), False
+            at, epoch, answered = self._at, (tls, tls.generation), False
             endpoint, line = self._endpoints[at], self._take_idle(epoch)
             try:
-                name = self._tls.files.server_name or endpoint.host
+                name = tls.files.server_name or endpoint.host
                 line = line or await Connection.open(endpoint, epoch, context, name)
-                status, raw = await line.send(method, path, payload, _PATCH_HEADERS if method == "PATCH" else _HEADERS)
+                status, raw = await line.send(method, path, payload, headers)
                 answered = True
                 if status >= 500 or status == 401:  # the next request may be luckier elsewhere
                     self._leave(at)
@@ -137,7 +177,7 @@ class Api:
                 return status, raw
             except (OSError, EOFError, ValueError) as error:
                 if line is None or not line.answered:  # else the server has only closed an idle connection
-                    why, _ = self._tls.explain(error) or (_words(error), "")
+                    why, _ = tls.explain(error) or (_words(error), "")
                     troubles.append(f"{endpoint}: {why}")
             finally:
                 if line is not None and line.reusable and len(self._idle) < MOST_IDLE:
@@ -171,12 +211,27 @@ async def check(store: Store, node: str) -> str:
     """Try whether this node could use the store, and write nothing. Raises EnforcerError with a remedy."""
     api = Api(store)
     try:
+        await api.authenticate()
         for kind in ("DiskLease", "NodeSession", "NodeDisk", "StoreState"):
             empty = {"apiVersion": f"{GROUP}/v1", "kind": kind, "metadata": {"name": node}, "spec": {}}
             await api.send("POST", f"{ROOT}/{kind.lower()}s?dryRun=All", empty, otherwise=("AlreadyExists",))
     finally:
         await api.close()
     return f"the API server has the kinds of the manifest, and lets {node} write them"
+
+
+async def identity(store: Store) -> tuple[str, list[str]]:
+    """Ask the API server as which user it knows this node, and in which groups. Raises EnforcerError."""
+    api = Api(store)
+    try:
+        await api.authenticate()
+        answer = await api.send("POST", _WHO, {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"})
+    finally:
+        await api.close()
+    match answer:
+        case {"status": {"userInfo": {"username": str(user), **more}}}:
+            return user, groups if isinstance(groups := more.get("groups"), list) else []
+    raise StoreUnavailable("the API server's SelfSubjectReview names no user", hint=LOOK)
 
 
 def _way(store: Store) -> tuple[list[Endpoint], Tls]:
@@ -197,12 +252,16 @@ def _words(error: Exception) -> str:
     return "it hung up" if isinstance(error, EOFError) else str(error) or type(error).__name__
 
 
-def _refusal(status: int, answer: Json) -> StoreUnavailable:
+def _refusal(status: int, answer: Json, path: str) -> StoreUnavailable:
     said = for_terminal(str(answer.get("message", "")), 400)
+    if path == _WHO and status in (403, 404):
+        hint = "use Kubernetes 1.30 or later, and let system:nodes create selfsubjectreviews, as it may by default"
+        return StoreUnavailable(f"the API server does not tell this node's name, and says {status}: {said}", hint=hint)
     if status == 404:
         return StoreUnavailable("the API server does not know the kinds of the lease store", hint=APPLY)
     if "custom resource definition is terminating" in said:
         hint = f"remove the finalizers of all DiskLeases, whose holders keep copies; then {APPLY}"
         return StoreUnavailable("somebody has deleted the kind DiskLease, and held leases delay that", hint=hint)
-    hints = {401: "see whether the kubelet's certificate has expired", 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
+    expired = "see whether the kubelet's certificate or token has expired; enforcer setup --kubernetes copies a new one"
+    hints = {401: expired, 403: APPLY, 405: APPLY, 422: "enforcer doctor"}
     return StoreUnavailable(f"the API server says {status}: {said}", hint=hints.get(status, LOOK))

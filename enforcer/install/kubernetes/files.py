@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from enforcer import settings
 from enforcer.install import layout
@@ -24,8 +25,14 @@ from enforcer.settings import SETTINGS, Settings, SettingsErrors, Store, StoreKi
 
 TIMES = {"ttl": "40s", "renew": "10s"}  # as a kubelet renews its own Lease
 ORDER = "etc/systemd/system/enforcerd.service.d/20-kubelet.conf"
-# The certificate is private too, because its key may stand behind it.
-_COPIES = {"ca": ("kubernetes-ca.pem", 0o644), "cert": ("kubelet.pem", 0o600), "key": ("kubelet.key", 0o600)}
+_PRIVATE = 0o600
+_COPIES = {
+    "ca": ("kubernetes-ca.pem", 0o644),
+    "cert": ("kubelet.pem", _PRIVATE),  # its key may stand behind it
+    "key": ("kubelet.key", _PRIVATE),
+    "token_file": ("kubelet.token", _PRIVATE),
+    "exec_file": ("kubelet-exec.json", _PRIVATE),  # arguments and environment may hold secrets
+}
 _ORDER_TEXT = """\
 # Written by "enforcer setup --kubernetes". The kubelet starts once the gate is in force, or has failed to start.
 # This is only an order: the kubelet requires nothing of ours, and units that do not exist are ignored.
@@ -36,7 +43,7 @@ Before={units}
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A file's content. ``mode`` counts for a new file. ``lines`` are the settings that are new in it."""
+    """A file's content. ``mode`` counts for a new or private file. ``lines`` are the settings that are new in it."""
 
     path: Path
     content: bytes = field(repr=False)
@@ -59,7 +66,7 @@ def plan(root: Path, access: Access, unit: str) -> tuple[Settings, Policy, list[
     for key, (name, mode) in _COPIES.items():
         if isinstance(pem := getattr(access, key), bytes):
             copies.append(Planned(file.with_name(name), pem, mode))
-        store[key] = str(pem if isinstance(pem, Path) else file.with_name(name))
+        store[key] = "" if pem is None else str(pem if isinstance(pem, Path) else file.with_name(name))
     if access.server_name:
         store["server_name"] = access.server_name
     chosen, edited = _settings(file, access.node, store)
@@ -98,7 +105,8 @@ def _settings(file: Path, node: str, store: Mapping[str, object]) -> tuple[Setti
     for place, value in wanted.items():
         if place in stated and not _agrees(stated[place], value):
             raise _in_the_way(f"{file}:{document.line(place)}", place, stated[place], value)
-    edit = settings_file.with_values(file, old.decode(), {at: new for at, new in wanted.items() if at not in stated})
+    missing = {place: value for place, value in wanted.items() if value and place not in stated}
+    edit = settings_file.with_values(file, old.decode(), missing)
     try:
         chosen = settings.parse(edit.text, str(file), private=True)
     except SettingsErrors as error:
@@ -118,6 +126,10 @@ def _in_the_way(where: str, place: tuple[str, str], stated: object, wanted: obje
     if key == "kind":
         hint = "nodes with different stores do not see each other's leases; drain all, then remove [store]"
         return BadConfiguration(f"{where} has chosen the store {stated!r}, not {StoreKind.KUBERNETES}", hint=hint)
+    if not wanted:
+        lines = "cert and key" if key in ("cert", "key") else key
+        what = f"{where} has [{section}] {key}, but the kubelet proves in another way who it is"
+        return BadConfiguration(what, hint=f"remove {lines} from [store], and run this again")
     what = f"{where} has [{section}] {key} = {stated!r}, but the kubelet has {wanted!r}"
     drain = "run enforcer drain, " if key == "name" else ""
     return BadConfiguration(what, hint=f"{drain}remove that line, and run this again")
@@ -136,7 +148,7 @@ def _policy(directories: Sequence[str]) -> tuple[Policy, Planned]:
 def on_trial(store: Store, access: Access) -> Iterator[Store]:
     """The same store with temporary copies of what is embedded, to try it before anything is written."""
     with tempfile.TemporaryDirectory() as place:
-        paths = {key: getattr(store, key) for key in _COPIES}
+        paths: dict[str, Any] = {key: str(pem) for key in _COPIES if isinstance(pem := getattr(access, key), Path)}
         for key in _COPIES:
             if isinstance(pem := getattr(access, key), bytes):
                 paths[key] = f"{place}/embedded-{key}"
@@ -153,7 +165,9 @@ def write(files: Sequence[Planned]) -> None:
             mode, owner = (old.st_mode & 0o777, (old.st_uid, old.st_gid)) if old else (file.mode, None)
             before = real.read_bytes() if old else None
             real.parent.mkdir(parents=True, exist_ok=True)
-            atomic_file.write(real, file.content, mode=mode, owner=owner, durable=True)
+            atomic_file.write(
+                real, file.content, mode=file.mode if file.mode == _PRIVATE else mode, owner=owner, durable=True
+            )
             if before is None:
                 undo.callback(real.unlink)
             else:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Reads a kubelet's kubeconfig: where the API server is, and by which certificate this node is known there.
+"""Reads a kubelet's kubeconfig: where the API server is, and how this node proves there who it is.
 
 Only ``enforcer setup`` reads it. No message quotes its text, because that may hold a key or a token.
 """
@@ -11,11 +11,12 @@ import json
 import os
 import re
 import stat
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from enforcer.install.kubernetes import certificate
+from enforcer.cluster.kubernetes.exec_plugin import TOKEN
+from enforcer.install.kubernetes import certificate, plugin
 from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
 
 MOST_BYTES = 1 << 20
@@ -25,11 +26,8 @@ _KUBELETS = "name the kubelet's own file with --kubeconfig"
 _JOIN = "wait until kubectl get nodes shows this node, and run this again"
 _BY_HAND = "write [store] yourself, as enforcer.toml(5) says"
 _OTHER_PROOFS = {
-    "exec": "an exec plug-in",
-    "auth-provider": "an auth-provider plug-in",
-    "token": "a token",
-    "tokenFile": "a token",
-    "password": "a password",
+    "auth-provider": "an auth-provider, which only Go programs can use",
+    "password": "a password, which no API server takes any more",
 }
 
 Table = Mapping[str, object]
@@ -38,19 +36,22 @@ Pem = Path | bytes  # a file, or what is embedded
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The current context of a kubeconfig."""
+    """The current context of a kubeconfig. Without a certificate, only the API server can tell ``node``."""
 
     node: str
     endpoint: str
     server_name: str
     ca: Pem
-    cert: Pem
-    key: Pem = field(repr=False)
+    cert: Pem | None
+    key: Pem | None = field(repr=False)
+    token_file: Path | bytes | None = field(default=None, repr=False)
+    exec_file: bytes | None = field(default=None, repr=False)
 
 
-def read(file: Path) -> Access:
-    """Raises EnforcerError, OSError."""
-    config = _parse(file, _content(file))
+def read(file: Path, of_kubelet: Mapping[str, str] | None = None) -> Access:
+    """``of_kubelet`` is the kubelet's environment. Raises EnforcerError, OSError."""
+    content, status = _content(file)
+    config = _parse(file, content)
     context = _entry(file, config, "context", config.get("current-context"))
     cluster, user = (_entry(file, config, kind, context.get(kind)) for kind in ("cluster", "user"))
     endpoint, ca = _endpoint(file, cluster), _pem(file, cluster, "certificate-authority")
@@ -59,20 +60,43 @@ def read(file: Path) -> Access:
         hint = "give its cluster a certificate-authority, and let the server's certificate be checked"
         raise BadConfiguration(f"{file} {what}, so any server could hand out leases", hint=hint)
     cert, key = _pem(file, user, "client-certificate"), _pem(file, user, "client-key")
-    if not cert or not key:
-        raise _without_certificate(file, user)
-    return Access(_node(file, cert), endpoint, str(cluster.get("tls-server-name") or ""), ca, cert, key)
+    if not isinstance(server_name := cluster.get("tls-server-name") or "", str):
+        raise BadConfiguration(f"tls-server-name in {file} is no name", hint=f"correct it, or {_KUBELETS}")
+    access = Access("", endpoint, server_name, ca, None, None)
+    if cert and key:  # the order is that of client-go and the API server
+        return replace(access, node=_node(file, cert), cert=cert, key=key)
+    if token := _path(file, user, "tokenFile") or _token(file, user):
+        return replace(access, token_file=token)
+    if not user.get("exec"):
+        raise _without_proof(file, user)
+    if status.st_uid not in (0, os.geteuid()) or status.st_mode & 0o022:
+        what = f"{file} names a program that root would run, and others can change it"
+        raise BadConfiguration(what, hint=f"check its content; then chown root {file}; chmod go-w {file}")
+    return replace(access, exec_file=plugin.described(file, user["exec"], cluster, of_kubelet or {}))
 
 
-def _content(file: Path) -> bytes:
+def node_of(proof: str, user: str, groups: Sequence[str]) -> str:
+    """Return the node's name of a kubelet's identity. ``proof`` is for the message. Raises BadConfiguration."""
+    if not user.startswith(_NODE) or user == _NODE:
+        raise BadConfiguration(f"{proof} is that of {user!r}, not of {_NODE}NAME", hint=_KUBELETS)
+    if "system:nodes" not in groups:
+        raise BadConfiguration(f"{proof} is not in the group system:nodes", hint=_KUBELETS)
+    return user.removeprefix(_NODE)
+
+
+def _content(file: Path) -> tuple[bytes, os.stat_result]:
     try:
-        found = file.stat()
+        descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
     except FileNotFoundError:
         hint = f"if this node is still joining, {_JOIN}; otherwise {_KUBELETS}"
         raise PrerequisiteMissing(f"{file} is not there", hint=hint) from None
-    if not stat.S_ISREG(found.st_mode) or found.st_size > MOST_BYTES:
-        raise BadConfiguration(f"{file} is no regular file of at most 1 MiB", hint=_KUBELETS)
-    return file.read_bytes()
+    try:
+        found = os.fstat(descriptor)
+        if not stat.S_ISREG(found.st_mode) or found.st_size > MOST_BYTES:
+            raise BadConfiguration(f"{file} is no regular file of at most 1 MiB", hint=_KUBELETS)
+        return os.read(descriptor, MOST_BYTES), found
+    finally:
+        os.close(descriptor)
 
 
 def _parse(file: Path, content: bytes) -> Table:
@@ -100,13 +124,13 @@ def _yaml(file: Path, content: bytes) -> object:
 
 
 def _entry(file: Path, config: Table, kind: str, name: object) -> dict[str, object]:
-    """The values of the context, cluster or user of that name. Lists and tables among them count as True."""
+    """The values of the context, cluster or user of that name."""
     listed = config.get(f"{kind}s")
     if not isinstance(name, str | int) or name == "":
         raise BadConfiguration(f"{file} does not say which {kind} is the current one", hint=_KUBELETS)
     for each in listed if isinstance(listed, list) else ():
         if isinstance(each, dict) and each.get("name") == name and isinstance(found := each.get(kind), dict):
-            return {key: value if isinstance(value, str) else bool(value) for key, value in found.items()}
+            return found
     raise BadConfiguration(f"{file} has no {kind} {name!r}", hint=_KUBELETS)
 
 
@@ -123,9 +147,13 @@ def _endpoint(file: Path, cluster: Table) -> str:
 def _pem(file: Path, table: Table, key: str) -> Pem | None:
     if data := table.get(f"{key}-data"):
         try:
-            return base64.b64decode("".join(str(data).split()), validate=True)
+            return base64.b64decode("".join(data.split()) if isinstance(data, str) else "?", validate=True)
         except ValueError:
             raise BadConfiguration(f"{key}-data in {file} is not base64", hint=f"correct it, or {_KUBELETS}") from None
+    return _path(file, table, key)
+
+
+def _path(file: Path, table: Table, key: str) -> Path | None:
     path = table.get(key)
     if path and not (isinstance(path, str) and path.isprintable()):
         raise BadConfiguration(f"{key} in {file} is no path", hint=f"correct it, or {_KUBELETS}")
@@ -133,23 +161,29 @@ def _pem(file: Path, table: Table, key: str) -> Pem | None:
     return Path(os.path.normpath(file.absolute().parent / str(path))) if path else None
 
 
-def _without_certificate(file: Path, user: Table) -> BadConfiguration:
-    if re.fullmatch(r"[a-z0-9]{6}\.[a-z0-9]{16}", str(user.get("token"))):
-        return BadConfiguration(f"{file} has a bootstrap token, which serves only for joining", hint=_JOIN)
-    proof = next((words for key, words in _OTHER_PROOFS.items() if user.get(key)), "")
-    what = f"{file} has {f'{proof}, but ' if proof else ''}no client certificate with its key"
-    hint = f"issue a certificate for CN={_NODE}NAME, O=system:nodes, and name a kubeconfig with it in --kubeconfig"
-    return BadConfiguration(what, hint=hint)
+def _token(file: Path, user: Table) -> bytes:
+    token = user.get("token") or ""
+    if not isinstance(token, str) or (token and not TOKEN.fullmatch(token)):
+        raise BadConfiguration(f"token in {file} is no token", hint=f"correct it, or {_KUBELETS}")
+    if re.fullmatch(r"[a-z0-9]{6}\.[a-z0-9]{16}", token):
+        raise BadConfiguration(f"{file} has a bootstrap token, which serves only for joining", hint=_JOIN)
+    return token.encode()
+
+
+def _without_proof(file: Path, user: Table) -> BadConfiguration:
+    what = "no client certificate with its key, no token and no exec plug-in"
+    what = next((words for key, words in _OTHER_PROOFS.items() if user.get(key)), what)
+    hint = (
+        "copy the file, give its user an exec plug-in (kubelogin for oidc), a tokenFile or a client certificate "
+        f"for {_NODE}NAME, and name the copy with --kubeconfig"
+    )
+    return BadConfiguration(f"{file} has {what}", hint=hint)
 
 
 def _node(file: Path, cert: Pem) -> str:
     try:
-        user, groups = certificate.identity(cert if isinstance(cert, bytes) else _content(cert))
+        user, groups = certificate.identity(cert if isinstance(cert, bytes) else _content(cert)[0])
     except ValueError:
         what = cert if isinstance(cert, Path) else f"client-certificate-data in {file}"
         raise BadConfiguration(f"{what} holds no certificate", hint=_KUBELETS) from None
-    if not user.startswith(_NODE) or user == _NODE:
-        raise BadConfiguration(f"the certificate of {file} is that of {user!r}, not of {_NODE}NAME", hint=_KUBELETS)
-    if "system:nodes" not in groups:
-        raise BadConfiguration(f"the certificate of {file} is not in the group system:nodes", hint=_KUBELETS)
-    return user.removeprefix(_NODE)
+    return node_of(f"the certificate of {file}", user, groups)

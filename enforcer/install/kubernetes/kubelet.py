@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Finds the kubelet of this node: its kubeconfig, and the units that may start it."""
+"""Finds the kubelet of this node: its kubeconfig, its environment, and the units that may start it."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import re
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.model.errors import PrerequisiteMissing, UsageError
@@ -17,7 +18,7 @@ PLACES = (
     "var/lib/rancher/rke2/agent/kubelet.kubeconfig",
     "var/lib/k0s/kubelet.conf",
     "var/snap/microk8s/current/credentials/kubelet.config",
-    "var/lib/kubelet/kubeconfig",  # OpenShift
+    "var/lib/kubelet/kubeconfig",  # OpenShift, EKS, GKE
 )
 UNITS = (
     *("kubelet", "k3s", "k3s-agent", "rke2-server", "rke2-agent", "k0scontroller", "k0sworker"),
@@ -25,6 +26,10 @@ UNITS = (
 )
 _PROGRAMS = ("kubelet", "kubelite", "k3s-server", "k3s-agent")  # the last three have the kubelet inside
 _UNIT = re.compile(r"^0::/(?:[\w.-]+\.slice/)+([\w.@:-]+)\.service(?:/|$)", re.MULTILINE | re.ASCII)
+# These belong to one start of the kubelet's unit, systemd.exec(5).
+_OF_ONE_START = re.compile(
+    r"INVOCATION_ID|JOURNAL_STREAM|NOTIFY_SOCKET|(SYSTEMD_EXEC|LISTEN|WATCHDOG|MEMORY_PRESSURE)_.*"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +38,7 @@ class Running:
 
     kubeconfig: Path | None = None
     unit: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
 def running(root: Path) -> Running:
@@ -43,8 +49,17 @@ def running(root: Path) -> Running:
             name = status.partition("\n")[0].removeprefix("Name:\t")
             if name in _PROGRAMS and "\nUid:\t0\t0\t" in status and (process / "root").samefile(root):
                 unit = _UNIT.search(os.fsdecode((process / "cgroup").read_bytes()))
-                return Running(_named_by(process), unit[1] if unit and not unit[1].startswith("user@") else "")
+                service = unit[1] if unit and not unit[1].startswith("user@") else ""
+                return Running(_named_by(process), service, _environment(process))
     return Running()
+
+
+def _environment(process: Path) -> dict[str, str]:
+    try:
+        entries = [os.fsdecode(each).partition("=") for each in (process / "environ").read_bytes().split(b"\0")]
+    except OSError:
+        return {}
+    return {name: value for name, _, value in entries if name and not _OF_ONE_START.fullmatch(name)}
 
 
 def _named_by(process: Path) -> Path | None:

@@ -10,6 +10,7 @@ import sys
 
 import pytest
 from lab_groups import make_group
+from lab_kubelet import Plugin
 from lab_lease_nodes import SETTINGS, Node, until
 
 
@@ -18,11 +19,10 @@ def boot(kubernetes, tmp_path):
     make_group().rmdir()
     nodes = []
 
-    def booted(name):
+    def booted(name, plugin=None):
         pem = kubernetes.plane.kubelet_identity(name)
-        store = (
-            f'kind = "kubernetes"\nca = "{kubernetes.plane.ca}"\ncert = "{pem}"\nkey = "{pem}"\nendpoints = ["https:'
-        )
+        proof = f'exec_file = "{plugin.file}"' if plugin else f'cert = "{pem}"\nkey = "{pem}"'
+        store = f'kind = "kubernetes"\nca = "{kubernetes.plane.ca}"\n{proof}\nendpoints = ["https:'
         settings = re.sub(r'(?s)kind = "etcd".*?"http:', store, SETTINGS)
         nodes.append(Node(name, tmp_path / name, "", kubernetes.plane.url, "0s", settings))
         return nodes[-1]
@@ -41,8 +41,10 @@ def store_of(node):
     return json.loads(enforcer(node, "status", "--json").stdout)["store"]
 
 
-def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot):
-    one, two = boot("node-1"), boot("node-2")
+def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot, tmp_path):
+    plugin = Plugin(tmp_path / "plugin")  # node-2 has no certificate, as on EKS
+    plugin.prints(token=kubernetes.plane.tokens["system:node:node-2"])
+    one, two = boot("node-1"), boot("node-2", plugin)
     until(lambda: not store_of(one).get("joining") and not store_of(two).get("joining"), "the nodes do not join")
     one.run("job")
     until(one.writes, "the command does not start")
@@ -58,3 +60,4 @@ def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(
     assert "node-1" in enforcer(two, "lease", "run", "job", "--", "true").stderr
     assert enforcer(two, "lease", "run", "another", "--", "true").returncode == 0
     assert one.writes()
+    assert len(plugin.runs()) == 2  # for keeper and daemon

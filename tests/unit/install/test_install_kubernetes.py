@@ -16,7 +16,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 from lab_day import enforcer, fits
-from lab_kubelet import JoinedNode, encoded
+from lab_kubelet import V1, JoinedNode, Plugin, encoded
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import C, Machine, three_luns
@@ -41,7 +41,8 @@ NODE_1 = identity()
 
 
 def joined(root: Path) -> JoinedNode:
-    return JoinedNode(root, SERVER, AUTHORITY.cert_pem.bytes(), NODE_1, ask_server=lambda store, name: "it answers")
+    server = {"ask_server": lambda *_: "it answers", "ask_identity": lambda _: ("system:node:node-1", ["system:nodes"])}
+    return JoinedNode(root, SERVER, AUTHORITY.cert_pem.bytes(), NODE_1, **server)
 
 
 @pytest.fixture
@@ -126,8 +127,10 @@ def test_json_is_read_without_pyyaml_and_paths_are_relative_to_the_kubeconfig(
 @pytest.mark.parametrize(
     ("old", "new", "said"),
     [
-        ("client-certificate:", "exec: {command: aws}\n    x:", "has an exec plug-in, but no client certificate"),
-        ("client-certificate:", "token: SECRET\n    x:", "has a token, but no client certificate"),
+        ("client-certificate:", "auth-provider: {name: SECRET}\n    x:", "only Go programs can use / copy the file"),
+        ("client-certificate:", "password: SECRET\n    x:", "has a password"),
+        ("client-certificate:", "token: SECRET SECRET\n    x:", "is no token"),
+        ("client-certificate:", "tokenFile: [SECRET]\n    x:", "is no path"),
         ("client-certificate:", "token: abcdef.0123456789abcdef\n    x:", "serves only for joining"),
         ("client-key:", "x:", "no client certificate with its key"),
         ("client-key:", "client-key-data: SECRET!\n    x:", "client-key-data in"),
@@ -150,6 +153,72 @@ def test_a_kubeconfig_that_will_not_do_is_refused_without_its_secrets(
 ) -> None:
     node.change(old, new)
     assert said in (error := refusal(node)) and "SECRET" not in error
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ({"command": ""}, "has no command"),
+        ({"command": "absent --key SECRET", "installHint": "apt install it"}, "is not there / apt install it"),
+        ({"command": "./absent"}, "etc/kubernetes/absent of"),
+        ({"command": "./kubelet.conf"}, "is no program"),
+        ({"apiVersion": f"{V1}alpha1"}, "another apiVersion"),
+        ({"interactiveMode": "Always"}, "no terminal"),
+        ({"args": "SECRET"}, "no list of strings"),
+        ({"args": ["SECRET\0"]}, "no list of strings"),
+        ({"env": [{"name": "A=SECRET"}]}, "has an env"),
+    ],
+)
+def test_a_plugin_that_will_not_do_is_refused_without_its_secrets(node: JoinedNode, more: dict, said: str) -> None:
+    node.prove_by({"exec": {**Plugin(node.root / "bin").table, **more}})
+    assert said in (error := refusal(node)) and "SECRET" not in error
+
+
+def test_no_plugin_is_run_if_others_can_change_it_or_its_kubeconfig(node: JoinedNode) -> None:
+    node.kubeconfig.chmod(0o660)  # as that of MicroK8s, which names no program
+    assert kubeconfig.read(node.kubeconfig).node == "node-1"
+    plugin = Plugin(node.root / "bin")
+    node.prove_by({"exec": plugin.table})
+    node.more["ask_identity"] = None
+    assert f"chmod go-w {node.kubeconfig}" in refusal(node)
+    node.kubeconfig.chmod(0o644)
+    plugin.program.chmod(0o775)
+    assert "can be changed by others than root" in refusal(node)
+
+
+def test_a_plugin_gets_the_kubelets_path_and_environment_in_a_file_that_only_root_reads(node: JoinedNode) -> None:
+    plugin = Plugin(node.root / "bin")
+    start_kubelet(node)
+    node.put("proc/7/environ", f"PATH=.:{plugin.place}\0HTTPS_PROXY=SECRET\0A=kubelet\0INVOCATION_ID=1\0")
+    env = [{"name": "A", "value": "own"}]
+    node.prove_by({"exec": {"apiVersion": V1, "command": "get-token", "args": ["SECRET"], "env": env}})
+    file = node.put("etc/enforcer/kubelet-exec.json", "")
+    file.chmod(0o644)
+    said = node.set_up() + enforcer("config", "check", "--json", node.settings).out + node.settings.read_text()
+    assert "SECRET" not in said and file.stat().st_mode & 0o777 == 0o600
+    assert (node.chosen().store.exec_file, node.chosen().warnings) == (str(file), ())
+    written = json.loads(file.read_text())
+    assert (written["command"], written["args"]) == (str(plugin.program), ["SECRET"])
+    variables = {each["name"]: each["value"] for each in written["env"]}
+    assert variables == {"PATH": f".:{plugin.place}", "HTTPS_PROXY": "SECRET", "A": "own"}
+    assert "wrote" not in node.set_up()
+
+
+def test_an_embedded_token_is_copied_with_a_warning_and_a_token_file_is_used_where_it_is(node: JoinedNode) -> None:
+    node.prove_by({"token": "SECRET", "tokenFile": "../token"})
+    assert kubeconfig.read(node.kubeconfig).token_file == node.root / "etc/token"
+    node.prove_by({"token": "SECRET", "exec": {}})
+    assert "the token is embedded" in node.set_up() and "SECRET" not in node.settings.read_text()
+    copy = Path(node.chosen().store.token_file)
+    assert (copy.read_text(), copy.stat().st_mode & 0o777) == ("SECRET", 0o600)
+
+
+def test_settings_with_another_kind_of_credential_are_in_the_way(node: JoinedNode) -> None:
+    node.set_up()
+    node.prove_by({"token": "SECRET"})
+    assert "remove cert and key from [store]" in refusal(node)
+    with pytest.raises(EnforcerError, match='"token_file" does not go with "cert"'):
+        settings.parse(node.settings.read_text().replace("[store]", '[store]\ntoken_file = "/token"'))
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ def test_everything(tmp_path: Path) -> None:
         'ca = "/ca"\ncert = "/cert"\nkey = "/key"\nserver_name = "etcd"\nusername = "u"\npassword_file = "/pw"\n'
         'device = "/dev/disk/by-id/x"\nhost_id = 3\nio_timeout = "5s"\n'
         'command = ["/usr/libexec/peer", "-v"]\nsocket = "/run/peer.sock"\nschema = 2\n'
+        'token_file = "/token"\nexec_file = "/exec.json"\n'
         '[lvm]\nprograms = ["/opt/lvm"]\nwhole_groups = ["VG:db*"]\n'
         '[cluster]\nview = "pacemaker"\npower_agents = ["fence_our_rack"]\n'
         '[paths]\nstate_dir = "/s"\nrun_dir = "/r"\nlog_dir = "/l"\nbpffs = "/b"\npolicy_dirs = ["/p"]\n'

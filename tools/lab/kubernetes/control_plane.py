@@ -7,6 +7,7 @@ import base64
 import http.client
 import json
 import os
+import secrets
 import signal
 import ssl
 import subprocess
@@ -27,6 +28,11 @@ from tools.lab.ports import free_ports
 
 MANIFEST = CHECKOUT / "tools/shipped/kubernetes/mount-enforcer.yaml"
 GROUP = "mount-enforcer.internal"
+# The server reads its tokens at its start. As on EKS, the last node's name is not that of its host.
+_TOKEN_USERS = {
+    "admin": "system:masters",
+    **{f"system:node:{node}": "system:nodes" for node in ("node-1", "node-2", "ip-192-0-2-1.ec2.internal")},
+}
 
 
 class ControlPlane:
@@ -49,6 +55,9 @@ class ControlPlane:
         self.authority.private_key_pem.write_to_path(workdir / "accounts.key")
         served = self.authority.issue_cert("127.0.0.1", *addresses)
         served.private_key_and_cert_chain_pem.write_to_path(workdir / "server.pem")
+        self.tokens = {user: secrets.token_hex() for user in _TOKEN_USERS}  # bearer tokens, by user
+        lines = (f"{self.tokens[user]},{user},{user},{group}\n" for user, group in _TOKEN_USERS.items())
+        atomic_file.write(workdir / "tokens.csv", "".join(lines), mode=0o600)
         self.admin = self.identity("admin", "system:masters")
         self._tls = ssl.create_default_context(cafile=self.ca)
         self._tls.load_cert_chain(self.admin)
@@ -94,6 +103,7 @@ class ControlPlane:
             "--disable-admission-plugins=ServiceAccount,TaintNodesByCondition",  # these need their controllers
             *(f"--service-account-issuer={self.url}", f"--service-account-key-file={accounts}"),
             *(f"--service-account-signing-key-file={accounts}", f"--etcd-servers={self.etcd.url}"),
+            f"--token-auth-file={self.workdir / 'tokens.csv'}",
             *self.options,
         ]
 
