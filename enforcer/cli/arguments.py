@@ -315,6 +315,7 @@ def _setup(parser: Parser) -> None:
     )
     parser.add_argument("--kubernetes", action="store_true", help="only keep this node's leases in its cluster's API")
     parser.add_argument("--kubeconfig", type=path, metavar="FILE", help="with --kubernetes: the kubelet's kubeconfig")
+    parser.add_argument("--audit", action="store_true", help="with --kubernetes: begin in mode audit, refuse nothing")
     parser.add_argument("--yes", action="store_true", help="with --boot-option or --pair: do not ask")
     parser.add_argument("--json", action="store_true", help="one object")
 

@@ -33,13 +33,17 @@ from enforcer.model.errors import (
 )
 from enforcer.model.escape import for_terminal
 from enforcer.policy.engine import guards
-from enforcer.policy.rules import Policy
+from enforcer.policy.rules import Policy, RuleMode
 from enforcer.settings import Settings, Store, StoreKind
 
 JOIN_S = 180.0
 RULE = "kubernetes"  # the id in the shipped policy file
 _OF_A_POD = re.compile(rb"/plugins/[^/]+[.][^/]+/|/pods/[^/]+/volume")
 _NO_ROTATION = "the {proof} is embedded in {file}, so its copy does not rotate; run this again after each renewal"
+_ONLY_RECORDS = (
+    f"the rule {RULE} only records; to enforce it: enforcer audit ready {RULE} && enforcer policy promote {RULE}, "
+    "then remove [defaults] from its file"
+)
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 
@@ -76,9 +80,12 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     if not access.node:  # it need not be the host's name
         with _on_trial(access) as store:
             access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
-    chosen, policy, planned = files.plan(node.root, access, process.unit)
-    if not planned[-1].path.exists():  # the policy file
-        _check_own_mounts(node.root, chosen, policy)
+    audit = getattr(options, "audit", False)  # a caller of 0.2.0 does not pass it
+    chosen, policy, planned = files.plan(node.root, access, process.unit, audit=audit)
+    notes = _check_rule(node.root, chosen, policy, planned[-1].path, audit=audit)
+    for proof, copied in (("client certificate", access.cert), ("token", access.token_file)):
+        if isinstance(copied, bytes):
+            notes.append(_NO_ROTATION.format(proof=proof, file=file))
     with _on_trial(access, chosen.store) as store:
         node.ask_server(store, access.node)
     new = [each for each in planned if not each.is_there()]
@@ -100,9 +107,8 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     tell("read", str(file))
     for each in planned:
         tell("wrote" if each in new else "kept", str(each.path), each.lines)
-    for proof, copied in (("client certificate", access.cert), ("token", access.token_file)):
-        if isinstance(copied, bytes):
-            tell("note", _NO_ROTATION.format(proof=proof, file=file))
+    for note in notes:
+        tell("note", note)
     if node.runner:
         for command in commands:
             Services(node.runner).run(command)
@@ -149,8 +155,22 @@ def _this_node() -> Node:
     return Node(Path("/"), run_command)
 
 
-def _check_own_mounts(root: Path, chosen: Settings, policy: Policy) -> None:
-    """At the next boot, the new rule would refuse a filesystem of the node itself until the API server answers."""
+def _check_rule(root: Path, chosen: Settings, policy: Policy, file: Path, *, audit: bool) -> list[str]:
+    """Return the notes on the rule in ``file``. An existing file is kept, so ``audit`` cannot change it."""
+    if not file.exists():
+        return [*_check_own_mounts(root, chosen, policy, audit=audit), *([_ONLY_RECORDS] if audit else [])]
+    modes = {rule.id: rule.mode for rule in policy.rules if Path(rule.file) == file}
+    if audit and RuleMode.ENFORCE in modes.values():
+        hint = "leave out --audit; or remove that file, and run this again"
+        raise EnforcerError(f"{file} is there already, and has mode enforce", hint=hint)
+    return [_ONLY_RECORDS] if modes.get(RULE) is RuleMode.AUDIT else []
+
+
+def _check_own_mounts(root: Path, chosen: Settings, policy: Policy, *, audit: bool) -> Iterator[str]:
+    """At the next boot, the new rule would refuse a filesystem of the node itself until the API server answers.
+
+    In mode audit that is only a note. A reader's exclusive lease is an error there too: it binds the other nodes.
+    """
     mounts = [(mount, _source(mount)) for mount in mountinfo.read(root / "proc/self/mountinfo")]
     for device in this_node.devices(root, chosen):
         if device.system or guards(policy, device).rule != RULE:
@@ -162,8 +182,10 @@ def _check_own_mounts(root: Path, chosen: Settings, policy: Policy) -> None:
                 "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
                 "otherwise with x-enforcer in fstab"
             )
-            raise EnforcerError(what, hint=hint)
-        if any(b"ro" in mount.options.split(b",") for mount in there):  # only a new mount can become a reader
+            if not audit:
+                raise EnforcerError(what, hint=hint)
+            yield f"{what} after its promotion; {hint}"
+        elif any(b"ro" in mount.options.split(b",") for mount in there):  # only a new mount can become a reader
             what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
             raise EnforcerError(what, hint="run kubectl drain for this node first")
 

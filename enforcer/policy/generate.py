@@ -11,15 +11,17 @@ from dataclasses import dataclass, field
 from enforcer.model.escape import for_terminal
 from enforcer.policy.rules import RULE_USES
 
-_HEAD = """\
-# A first policy, by "enforcer policy generate". It refuses nothing. Give all nodes the same file.
-# After some days, for each rule: "enforcer audit ready RULE", then "enforcer policy promote RULE".
-
+LENIENT_DEFAULTS = """\
 # Remove this table when all rules enforce. Then disks that no rule names are protected, too.
 [defaults]
 multi_attached = "audit"           # LUNs that several nodes see and no rule names
 unknown        = "permit"          # devices whose LUN cannot be identified
 """
+_HEAD = f"""\
+# A first policy, by "enforcer policy generate". It refuses nothing. Give all nodes the same file.
+# After some days, for each rule: "enforcer audit ready RULE", then "enforcer policy promote RULE".
+
+{LENIENT_DEFAULTS}"""
 _NOTES = 12  # lines before one rule
 
 

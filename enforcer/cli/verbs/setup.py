@@ -33,6 +33,7 @@ def run(options: Namespace, output: Output) -> int:
         from enforcer.cli import kubernetes
 
         return kubernetes.run(options, output)
+    _refuse_audit(options)
     if getattr(options, "pair", None) is not None:
         from enforcer.cli import pair
 
@@ -75,6 +76,12 @@ def run(options: Namespace, output: Output) -> int:
         for name in units.requiring("enforcerd") if units.has_systemd() else ():
             output.line(f"But that would restart {for_terminal(name)} too. First {units.NOT_REQUIRES}.")
     return Exit.OK
+
+
+def _refuse_audit(options: Namespace) -> None:
+    if getattr(options, "audit", False):
+        hint = "no other set-up writes a rule; enforcer policy generate prints rules in mode audit"
+        raise UsageError("--audit needs --kubernetes", hint=hint)
 
 
 def _refuse_stray_options(options: Namespace) -> None:

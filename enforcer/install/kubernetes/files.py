@@ -20,6 +20,7 @@ from enforcer.linux import atomic_file
 from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
 from enforcer.policy.document import Problem, parse_bytes, read_bytes
+from enforcer.policy.generate import LENIENT_DEFAULTS
 from enforcer.policy.rules import Policy
 from enforcer.settings import SETTINGS, Settings, SettingsErrors, Store, StoreKind
 
@@ -55,9 +56,10 @@ class Planned:
         return self.path.exists() and self.path.read_bytes() == self.content
 
 
-def plan(root: Path, access: Access, unit: str) -> tuple[Settings, Policy, list[Planned]]:
+def plan(root: Path, access: Access, unit: str, *, audit: bool = False) -> tuple[Settings, Policy, list[Planned]]:
     """The new settings and policy, and all files in the order of writing, the rule last.
 
+    With ``audit``, a new policy file only records. The returned policy is the one after its promotion.
     Raises EnforcerError, OSError.
     """
     file = root / layout.SETTINGS.lstrip("/")
@@ -71,7 +73,7 @@ def plan(root: Path, access: Access, unit: str) -> tuple[Settings, Policy, list[
         store["server_name"] = access.server_name
     chosen, edited = _settings(file, access.node, store)
     order = _unless_there(root / ORDER, order_text(unit))
-    policy, rule = _policy(chosen.paths.policy_dirs)
+    policy, rule = _policy(chosen.paths.policy_dirs, audit=audit)
     return chosen, policy, [*copies, order, edited, rule]
 
 
@@ -135,13 +137,16 @@ def _in_the_way(where: str, place: tuple[str, str], stated: object, wanted: obje
     return BadConfiguration(what, hint=f"{drain}remove that line, and run this again")
 
 
-def _policy(directories: Sequence[str]) -> tuple[Policy, Planned]:
+def _policy(directories: Sequence[str], *, audit: bool) -> tuple[Policy, Planned]:
     """The policy with our file, which is for the last directory. With a mistake, the daemon would not start."""
     if not directories:
         raise BadConfiguration("[paths] policy_dirs is empty, so no rule can be added", hint="remove that line")
     path = Path(directories[-1], layout.KUBERNETES_POLICY.stem)
     policy = parse.load([*directories, *([] if path.exists() else [layout.KUBERNETES_POLICY])])
-    return policy, _unless_there(path, layout.KUBERNETES_POLICY.read_text(encoding="utf-8"))
+    text = layout.KUBERNETES_POLICY.read_text(encoding="utf-8")
+    if audit:
+        text = text.replace('= "enforce"', '= "audit"') + f"\n{LENIENT_DEFAULTS}"
+    return policy, _unless_there(path, text)
 
 
 @contextlib.contextmanager

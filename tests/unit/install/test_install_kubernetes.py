@@ -26,7 +26,7 @@ from enforcer.cli import kubernetes, node_checks
 from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError, Exit
-from enforcer.policy import parse
+from enforcer.policy import generate, parse
 
 AUTHORITY = trustme.CA()
 SERVER = "https://api.invalid:6443"
@@ -270,6 +270,33 @@ def test_a_network_disk_of_the_node_itself_needs_a_rule_first_and_a_pods_volume_
     node.set_up()
 
 
+def test_with_audit_it_refuses_nothing_and_a_promotion_leads_to_the_usual_policy(tmp_path: Path) -> None:
+    def policy() -> tuple:
+        loaded = parse.load(node.chosen().paths.policy_dirs)
+        return loaded.rules, loaded.defaults
+
+    node = joined(tmp_path)
+    node.set_up()
+    usual = policy()
+    assert "has mode enforce / leave out --audit" in refusal(node, "--audit")
+    (file := node.rules / "70-kubernetes.toml").unlink()
+    fits(json.loads(said := node.set_up("--audit", "--json")), "setup")
+    (rule,), defaults = policy()
+    assert (rule.mode, defaults) == ("audit", parse.parse(generate.LENIENT_DEFAULTS).defaults) and defaults != usual[1]
+    for again in (said, node.set_up(), node.set_up("--audit")):
+        assert "enforcer policy promote kubernetes" in again and policy()[0] == (rule,)
+    assert enforcer("policy", "promote", "kubernetes", "--dir", node.rules).code == Exit.OK
+    file.write_text(file.read_text().partition("[defaults]")[0])
+    assert policy() == usual and "promote" not in node.set_up()
+
+
+def test_with_audit_a_network_disk_of_the_node_itself_gets_only_a_note(tmp_path: Path) -> None:
+    machine = three_luns(Machine(tmp_path))
+    node = joined(tmp_path)
+    machine.mountinfo("30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n")
+    assert "note   sdc1 holds /var/lib/etcd" in node.set_up("--audit")
+
+
 def test_a_write_that_fails_takes_the_others_back(node: JoinedNode, monkeypatch) -> None:
     def write(path: Path, *rest, real=atomic_file.write, **more) -> None:
         if path.parent == node.rules:
@@ -333,7 +360,12 @@ def test_doctor_notices_another_name_and_a_kubelet_that_does_not_wait(node: Join
 
 @pytest.mark.parametrize(
     ("words", "code"),
-    [("--kubernetes --pair x", Exit.USAGE), ("--kubeconfig x", Exit.USAGE), ("--kubernetes", Exit.NO_PERMISSION)],
+    [
+        ("--kubernetes --pair x", Exit.USAGE),
+        ("--kubeconfig x", Exit.USAGE),
+        ("--audit --pair x", Exit.USAGE),
+        ("--kubernetes", Exit.NO_PERMISSION),
+    ],
 )
 def test_a_wrong_command_is_refused_with_a_remedy(words: str, code: int, monkeypatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
