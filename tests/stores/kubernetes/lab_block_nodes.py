@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import shutil
 import sys
 from contextlib import asynccontextmanager
@@ -15,6 +17,7 @@ import lab_node
 from lab_cluster import until
 from lab_court import Court, entry
 from lab_node import SECOND, B, disk
+from released_versions import V0_2B
 
 from enforcer.cluster.kubernetes.pods import Pods
 from enforcer.storage import kubelet_mounts
@@ -127,3 +130,28 @@ class BlockNode:
         finally:
             task.cancel()
             await asyncio.wait([task])
+
+
+@asynccontextmanager
+async def released_node(cluster, name):
+    """Start a process of dd9a9d6e. The result asks it a question of released_kubernetes_node.py."""
+    code = V0_2B.place / "stores/kubernetes-node.zip"
+    program = Path(__file__).parents[1] / "released_kubernetes_node.py"
+    access = cluster.access_of(name)
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-S", "-P", program, *access.endpoints, access.ca, access.cert, name, cluster.where / name),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        env={**os.environ, "PYTHONPATH": str(code)},
+    )
+
+    async def ask(*question):
+        process.stdin.write(json.dumps(question).encode() + b"\n")
+        return json.loads(await process.stdout.readline())
+
+    try:
+        assert json.loads(await process.stdout.readline()).startswith(str(code)), "it runs its own code"
+        yield ask
+    finally:
+        process.stdin.close()
+        await process.wait()
