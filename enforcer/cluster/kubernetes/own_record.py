@@ -50,7 +50,7 @@ class OwnRecord:
                 if spec == now.stored.spec and not self._unanswered:
                     return now
                 related = {HOLDS: spec.get("copies", ()), SEES: luns_in(spec.get("luns", ())), TELLS: spec.get("tells")}
-                related |= {ASKS: spec.get("asks"), ANSWERS: [""]}
+                related |= {ASKS: asks if isinstance(asks := spec.get("asks"), dict) else (), ANSWERS: [""]}
                 labels = [label(relation, each) for relation, names in related.items() for each in names or ()]
                 self._now, self._unanswered = None, True
                 if done := await self.objects.swap(now.stored, spec, labels):

@@ -46,7 +46,7 @@ class Questions:
         """Read the leases of other nodes on these resources, without those that are proven silent."""
         parts = self._parts
         since = (await self._own.read()).stored.version
-        state = await parts.stops.read()
+        state = await parts.standing.state()  # a stopped store may lack a holder
         leases: list[Lease] = []
         for lun in sorted({resource.lun for resource in resources}):
             async with parts.disk_leases.turn([lun]):

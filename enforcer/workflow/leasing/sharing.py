@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
 from enforcer.cluster.claims import join
-from enforcer.model.lease import Denied, Handover, Standing
+from enforcer.model.lease import CLAIM, Denied, Handover, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.storage import clusterfs
 from enforcer.workflow.disks.grips import most_specific
@@ -74,7 +74,7 @@ class Sharing:
         return None
 
     def in_the_way(self, device: Device, want: Want) -> Denied | None:
-        """Say why a use cannot be, if what it touches is in use here by a cluster filesystem."""
+        """Say why a use cannot be, if what it touches is in use here under a shared lease."""
         if want.mode is Mode.CW:
             return None
         for resource in (each for r in device.resources for each in self._held.meeting(r)):
@@ -84,6 +84,9 @@ class Sharing:
             below = self._devices.counted_for(resource)
             own = want.counted if device.dev in below else 0
             if held.permits or held.uncounted or sum(sum(self._uses.of(dev)) for dev in below) > own:
+                if claim := held.lease.facts.get(CLAIM):
+                    why = f"it is in use here as the shared volume of claim {claim}, which no exclusive use can join"
+                    return Denied(Standing.UNKNOWN, why, remedy="end its pods, then try again")
                 why = "it is in use here as a cluster filesystem, under a lease that other nodes may have too"
                 return Denied(Standing.UNKNOWN, why, remedy=UMOUNT_FIRST)
         return None

@@ -289,9 +289,21 @@ def test_a_damaged_question_keeps_no_other_from_its_answer(pair, garbage):
         three = await c.boot("node-3")
         await three.store._parts.own.change(lambda _: {"asks": {"node-1": {}}})
         c.admin("PATCH", "nodedisks/node-3", {"spec": {"asks": garbage}})
+        await three.store._parts.own.read(anew=True)
         await one.run("source")
         async with one.answering():
             await two.run("target")
+        await three.must_take("another")
+
+    pair(scenario)
+
+
+def test_no_new_pod_joins_under_a_held_lease_while_the_store_is_stopped(pair):
+    async def scenario(_c, one, _two):
+        await one.run("running")
+        await one.member.store._parts.stops.stop("it was restored")
+        assert (await one.judge()).shared
+        assert "the lease store is stopped" in refused(await one.map(await one.schedule("new")))
 
     pair(scenario)
 
@@ -323,7 +335,7 @@ def test_both_nodes_load_a_map_and_only_the_kubelets_bind_lets_the_second_write(
         async with one.answering():
             assert (await two.map(target, dev=MAP)).shared
         assert (await load(two, monkeypatch, kind)).carrier, "the driver gives the map a new table for the same LUN"
-        assert refuses(await two.judge(mount(MAP)))
+        assert "the shared volume of claim default/vm" in refused(await two.judge(mount(MAP)))
 
     pair(scenario)
 
