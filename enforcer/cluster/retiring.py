@@ -18,8 +18,11 @@ _OVER = (Liveness.FENCED, Liveness.REBOOTED)
 class Retires(Protocol):
     """A store that can forget a node."""
 
-    async def retire(self, node: str) -> None:
-        """Forget which LUNs the node saw. Raises as :func:`check_retire` does, and StoreUnavailable."""
+    async def retire(self, node: str) -> str | None:
+        """Forget which LUNs the node saw. It may return a sentence on what is left for the administrator to do.
+
+        Raises as :func:`check_retire` does, and StoreUnavailable.
+        """
 
 
 def check_retire(node: str, me: Holder, nodes: Collection[NodeRecord], leases: Collection[HeldLease]) -> list[Lease]:

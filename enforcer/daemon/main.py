@@ -59,6 +59,7 @@ def _detach(chosen: Settings) -> int:
 
     from enforcer.daemon import lock
     from enforcer.kernel import program
+    from enforcer.ways_out.label import unlabel
     from enforcer.ways_out.leftovers import Leftovers
 
     with lock.held(Path(chosen.paths.run_dir)):
@@ -66,6 +67,8 @@ def _detach(chosen: Settings) -> int:
         if there:
             syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, "enforcerd --detach has taken the gate out of force")
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
+        if labelled := unlabel(chosen):
+            print(f"enforcerd: {labelled}", flush=True)
         leftovers = Leftovers(chosen)
         left = leftovers.give_up_keys()
         for sentence in (*map(str, left), *leftovers.give_back_devices(left)):

@@ -26,6 +26,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.places import CONTROL_SOCKET
 from enforcer.policy import parse
+from enforcer.ways_out.label import unlabel
 from enforcer.ways_out.leftovers import Leftovers
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
@@ -151,6 +152,8 @@ def remove() -> None:
     """Before the files go. Raises EnforcerError while the node has leases or a reservation, and OSError."""
     if has_systemd():
         _end_enforcement()
+    if labelled := unlabel(settings.for_repair()):
+        _say(labelled)
     with contextlib.suppress(FileNotFoundError):
         subprocess.call(
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]

@@ -36,7 +36,7 @@ MAY = {
     "storage": {"model", "policy", "settings"},
     "uses": {"model", "storage", "cluster"},
     "umount": {"model", "storage", "uses", "cluster"},
-    "ways_out": {"model", "policy", "settings", "lost", "kernel", "storage"},
+    "ways_out": {"model", "policy", "settings", "lost", "cluster", "kernel", "storage"},
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {
         "",

@@ -49,7 +49,7 @@ systemctl daemon-reload || :
 # @DOWNGRADE@
 if [ "$1" = 0 ]; then
     # These would stay active until the next boot. Their files are gone, so the stop runs no command.
-    systemctl stop enforcer-drain.service enforcer-lock-space.service 2> /dev/null || :
+    systemctl stop enforcer-drain.service enforcer-lock-space.service enforcer-unlabel.service 2> /dev/null || :
     systemctl reset-failed enforcerd.service 'enforcer-*.service' 2> /dev/null || :
 elif next=$(%{our_python} -I -c 'import enforcer; print(enforcer.__version__)'); then
     warn_of_downgrade "$next"

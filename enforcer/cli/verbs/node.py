@@ -21,6 +21,8 @@ def run(options: Namespace, output: Output) -> int:
         output.json({"schema": 1, **data})
     elif retires:
         output.line(f"{for_terminal(options.name)} is retired: its LUNs no longer count as seen by it")
+        if note := text(data, "note"):
+            output.line(for_terminal(note, 2048))
     else:
         from enforcer.cli import render
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import check_fence, fence_command
+from enforcer.cluster.kubernetes import node_label
 from enforcer.cluster.kubernetes.api import LOOK, Api
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.grants import Grants
@@ -166,7 +167,7 @@ class KubernetesStore:
             elif boot_id in session.fenced or await sessions.fence(session, boot_id, by):
                 return
 
-    async def retire(self, node: str) -> None:
+    async def retire(self, node: str) -> str:
         """See Retires. Its session stays, because that bars a fenced boot that comes back."""
         parts = self._parts
         while True:
@@ -188,7 +189,7 @@ class KubernetesStore:
                 continue
             if session is None or await parts.sessions.change(session, retired=True):
                 self._looks.sweep_soon()
-                return
+                return await node_label.take_off(self.api, node)
 
     def _with_wait(self, error: EnforcerError, session: NodeSession | None) -> EnforcerError:
         """A node that is off counts as live until this one has watched it for a whole ttl."""

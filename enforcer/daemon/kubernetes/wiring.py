@@ -27,6 +27,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     from enforcer.cluster.kubernetes.pods import Pods
     from enforcer.cluster.kubernetes.store import KubernetesStore
     from enforcer.daemon.kubernetes.claim_notes import ClaimNotes
+    from enforcer.daemon.kubernetes.labelling import Labelling
     from enforcer.daemon.kubernetes.pod_notes import PodNotes
     from enforcer.daemon.kubernetes.refused_pods import RefusedPods
     from enforcer.storage.replay import replay
@@ -48,6 +49,7 @@ def wire(base: Base, core: Core) -> Kubernetes:
     refused = RefusedPods(pods.waiting, store.leases, partial(events.hear, by_path=False))
     writers = SharedWriters(pods, store.questions, devices, leases, base.disks)
     maps = DriverMaps(pods, PassiveMaps(devices, base.policy, base.disks), devices, leases, base.disks)
+    labelling = Labelling(store.api, base.me.node, base.policy, pinned=base.start.pinned)
     leases.want_in_use = stage.want_in_use
 
     async def keep_up() -> None:
@@ -59,5 +61,5 @@ def wire(base: Base, core: Core) -> Kubernetes:
     return Kubernetes(
         stages=PodStages(stage.recognise, stage.share, replays.judge, join=writers.join, load=maps.load),
         on_verdict=(events.hear, refused.hear, claims.hear),
-        loops=(events.run, refused.run, claims.run, keep_up, writers.run),
+        loops=(labelling.run, events.run, refused.run, claims.run, keep_up, writers.run),
     )

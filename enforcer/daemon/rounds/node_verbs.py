@@ -98,6 +98,6 @@ class NodeVerbs:
             raise UsageError("a node is needed", hint="enforcer node retire NAME")
         if not isinstance(self._store, Retires):
             raise EnforcerError(f"the store {self._store.name} cannot forget a node")
-        await self._store.retire(node)
+        left = await self._store.retire(node)
         self._notice("node-retire", f"{node} is retired, root on {self._me.node} says")
-        return {"node": node}
+        return {"node": node, **({"note": left} if left else {})}

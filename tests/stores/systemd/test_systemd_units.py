@@ -15,6 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 UNITS = (
     *("enforcerd.service", "enforcer-keeper.service", "enforcer-revoker.service", "enforcer-drain.service"),
     "enforcer-lock-space.service",
+    "enforcer-unlabel.service",
     "enforcer-prepare@.service",
     "enforcer-zfs-import@.service",
 )

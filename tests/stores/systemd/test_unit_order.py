@@ -13,9 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from enforcer.cluster.kubernetes import mark
 from enforcer.install import layout
 from enforcer.install.layout import File
 from enforcer.install.node import Root
+from enforcer.model.places import CONTROL_SOCKET
+from enforcer.settings import Paths
 
 DAEMON = "enforcerd.service"
 IMPORTS = ("zfs-import-cache.service", "zfs-import-scan.service")
@@ -132,3 +135,19 @@ def test_the_lock_space_is_left_after_the_drain_while_sanlock_reaches_its_disk(t
     assert leaving not in plan.waits_for("remote-fs.target")
     assert "shutdown.target" in plan.of(leaving, "Conflicts")
     assert not any(plan.of(leaving, key) for key in ("PartOf", "BindsTo", "Requisite"))
+
+
+@pytest.mark.parametrize("drop_ins", [EARLY, {}], ids=["early", "late"])
+def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_for_that(top: Path, drop_ins) -> None:
+    """Nobody has enabled this unit. It must run also with enforcer=off."""
+    plan = Plan(top, drop_ins)
+    unit = "enforcer-unlabel.service"
+    assert not plan.has_cycle and unit in plan.of(DAEMON, "Wants")
+    assert {DAEMON, "net.service"} <= plan.waits_for(unit)
+    assert unit not in plan.waits_for("remote-fs.target")
+    assert not plan.of(unit, "ConditionKernelCommandLine")
+    paths = Paths()
+    assert {each.split()[0] for each in plan.of(unit, "ConditionPathExists")} == {
+        f"{paths.state_dir}/{mark.FILE}",
+        f"!{CONTROL_SOCKET}",
+    }

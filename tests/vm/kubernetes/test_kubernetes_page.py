@@ -8,6 +8,7 @@ import re
 import subprocess
 from pathlib import Path
 
+from enforcer.cluster.kubernetes.node_label import LABEL
 from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes import kubelet, workloads
 from tools.lab.kubernetes.site import Site
@@ -54,3 +55,10 @@ def test_the_page_leads_from_the_manifest_to_a_refused_pod(new_site: Site, tmp_p
     typed("kubectl delete pod first")
     site.pods.wait_running("second", 300)
     assert site.writers(claim) == ["node-1", "node-2"]
+
+    def labelled() -> list[str]:
+        return typed(f"kubectl get nodes -l {LABEL}=true -o name").split()
+
+    assert labelled() == ["node/node-1", "node/node-2"]
+    site.sh("node-1", "dpkg -r mount-enforcer </dev/null")
+    assert labelled() == ["node/node-2"]

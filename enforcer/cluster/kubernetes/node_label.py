@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The label of a Node whose gate is in force. A kubelet may set it on its own Node: it lies outside kubernetes.io."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+
+from enforcer.cluster.kubernetes.api import GROUP, Api
+from enforcer.cluster.kubernetes.objects import reading
+from enforcer.cluster.kubernetes.sessions import node_path
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+from enforcer.settings import Store
+
+LABEL = f"{GROUP}/enforcing"
+WITHIN_S = 15.0  # for a removal, with the run of an exec plug-in
+
+
+async def set_label(api: Api, node: str, *, enforcing: bool) -> bool:
+    """Write the label, unless it is right. False if there is no such Node. Raises StoreUnavailable."""
+    if (found := await api.get(node_path(node))) is None:
+        return False
+    wanted = "true" if enforcing else None
+    with reading("Node", node):
+        if (found["metadata"].get("labels") or {}).get(LABEL) == wanted:
+            return True
+    patch = {"metadata": {"labels": {LABEL: wanted}}}
+    return await api.send("PATCH", node_path(node), patch, otherwise=("NotFound",)) is not None
+
+
+async def take_off(api: Api, node: str) -> str:
+    """Remove the label. Returns "", or a sentence with the command that does it. Raises nothing."""
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            await api.authenticate()
+            await set_label(api, node, enforcing=False)
+    except (EnforcerError, TimeoutError) as error:
+        return by_hand(node, str(error) or "the API server did not answer")
+    return ""
+
+
+def take_off_now(store: Store, node: str) -> str:
+    """Do :func:`take_off` for a program without an event loop."""
+
+    async def run() -> str:
+        try:
+            api = Api(store)
+        except EnforcerError as error:
+            return by_hand(node, str(error))
+        try:
+            return await take_off(api, node)
+        finally:
+            await api.close()
+
+    return asyncio.run(run())
+
+
+def by_hand(node: str, why: str) -> str:
+    """Say why the label may have stayed, and how to remove it."""
+    command = shlex.join(["kubectl", "label", "node", node, f"{LABEL}-"])
+    return for_terminal(f"the Node {node} may still be labelled as enforcing ({why}); run: {command}", 2048)

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Keeps the label of this node's Node true. A pinned gate outlasts the daemon, and so does its label."""
+
+from __future__ import annotations
+
+import logging
+
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.cluster.kubernetes.node_label import LABEL, set_label, take_off
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S, SECOND_NS
+from enforcer.model.errors import EnforcerError
+from enforcer.policy.rules import MultiAttached, Policy, RuleMode
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.ticks import tick
+
+log = logging.getLogger(__name__)
+_CHECK_S = 30.0  # a kubelet registers a deleted Node again, without the label
+_RULE = "kubernetes"  # the id in the shipped policy file
+
+
+class Labelling:
+    """``pinned``: the gate outlives this daemon."""
+
+    def __init__(self, api: Api, node: str, policy: CurrentPolicy, *, pinned: bool) -> None:
+        self._api = api
+        self._node = node
+        self._policy = policy
+        self._pinned = pinned
+        self._written: bool | None = None  # None: the Node may say anything
+        self._next_ns = 0
+        self._trouble = ""
+
+    async def run(self) -> None:
+        """Label the Node until the daemon ends."""
+        try:
+            while True:
+                await self.once()
+                await tick(ROUND_S)
+        finally:
+            if not self._pinned and (left := await take_off(self._api, self._node)):
+                log.warning("%s", left)
+
+    async def once(self) -> None:
+        """Check the label, if that is due. Raises nothing."""
+        enforcing = _enforces(self._policy.now)
+        if enforcing == self._written and boot_ns() < self._next_ns:
+            return
+        self._written = None
+        try:
+            if await set_label(self._api, self._node, enforcing=enforcing):
+                self._written = enforcing
+            self._next_ns = boot_ns() + int(_CHECK_S * SECOND_NS)
+            self._trouble = ""
+        except EnforcerError as error:
+            if not self._trouble:
+                log.warning("the label %s of this node may be wrong: %s", LABEL, error)
+            self._trouble = str(error)
+
+
+def _enforces(policy: Policy) -> bool:
+    """Tell whether the policy keeps a second node from a volume. In a daemon that only audits, it has been changed."""
+    if rule := policy.rule(_RULE):
+        return rule.mode is RuleMode.ENFORCE
+    modes = {rule.mode for rule in policy.rules} - {RuleMode.OFF}
+    if modes:
+        return RuleMode.ENFORCE in modes
+    return policy.defaults.multi_attached in (MultiAttached.REFUSE, MultiAttached.LEASE)

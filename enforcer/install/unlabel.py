@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer-unlabel.service``: takes the label of the last boot off a Kubernetes Node whose gate has not come up."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from pathlib import Path
+from time import sleep
+
+from enforcer import settings
+from enforcer.kernel.tables import open_pinned
+from enforcer.model.errors import EnforcerError
+from enforcer.settings import Settings
+from enforcer.ways_out.label import unlabel
+
+_RETRY_S = 5.0  # on a node of the control plane, the API server starts after the kubelet
+
+
+def _is_in_force(pins: Path) -> bool:
+    with contextlib.suppress(EnforcerError, OSError, KeyError):
+        config = open_pinned(pins).config.get(0)
+        return config is not None and bool(config.enforce)
+    return False
+
+
+def until_done(chosen: Settings) -> None:
+    """Try until the label is off, or the gate is in force after all."""
+    told = ""
+    while not _is_in_force(Path(chosen.paths.bpffs)) and (left := unlabel(chosen)):
+        if left != told:
+            print(told := left, file=sys.stderr, flush=True)
+        if not chosen.store.endpoints:  # the settings have a mistake, which no retry mends
+            return
+        sleep(_RETRY_S)
+
+
+if __name__ == "__main__":
+    until_done(settings.for_repair())
