@@ -131,7 +131,7 @@ def _holder(blocking: tuple[HeldLease, ...]) -> dict[str, object] | None:
         "mode": str(lease.mode),
         "token": lease.token,
         "others": len(blocking) - 1,
-        **{name: for_terminal(lease.facts[name]) for name in (POD, CLAIM) if name in lease.facts},
+        **{name: for_terminal(lease.facts[name]) for name in (POD, CLAIM) if lease.facts.get(name)},
         **({"pools": for_terminal(pools)} if pools else {}),
     }
 

@@ -6,6 +6,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
+KEPT = "kept"  # the fact by which a lease in Kubernetes tells of a mount that is left over
+
 
 class Cause(StrEnum):
     """The kinds of reasons, as the metrics name them."""
@@ -16,6 +18,7 @@ class Cause(StrEnum):
     PARTITION = "partition"  # a partition in use may lie elsewhere than its own lease says
     UNWRITTEN = "unwritten"  # dirty pages could not be written back
     RESERVATION = "reservation"  # the storage has not ended the reservation
+    MOUNT = "mount"  # the host has unmounted the filesystem, and a process still keeps it
     STORE = "store"  # the lease store has not answered the release
 
 

@@ -2,6 +2,7 @@
 """Notes in each lease which pods use it. A pod that was deleted by force is gone from the API, and its note stays.
 
 The grant cannot do that alone: fsck takes a lease before any path names the pod, and later pods only bind the mount.
+If another process keeps the mount after the pods, the note names that one instead.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import StoreUnavailable
+from enforcer.model.kept import KEPT, Cause
+from enforcer.model.lease import POD
 from enforcer.model.resource import ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.kubelet_mounts import kubelet_mounts
@@ -30,6 +33,7 @@ class PodNotes:
     def __init__(self, find: Find, note: Note, devices: KnownDevices, leases: Leases, disks: DiskAccess) -> None:
         self._find, self._note, self._devices, self._leases, self._disks = find, note, devices, leases, disks
         self._done: dict[ResourceId, tuple[object, float]] = {}  # what was looked at, and until when that holds (ns)
+        self._keepers: dict[tuple[ResourceId, int], str] = {}  # what was noted in the lease with this token
 
     async def once(self) -> None:
         """Look at the mounts once. Raises nothing."""
@@ -42,6 +46,18 @@ class PodNotes:
             for resource, there in paths.items():
                 if (held := self._leases.of(resource)) is not None:
                     await self._look(resource, there, held.lease.token)
+            await self._note_keepers()
+
+    async def _note_keepers(self) -> None:
+        """A node reads the reasons of its few neighbours only. But whoever is refused has read the lease."""
+        kept = {lease.resource: kept.why for lease, kept in self._leases.kept.here() if kept.cause is Cause.MOUNT}
+        leases = {(lease.resource, lease.token): lease for lease, _ in self._leases.held()}
+        self._keepers = {key: why for key, why in self._keepers.items() if key in leases}
+        for key, lease in leases.items():
+            why = kept.get(lease.resource, "")
+            if why != self._keepers.get(key, lease.facts.get(KEPT, "")):
+                await self._note([lease.resource], {KEPT: why, POD: ""} if why else {KEPT: ""})
+                self._keepers[key] = why
 
     async def _look(self, resource: ResourceId, paths: set[str], token: int) -> None:
         before, until_ns = self._done.get(resource, (None, 0.0))

@@ -24,6 +24,7 @@ from enforcer.settings import StoreKind
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing.kept_leases import LeftoverMounts
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
@@ -68,6 +69,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice).stop,
     )
     uncounted = UncountedUses(devices, uses, disks)
+    leftovers = LeftoverMounts(leases.kept, devices, uses, disks, base.run_dir / "mounted-on-host")
     every_s = base.settings.store.deadlines().renew_s
     return Leasing(
         core=Core(
@@ -87,5 +89,12 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
             partial(status.of_reservations, reservations, watch),
             session.status,
         ),
-        loops=(leases.run, promises.run, partial(news.run, client.session.live), partial(watch.run, every_s)),
+        on_kernel_event=(leftovers.hear,),
+        loops=(
+            leases.run,
+            promises.run,
+            partial(news.run, client.session.live),
+            partial(watch.run, every_s),
+            leftovers.run,
+        ),
     )

@@ -65,10 +65,12 @@ class Uses:
 
     def mounted_or_open(self, dev: DevNum) -> bool:
         """The same for any device, guarded or not, and for the number that btrfs gives itself."""
-        number, supers = dev.to_kernel(), self._tables.supers
-        return self.busy(dev) or any(
-            entry is not None and entry.dev == number for entry in map(supers.get, supers.each_key())
-        )
+        return self.busy(dev) or dev in self.mounted()
+
+    def mounted(self) -> set[DevNum]:
+        """The devices of all filesystems that were mounted under the gate, and still exist."""
+        supers = self._tables.supers
+        return {DevNum.from_kernel(entry.dev) for entry in map(supers.get, supers.each_key()) if entry is not None}
 
     def permitted(self, dev: DevNum) -> int:
         """How many files of the device are in use: without those that wait for a verdict or were refused."""

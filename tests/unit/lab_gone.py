@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A node's leases over a made-up sysfs, from which a test deletes disks in the kernel's steps."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+from lab_disks import LabDisks
+from lab_machine import Machine, naa, page83
+from lab_waiting import LONG_S
+
+from enforcer.kernel import abi
+from enforcer.model.lease import Granted
+from enforcer.model.resource import DevNum, UseKind
+from enforcer.policy.rules import Defaults, Match, Policy, Rule
+from enforcer.storage.identity import Identities
+from enforcer.storage.map_memory import MapMemory
+from enforcer.storage.system import SystemDevices
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
+from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing import kept_leases
+from enforcer.workflow.leasing.kept_leases import LeftoverMounts
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.reservations.lease_reservations import Reservations
+from tools.scaling.no_kernel import DictTables
+
+SAN = Rule("san", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("wwn-*", "eui.*", "nvme-*")))
+TARGET = "sys/devices/pci0/host0/target0:0:0"
+
+
+class Host(Machine):
+    """Devices are named as in the kernel. ``start`` begins a daemon, also the second one."""
+
+    def __init__(self, root, store, me):
+        super().__init__(root)
+        self.store = store
+        self.me = me
+        self.numbers = {}
+        self.tables = DictTables()
+        self.disks = LabDisks(root)
+        self.policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults(), generation=1))
+        self.run_dir = root / "run"
+        for each in ("run", TARGET, "sys/bus/scsi/devices"):
+            (root / each).mkdir(parents=True)
+        self._link(root / "sys/bus/scsi/devices/target0:0:0", root / TARGET)
+        self.process(1, "systemd", 1)
+
+    def start(self):
+        identities = Identities(self.root, memory=MapMemory(self.run_dir / "maps"))
+        self.devices = Devices(
+            self.tables,
+            identities,
+            policy=self.policy,
+            system=lambda **_: SystemDevices({}),
+            deadline=False,
+            run_dir=self.run_dir,
+        )
+        uses = Uses(self.tables, self.disks)
+        luns = ReservedLuns((), self.run_dir, self.me.boot_id)
+        reservations = Reservations(self.devices, self.store, self.me, self.disks, luns, uses.writing)
+        self.leases = Leases(
+            LeaseClient(self.store, self.me, lambda: None), self.devices, uses, self.disks, reservations
+        )
+        self.leftovers = LeftoverMounts(self.leases.kept, self.devices, uses, self.disks, self.run_dir / "on-host")
+        self.look()
+
+    def look(self):
+        for name, directory in self.dirs.items():
+            if name not in self.numbers:
+                self.numbers[name] = DevNum.parse((directory / "dev").read_text())
+                self.disks.write(self.numbers[name], 0, b"")
+        self.devices.reclassify()
+
+    def disk(self, name, lun="a"):
+        number = f"8:{16 * (ord(name[-1]) - ord('a'))}"
+        device = self.scsi(name, number, vpd83=page83(naa("6" + lun * 31))).parents[1]
+        (device / "driver").mkdir()
+        self._link(self.root / "sys/bus/scsi/devices" / device.name, device)
+
+    def device(self, name):
+        return self.devices.known[self.numbers[name]].device
+
+    def count(self, name, uses=1):
+        self.tables.ledger[self.numbers[name].to_kernel()] = abi.Ledger(uses=uses)
+
+    async def use(self, device, *names, facts=None):
+        """Take the leases of a device, and let the kernel count a use of these."""
+        granted = await self.leases.acquire(device, 1, facts or {}, budget_s=LONG_S)
+        assert isinstance(granted, Granted), granted
+        for name in names:
+            self.count(name)
+        self.leases.permit_over(1)
+        return granted
+
+    def leave_sysfs(self, name):
+        """The first half of a deletion: the disk is gone, and its requests are not. Returns its hardware."""
+        directory = self.dirs[name]
+        hardware = directory.parents[1]
+        (self.root / "sys/bus/scsi/devices" / hardware.name).unlink(missing_ok=True)
+        for each in [each for each, there in self.dirs.items() if there.is_relative_to(directory)]:
+            (self.root / f"sys/dev/block/{self.numbers[each]}").unlink()
+            (self.root / "sys/block" / each).unlink(missing_ok=True)
+            self.disks.remove(self.numbers[each])
+            self.devices.forget(self.numbers[each])
+        shutil.rmtree(directory)
+        return hardware
+
+    def delete(self, *names):
+        for name in names:
+            shutil.rmtree(self.leave_sysfs(name))
+
+    async def held(self):
+        """Try to give everything back, and count what is left in the store."""
+        await self.leases.release_unused()
+        return len(await self.store.leases())
+
+    def process(self, pid, comm, namespace, *mounted):
+        """Make a process whose mount namespace has these devices, or change its mounts."""
+        lines = (f"{pid}{n} 1 {self.numbers[x]} / /{x} rw - ext4 /dev/{x} rw\n" for n, x in enumerate(mounted))
+        self.write(f"proc/{pid}/mountinfo", "".join(lines))
+        self.write(f"proc/{pid}/comm", os.fsencode(comm) + b"\n")
+        if not (links := Path(self.root, f"proc/{pid}/ns")).exists():
+            links.mkdir()
+            (links.parent / "fd").mkdir()
+            (links / "mnt").symlink_to(f"mnt:[{namespace}]")
+
+    async def leak(self, name, comm="node_exporter"):
+        """The host mounts a device, the process 77 copies that mount, and the host unmounts it."""
+        self.process(1, "systemd", 1, name)
+        await self.leftovers.once()
+        self.process(77, comm, 2, name)
+        self.process(1, "systemd", 1)
+        await self.leftovers.once()
+
+
+def without_delay(monkeypatch):
+    monkeypatch.setattr(kept_leases, "_UMOUNT_NS", 0)
