@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Remembers which LUN each multipath map leads to, also for the next daemon.
+"""Remembers which LUN each multipath map leads to, and which maps are dead, also for the next daemon.
 
-Only its paths tell that, and they may all go while the map is in use. What waits in the map is still for that LUN. The
-map's uuid is no proof: it stays when a rescan finds another LUN behind the paths.
+Only its paths tell the LUN, and they may all go while the map is in use. What waits in the map is still for that LUN.
+The map's uuid is no proof: it stays when a rescan finds another LUN behind the paths.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import contextlib
 import json
 import logging
 import threading
+from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
@@ -57,6 +58,38 @@ class MapMemory:
             return body["map"], Hardware(**fields)  # type: ignore[arg-type]  # JSON has no types
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return "", None
+
+
+class DeadMaps:
+    """The maps and loop devices whose leases have gone with their disks. Their users have missed what others wrote.
+
+    ``place`` gets a file for each. ``generation(dev)`` tells a map from the next one with its number.
+    """
+
+    def __init__(self, place: Path | None, generation: Callable[[DevNum], object]) -> None:
+        """Raises OSError."""
+        self._place = place
+        self._generation = generation
+        files = list(place.iterdir()) if place is not None and place.exists() else []
+        self._maps = {file.name: file.read_text(errors="replace") for file in files}
+
+    def __contains__(self, dev: object) -> bool:
+        """A map whose generation cannot be read stays dead."""
+        noted = self._maps.get(str(dev))
+        return noted is not None and isinstance(dev, DevNum) and str(self._generation(dev) or noted) == noted
+
+    def add(self, dev: DevNum, generation: str) -> None:
+        """Note a dead map. Raises OSError."""
+        if self._place is not None:
+            self._place.mkdir(exist_ok=True)
+            atomic_file.write(self._place / str(dev), generation)
+        self._maps[str(dev)] = generation
+
+    def discard(self, dev: DevNum) -> None:
+        """Forget a dead map. Raises OSError."""
+        if self._place is not None:
+            (self._place / str(dev)).unlink(missing_ok=True)
+        self._maps.pop(str(dev), None)
 
 
 def _which(layer: Layer) -> str:

@@ -1,8 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Whether I/O to a device has a live path now. Nothing here sends a command to a disk.
+"""Whether I/O to a device has a live path now, and whether it can ever have one. Nothing here sends a command.
 
 A multipath map or an NVMe namespace without a path queues I/O, perhaps for ever. A thread that waits there cannot be
 ended, and it keeps the device open. So every reader opens its device through :func:`readable`.
+
+A disk that is down, blocked or offline may come back, and a deleted one cannot. The kernel gives its number to no other
+disk while it is open (scsi_disk_release() in drivers/scsi/sd.c, bdev_free_inode() in block/bdev.c). But a disk leaves
+sysfs before its requests have ended (del_gendisk(), block/genhd.c). So only :func:`is_deleting` tells that they have.
 """
 
 from __future__ import annotations
@@ -26,6 +30,9 @@ _ACTIVE = re.compile(rb"(\d+):(\d+) A ")  # multipath_status, drivers/md/dm-mpat
 _FAILED = re.compile(rb"(\d+):(\d+) F ")
 _NO_COPIES = frozenset({"linear", "striped"})
 _MOST_LAYERS = 16
+# The drivers whose deletions is_deleting() sees. rbd ends its requests first (do_rbd_remove(), drivers/block/rbd.c).
+_WATCHED = ("sd", "nvme", "vd", "rbd")
+_ENDING = frozenset({"deleting", "deleting (no IO)", "dead"})
 
 
 class NoPath(OSError):
@@ -90,6 +97,65 @@ def failed_paths(disks: DiskAccess, mapped: DevNum) -> set[DevNum]:
     """List the paths that a multipath map has given up. Raises OSError."""
     status = b"".join(target.params for target in dmtable.status_of(disks, mapped))
     return {DevNum(*map(int, path)) for path in _FAILED.findall(status)}
+
+
+def has_known_end(name: str) -> bool:
+    """Tell whether :func:`is_deleting` sees the deletion of a disk or partition with this kernel name."""
+    return name.startswith(_WATCHED)
+
+
+def dead_maps(disks: DiskAccess, dev: DevNum, depth: int = 0) -> dict[DevNum, str] | None:
+    """Find the maps and loop devices from this device down, with their generations, if no disk is left below them.
+
+    None if a disk is left, or if a map waits for a new one. Raises OSError, Unreadable.
+    """
+    found = {dev: str(sysfs.generation(disks.root, dev))}
+    directory = sysfs.device_dir(disks.root, dev)
+    if directory is None:
+        return {}
+    if sysfs.exists(f"{directory}/dm"):
+        linked = stack.slaves(directory)  # those of a loaded table too
+        if sysfs.read_text(f"{directory}/dm/suspended") == "1":
+            return None  # it queues I/O for its next table
+        if not all(has_known_end(name) for name, lower in linked.items() if lower is None):
+            return None
+        below = tuple(filter(None, linked.values()))
+        takes_paths = not linked or names.is_multipath(sysfs.read_text(f"{directory}/dm/uuid") or "")
+        if takes_paths and (linked or {target.type for target in dmtable.status_of(disks, dev)} != {"error"}):
+            return None
+    elif not sysfs.exists(f"{directory}/loop") or not (below := stack.read_layer(disks.root, dev).below):
+        return None
+    for lower in below:
+        if depth == _MOST_LAYERS or (more := dead_maps(disks, lower, depth + 1)) is None:
+            return None
+        found |= more
+    return found
+
+
+def is_deleting(root: Path) -> bool:
+    """Tell whether a disk that has left sysfs may still have requests. Raises Unreadable.
+
+    Nothing leads from such a disk to its hardware any more, so any deletion on the node counts. A device leaves its bus
+    before its driver deletes the disk, and its parent's directory afterwards (device_del(), drivers/base/core.c). An
+    NVMe controller outlasts its namespaces (nvme_do_delete_ctrl(), drivers/nvme/host/core.c).
+    """
+    scsi = _below([root / "sys/bus/scsi/devices"], r"target[\d:]+", r"[\d:]+")
+    virtio = _below([root / "sys/class/pci_bus"], ".+", "device", r"[\da-f:]+\.\d", r"virtio\d+")
+    for bus, devices in (("scsi", scsi), ("virtio", virtio)):
+        if {device.name for device in devices}.difference(sysfs.children(root / "sys/bus" / bus / "devices")):
+            return True
+    unbound = (device for device in scsi if not sysfs.exists(device / "driver"))
+    if any(sysfs.read_int(device / "device_busy") for device in unbound):
+        return True
+    return any(sysfs.read_text(each / "state") in _ENDING for each in _below([root / "sys/class/nvme"], ".+"))
+
+
+def _below(directories: list[Path], *patterns: str) -> list[Path]:
+    """Descend by one pattern for each level. Unlike a glob, it raises Unreadable for what it cannot list."""
+    for pattern in patterns:
+        listed = ((directory, name) for directory in directories for name in sysfs.children(directory))
+        directories = [directory / name for directory, name in listed if re.fullmatch(pattern, name)]
+    return directories
 
 
 def _of_disk(disk: Path) -> NoPath | None:

@@ -23,7 +23,7 @@ from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.requests.cut_maps import CutMaps
+from enforcer.workflow.requests.cut_maps import CutMaps, refuse_dead_map
 from enforcer.workflow.requests.judge import Judge, PodStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
@@ -78,6 +78,7 @@ async def wired(
         ReaderStage(leases, devices, disks, (of_volumes.use, agreement.reach)),
         paths=PathStage(core.reservations, policy).admit,
         cut_maps=CutMaps(base.run_dir).refuse,
+        dead_maps=partial(refuse_dead_map, leases.gone),
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
     )

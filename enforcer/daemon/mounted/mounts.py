@@ -166,7 +166,7 @@ class Mounts:
                 continue
             if block in guarded:
                 self._tell(block, guarded[block], where.get(block.dev, ()))
-            elif not block.gone:
+            elif not block.gone and block.dev in self._devices.known:  # a mount may outlast its disk
                 self._over(block, UNGUARDED)
             if block.gone:
                 self._over(block, UNMOUNTED)

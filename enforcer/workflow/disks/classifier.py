@@ -2,12 +2,12 @@
 """Judges devices by the policy, and writes their entries in the guard table.
 
 A device is judged after each look at it, and again whenever the policy changes, or what is known of other nodes.
-Judging reads no file. Many devices are judged in portions.
+Judging reads no file, except for a dead map. Many devices are judged in portions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import replace
 
 from enforcer.kernel.abi import GuardFlag
@@ -43,8 +43,16 @@ class Classifier:
     """Decides whether a device is guarded, and keeps the catalogue and the guard table equal to that."""
 
     def __init__(
-        self, catalogue: Catalogue, table: GuardTable, policy: CurrentPolicy, other_nodes: OtherNodes, uses: DeviceUses
+        self,
+        catalogue: Catalogue,
+        table: GuardTable,
+        policy: CurrentPolicy,
+        other_nodes: OtherNodes,
+        uses: DeviceUses,
+        dead: Container[DevNum] = (),
     ) -> None:
+        """``dead``: the maps whose leases have gone with their disks."""
+        self._dead = dead
         self._catalogue = catalogue
         self._table = table
         self._policy = policy
@@ -53,6 +61,11 @@ class Classifier:
         self._gone: set[DevNum] = set()  # not in sysfs any more, but still open
         self._loading: set[DevNum] = set()  # maps that are given another table
         self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+
+    @property
+    def gone(self) -> frozenset[DevNum]:
+        """The devices that have left sysfs, and are still open."""
+        return frozenset(self._gone)
 
     def classify(self, dev: DevNum, found: Device) -> Known:
         """Judge a device that was just looked at, and write its entry."""
@@ -74,6 +87,27 @@ class Classifier:
             self._judge(dev, known.found or known.own)
 
     def _judge(self, dev: DevNum, found: Device) -> Known:
+        known = self.as_dead(found) if dev in self._dead else self._as_alive(dev, found)
+        self._catalogue.remember(known)
+        self.write(known)
+        return known
+
+    def as_dead(self, found: Device) -> Known:
+        """Judge a map as one that lies on no LUN, and that nothing new may use. Nothing is written."""
+        device = Device(
+            found.dev,
+            found.name,
+            (),
+            found.aliases,
+            found.below,
+            found.size_bytes,
+            problem="its disks were deleted, and their leases have been given back",
+            in_use=self._uses.noted(found.dev),
+        )
+        facts = self._other_nodes.facts(device, device.problem)
+        return Known(device, guards(self._policy.now, device, facts), facts, found=found, dead=True)
+
+    def _as_alive(self, dev: DevNum, found: Device) -> Known:
         noted = self._uses.noted(dev)
         device = replace(found, in_use=noted) if noted else found
         before = self._catalogue.known.get(dev)
@@ -92,10 +126,7 @@ class Classifier:
         facts = self._other_nodes.facts(device, device.problem)
         policy = self._policy.now
         loops = _LOOPS[against_loops(policy, device)]
-        known = Known(device, guards(policy, device, facts), facts, also, loops, found)
-        self._catalogue.remember(known)
-        self.write(known)
-        return known
+        return Known(device, guards(policy, device, facts), facts, also, loops, found)
 
     def write(self, known: Known) -> None:
         """Write the entry of a device, unless it is gone or gets another table."""
@@ -185,11 +216,17 @@ class Classifier:
         self._uses.note(dev, "")
         if self._uses.in_use(dev):
             self._gone.add(dev)
+            self._table.delete(dev)
         else:
-            self._catalogue.drop(dev)
-            self._coming.pop(dev, None)
-            self._gone.discard(dev)
-            self._loading.discard(dev)
+            self.drop(dev)
+
+    def drop(self, dev: DevNum) -> None:
+        """Forget a device that is gone from sysfs, whatever still has it open."""
+        self._uses.note(dev, "")
+        self._catalogue.drop(dev)
+        self._coming.pop(dev, None)
+        self._gone.discard(dev)
+        self._loading.discard(dev)
         self._table.delete(dev)
 
     def forget_closed(self) -> None:

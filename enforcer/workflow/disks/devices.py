@@ -17,6 +17,7 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.identity import Identities
+from enforcer.storage.map_memory import DeadMaps
 from enforcer.storage.system import SystemDevices
 from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -86,7 +87,9 @@ class Devices:
         self.other_nodes = OtherNodes(unknown=deadline, alone=alone)
         self.publication = Publication(self.catalogue)
         self.uses = DeviceUses(self.catalogue, tables, identities)
-        self.classifier = Classifier(self.catalogue, self.table, policy, self.other_nodes, self.uses)
+        self.run_dir = run_dir
+        self.dead_maps = DeadMaps(run_dir and run_dir / "dead-maps", lambda dev: identities.generation(dev))
+        self.classifier = Classifier(self.catalogue, self.table, policy, self.other_nodes, self.uses, self.dead_maps)
         swap = GuardedSwap(self.table.guards, run_dir)
         self.scanner = Scanner(self.catalogue, self.classifier, tables, identities, system, swap)
         self.entries = LeaseEntries(self.catalogue, self.classifier, self.table, self.other_nodes)

@@ -24,6 +24,7 @@ class Known:
     also: frozenset[ResourceId] = frozenset()  # resources that it has only because another node calls it so
     loops: GuardFlag = NO_FLAG  # what rules say of loop devices on it
     found: Device | None = None  # as it was last looked at, before anything was added
+    dead: bool = False  # a map over deleted disks, whose use counts for no lease
 
     @property
     def own(self) -> Device:
@@ -37,6 +38,8 @@ class Known:
     @property
     def may_be_lost(self) -> bool:
         """True if nobody can tell its LUN, so that a lease from before this daemon may be for it."""
+        if self.dead:
+            return False
         if self.device.lun_unknown:
             return self.guarding.guarded
         if self.device.resources:

@@ -6,28 +6,39 @@ opened exclusively. And a writer that has closed its file may have left dirty pa
 close only if nobody else has the device open, not even for reading (bdev_release, block/bdev.c). What is written back
 after the lease has gone is written into somebody else's filesystem. A path that is down cannot be written back, so it
 keeps the lease if its last close has left such pages.
+
+A use can outlast its disks, as when another mount namespace keeps a copy of the mount. It keeps no lease then.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Iterable, Mapping
+import logging
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from functools import partial
 
+from enforcer.lost.removals import read_removals
+from enforcer.model.clock import boot_ns
 from enforcer.model.kept import Cause, Kept
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.lease import Lease
+from enforcer.model.pools import PoolKind, pools_in
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims, paths
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.sysfs import Unreadable
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.long_waits import WaitsOn, ask_patiently
 from enforcer.workflow.disks.use_counts import Uses
 
+log = logging.getLogger(__name__)
 Seen = Mapping[DevNum, Usage]
 CLAIM = Patience(8.0)  # after this, a release makes way for a caller who wants its LUN
 CACHES = Patience(8.0)
+_SYSFS = Patience(8.0)
 
 
 def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
@@ -36,11 +47,154 @@ def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     return not devices.carries(dev) and claims.probe_exclusive(disks, dev) is not False
 
 
+class GoneDisks:
+    """Writes off the uses that can reach no disk any more. The ordinary release then finds their leases unused.
+
+    The kernel must have deleted every disk under a use, and have ended their requests. A map above them can still be
+    given a table with a new disk, so it is noted as *dead*, and gets none while it is in use.
+    """
+
+    def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
+        self._devices = devices
+        self._known = devices.known
+        self._uses = uses
+        self._disks = disks
+        self._seen: object = None
+        self._bare: list[DevNum] = []
+        self._loads: dict[DevNum, int] = {}  # boot clock until which a map may get a table that was admitted
+        self._look: Seen | None = None
+        self._orphans: list[DevNum] = []
+
+    def suspects(self) -> list[DevNum]:
+        """List the devices in use that seem to have lost a disk. It reads no file, and is cheap if there is none."""
+        gone = self._devices.classifier.gone
+        if self._seen != (self._devices.changes, gone):
+            self._seen = self._devices.changes, gone
+            self._bare = [dev for dev, known in self._known.items() if self._lacks_disk(known, gone)]
+        return [dev for dev in self._bare if self._devices.uses.in_use(dev)]
+
+    def _lacks_disk(self, known: Known, gone: Container[DevNum]) -> bool:
+        device = known.device
+        if known.dead or not (device.resources or device.lun_unknown):
+            return False
+        stack = [None if dev in gone else self._known.get(dev) for dev in (device.dev, *device.below)]
+        return any(each is None or each.dead or not (each.device.below or _is_disk(each.device)) for each in stack)
+
+    async def write_off(self, leases: Collection[Lease], *, inherited: bool) -> bool:
+        """Write off what can be, and tell whether there was anything. Raises nothing.
+
+        ``leases``: all that are held. ``inherited``: one of them may be for a map whose LUN nobody can tell.
+        """
+        done = False
+        for dev in self.suspects():
+            known = self._known.get(dev)
+            if known is None or known.dead or not known.guarding.guarded or not (known.device.resources or inherited):
+                continue
+            try:
+                done |= await self._write_off(self._whole_use(known.device, leases))
+            except (OSError, Unreadable) as error:
+                log.warning("%s cannot be written off: %s", known.device.name, str(error) or "no answer")
+        return done
+
+    def _whole_use(self, device: Device, leases: Collection[Lease]) -> list[Device]:
+        """Find all that is in use under the device's leases, or under those of the same grant or btrfs."""
+        own = {most_specific(self._devices.table.grips, resource) for resource in device.resources}
+        ties = {tie for lease in leases if lease.resource in own for tie in _ties(lease)}
+        counted = (dev for lease in leases if ties & _ties(lease) for dev in self._devices.counted_for(lease.resource))
+        used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
+        return [*{each.dev: each for low in used for each in (low, *self._devices.above(low.dev))}.values()]
+
+    async def _write_off(self, use: list[Device]) -> bool:
+        began_ns = boot_ns()
+        if self._devices.unseen or any(map(self._devices.table.pools.of, use)):
+            return False  # md and ZFS take a disk back that returns
+        luns = {resource.lun for device in use for resource in device.resources}
+        whole = [device.dev for lun in luns for device in self._devices.on_lun(lun) if _is_disk(device)]
+        maps = await self._disks.ask(_SYSFS, use[0].dev, partial(self._dead_maps, use, luns, whole))
+        if maps is None or not all(self._stays_dead(dev, began_ns) for dev in maps):
+            return False
+        for dev, generation in maps.items():
+            self._devices.dead_maps.add(dev, generation)
+        for dev in maps:
+            self._devices.classifier.judge_anew(dev)
+        for device in use:
+            if device.dev not in maps and not self._disks.exists(device.dev):
+                self._devices.classifier.drop(device.dev)
+        log.warning("%s is still open, but no disk is left below it, so it keeps no lease", use[0].name)
+        return True
+
+    def _dead_maps(self, use: list[Device], luns: set[str], whole: list[DevNum]) -> dict[DevNum, str] | None:
+        """Find the maps of a use that can write no more. None if it can, or may. ``whole``: all disks of its LUNs."""
+        maps: dict[DevNum, str] = {}
+        for device in use:
+            found = paths.dead_maps(self._disks, device.dev)
+            if found is None or not (found or paths.has_known_end(device.name)):
+                return None
+            if not found and any(map(self._disks.exists, device.below)):
+                return None  # a partition goes before its disk
+            maps |= found
+        if maps and any(map(self._disks.exists, whole)):
+            return None  # the map may be about to get that disk
+        run_dir = self._devices.run_dir
+        if run_dir is not None and any(luns.intersection(each.luns) for each in read_removals(run_dir)):
+            return None  # the way back from a cut waits for the end of these uses
+        return None if paths.is_deleting(self._disks.root) else maps  # last: the disks had left sysfs by then
+
+    def _stays_dead(self, dev: DevNum, since_ns: int) -> bool:
+        """Tell whether the gate can keep a map from a new disk. Without a daemon, it knows only of counted uses."""
+        known = self._known.get(dev)
+        if known is None or self._loads.get(dev, 0) >= since_ns or (known.device.in_use and not self._uses.busy(dev)):
+            return False
+        return _is_enforced(known) and _is_enforced(self._devices.classifier.as_dead(known.found or known.device))
+
+    def admit_table(self, dev: DevNum, until_ns: int) -> bool:
+        """Tell whether a map may get a table that leads to a disk. Until then it is not written off. Raises OSError."""
+        known = self._known.get(dev)
+        if dev in self._devices.dead_maps:
+            stack = [dev, *(device.dev for device in self._devices.above(dev))]
+            stale = any(self._devices.uses.in_use(each) or self._uses.unwritten(each) for each in stack)
+            if (stale or self._devices.unseen) and known is not None and _is_enforced(known):
+                return False
+            for each in stack:
+                self._devices.dead_maps.discard(each)
+                self._devices.classifier.judge_anew(each)
+        self._loads[dev] = max(until_ns, self._loads.get(dev, 0))
+        return True
+
+    async def may_still_write(self, look: Seen) -> bool:
+        """Tell whether a disk that is open, and is in no list any more, may still have requests.
+
+        It has gone before this daemon began, or its use is older than the counts. Nobody can tell its LUN.
+        """
+        if look is not self._look:  # one look serves all leases
+            self._look = look
+            unknown = (dev for dev in self._uses.counted() if dev not in self._known)
+            self._orphans = [*(look.keys() - self._known.keys()), *filter(self._uses.busy, unknown)]
+        try:
+            return bool(self._orphans) and await asyncio.to_thread(paths.is_deleting, self._disks.root)
+        except Unreadable:
+            return True
+
+
+def _ties(lease: Lease) -> set[object]:
+    """The leases of one filesystem have one of these in common."""
+    return {lease.token, *(pool for pool in pools_in(lease.facts) if pool.kind is PoolKind.BTRFS)}
+
+
+def _is_disk(device: Device) -> bool:
+    return not device.below and not device.name.startswith(("dm-", "loop"))
+
+
+def _is_enforced(known: Known) -> bool:
+    return known.guarding.guarded and not known.guarding.audit
+
+
 class Vacancy:
     """Looks at devices whose counts say that nothing uses them. Any doubt is a no."""
 
     def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
         self._devices, self._uses, self._disks = devices, uses, disks
+        self.gone = GoneDisks(devices, uses, disks)
 
     def lost_in_use(self) -> bool:
         """True if a map is in use whose LUN nobody can tell."""
@@ -67,7 +221,7 @@ class Vacancy:
             used |= bool(sentence)
             if not sentence or self._devices.uses.noted(dev):  # a remount changes the sentence
                 self._devices.note_use(dev, sentence)
-        return used
+        return used or await self.gone.may_still_write(found)
 
     async def sure(
         self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool

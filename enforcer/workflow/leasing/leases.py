@@ -90,6 +90,7 @@ class Leases:
         self._freshness = Freshness(devices, uses, self._partitions, disks)
         self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
         self._vacancy = Vacancy(devices, uses, disks)
+        self.gone = self._vacancy.gone
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
         self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)

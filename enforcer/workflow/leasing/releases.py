@@ -73,6 +73,7 @@ class Releases:
         self._looking: dict[ResourceId, asyncio.Task[None]] = {}  # for uses that were not counted
         self._pauses_s: dict[ResourceId, float] = {}  # of those that have failed: the pause after the next failure
         self._not_before_s: dict[ResourceId, float] = {}  # on the loop's clock; an event ends that
+        self._writing_off: asyncio.Task[None] | None = None
         self.queue = ReleaseQueue(self._is_awaited)
 
     def look_soon(self, resources: Iterable[ResourceId] | None) -> None:
@@ -96,6 +97,8 @@ class Releases:
             ended, self._ended = self._ended, set()
             if ended is None or clock() >= all_at:
                 self._devices.classifier.forget_closed()
+                if (self._writing_off is None or self._writing_off.done()) and self._vacancy.gone.suspects():
+                    self._writing_off = asyncio.create_task(self._write_off())
                 ended = self._held.keys() | self._ledger.reservations.left_by_earlier_boots()
                 all_at = next_tick(ALL_S)
             async for resource in in_portions(ended - self._giving.keys()):
@@ -104,6 +107,12 @@ class Releases:
                     self._end_pause(resource)
                 elif resource not in self._giving and clock() >= self._not_before_s.get(resource, 0.0):
                     self._giving[resource] = asyncio.create_task(self._give_back(resource))
+
+    async def _write_off(self) -> None:
+        """Let the uses whose disks are gone keep no lease."""
+        leases = [held.lease for held in self._held.values()]
+        if await self._vacancy.gone.write_off(leases, inherited=any(held.readopted for held in self._held.values())):
+            self.look_soon(self._held)
 
     def _has_files(self, resource: ResourceId) -> bool:
         """True if it is held, and programs or filesystems plainly have it open, or a pool keeps it."""
@@ -186,6 +195,7 @@ class Releases:
             with contextlib.suppress(EnforcerError, OSError):
                 await self._in_its_place(resource)
 
+        await self._write_off()
         await asyncio.gather(*map(one, tuple(self._held)))
 
     async def try_release(self, resource: ResourceId) -> None:

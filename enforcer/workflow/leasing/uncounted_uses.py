@@ -69,8 +69,9 @@ class UncountedUses:
         sentences = {dev: await asyncio.to_thread(self._devices.use_of, dev, used) for dev, used in found.items()}
         uncounted = {dev: sentence for dev, sentence in sentences.items() if self._is_older(dev, found[dev])}
         async for dev in in_portions(uncounted):
-            self._devices.note_use(dev, uncounted[dev])
-        return {dev for dev, sentence in uncounted.items() if sentence and dev not in before}
+            if dev in self._devices.known or self._disks.exists(dev):  # a mount may outlast its disk
+                self._devices.note_use(dev, uncounted[dev])
+        return {dev for dev in uncounted if self._devices.uses.noted(dev) and dev not in before}
 
     def _is_older(self, dev: DevNum, used: Usage) -> bool:
         """Tell whether a use that a look has found may be one that the kernel has not counted."""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The stage that keeps the revoker's error table on a multipath map, until the way back has ended the cut.
+"""The stages that keep a map from its disks: one that the revoker has cut, and one whose disks were deleted.
 
-A lease does not help here. The node may still hold it, but the map's users have already been told that writes failed.
+A lease does not help here. The map's users have been told that writes failed, or have missed what another node wrote.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ from pathlib import Path
 
 from enforcer.lost.removals import Kind, read_removals
 from enforcer.model.intent import Effect, Source, Verdict
-from enforcer.storage import names, sysfs
+from enforcer.storage import dmtable, names, sysfs
+from enforcer.workflow.disks.unused import GoneDisks
+from enforcer.workflow.leasing.leases import PERMIT_NS
 from enforcer.workflow.requests.request import GO_ON, Request
 
 
@@ -32,3 +34,15 @@ class CutMaps:
                 why = f"{table.name or removal.name} is cut off, because {cause}"
                 return Verdict(Effect.REFUSE, errno.EBUSY, Source.STORE, why, remedy="enforcer status")
         return GO_ON
+
+
+async def refuse_dead_map(gone: GoneDisks, request: Request) -> Verdict | None:
+    """Refuse a table that would lead the users of a dead map to a disk."""
+    table = request.found.named or request.found.table
+    if table is None or table.dev is None or not dmtable.lower_devices(table):
+        return GO_ON
+    if gone.admit_table(table.dev, request.deadline_ns + PERMIT_NS):
+        return GO_ON
+    why = f"{table.name or table.dev} is still in use, and its lease was given back when its disks were deleted"
+    remedy = f"end that use, or remove the map; enforcer uses /dev/dm-{table.dev.minor}"
+    return Verdict(Effect.REFUSE, errno.EBUSY, Source.STORE, why, remedy=remedy)

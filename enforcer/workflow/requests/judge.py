@@ -68,6 +68,7 @@ class Judge:
         cut_maps: Stage = _go_on,
         pods: PodStages | None = None,
         pools: Stage = _go_on,
+        dead_maps: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
 
@@ -80,6 +81,7 @@ class Judge:
             ("classify", readers.settle if readers else _go_on),  # have readers gone?
             ("classify", resolver.find),  # which devices does it touch?
             ("classify", cut_maps),  # is it a table for a map that the revoker has cut?
+            ("classify", dead_maps),  # or for one in use whose lease has gone with its disks?
             ("classify", resolver.await_path),  # do they have a live path?
             ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
             ("classify", paths),  # does it bring an unregistered path into the map of a reserved LUN?

@@ -65,18 +65,20 @@ def test_a_restart_keeps_the_lease_of_what_is_mounted_without_a_path(san, layer,
     goes_on_and_moves(san, stack, mark)
 
 
-def test_a_restart_keeps_the_lease_of_a_volume_whose_namespace_is_gone(san):
+def test_a_mounted_volume_whose_namespace_is_gone_keeps_no_lease_and_gets_no_disk_again(san):
     one, two = san.nodes
     stack = made(san, Layer.VOLUME, san.namespace)
-    works(san, one, stack.mount)
+    works(san, one, f"{stack.mount} && sync")
     san.initiators[one].logout(NVME)
-    before = list(san.leases_on(san.namespace))
-    restart(san, one)
-    time.sleep(ROUNDS_S)
-    assert list(san.leases_on(san.namespace)) == before
-    assert refusal(san, two, stack.mount)["holder"]["node"] == "node-1"
-    works(san, one, stack.umount)
+    mark = san.array.mark()
+    pace.until(60, lambda: not list(san.leases_on(san.namespace)), "the lease stays")
     moves(san, stack, two)
+    restart(san, one)
+    san.initiators[one].login(NVME)
+    san.initiators[one].wait_for(san.namespace)
+    assert "lease was given back" in refusal(san, one, f"vgchange --refresh --devices {stack.whole}")["reason"]
+    one.run(f"echo stale >{stack.place}/f; sync; umount {stack.place}")
+    assert not san.array.writes(san.namespace, one, since=mark)
 
 
 def test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease(san):

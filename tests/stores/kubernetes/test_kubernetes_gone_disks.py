@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A monitoring pod keeps a copy of a volume's mount. The successor is told so, and starts once the disk is deleted."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "unit/storage"))
+
+from lab_asking import play
+from lab_gone import Host, without_delay
+from lab_kubernetes import refused
+
+from enforcer.cluster.kubernetes.events import message
+from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.daemon.kubernetes.pod_notes import PodNotes
+from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
+from enforcer.model.lease import Granted
+from enforcer.model.resource import UseKind
+from enforcer.workflow.leasing.holdings import Holdings
+from enforcer.workflow.leasing.kept_leases import KeptLeases
+
+
+def test_the_event_names_the_process_that_keeps_a_mount_until_its_disk_is_deleted(kubernetes, tmp_path, monkeypatch):
+    without_delay(monkeypatch)
+
+    async def scenario(c):
+        one = await c.boot("node-1")
+        two = await c.boot("node-2")
+        host = Host(tmp_path / "root", one.store, one.holder)
+        host.disk("sda")
+        host.start()
+        device = host.device("sda")
+        lun = device.resources[0].lun
+        notes = PodNotes(Pods(one.store.api, "node-1").find, one.store.note, host.devices, host.leases, host.disks)
+
+        async def event():
+            """Node-2 has heard nothing of what node-1 publishes, as if that were no neighbour."""
+            await host.leftovers.once()
+            await notes.once()
+            assert await host.held() == 1
+            denied = await two.take(lun)
+            reason = KeptLeases(Holdings()).explain(refused(denied), denied.blocking)
+            intent = Intent(1, UseKind.MOUNT, Caller(1, 1, 0, "mount"), device=device)
+            return message(intent, Verdict(Effect.REFUSE, 16, Source.STORE, reason, blocking=denied.blocking))
+
+        await host.use(device, "sda", facts={"pod": "default/old", "claim": "default/data"})
+        assert "default/old" in await event()
+
+        await host.leak("sda")
+        host.write(host.dirs["sda"] / "device/state", "offline\n")
+        said = await event()
+        assert "node_exporter (pid 77) still has a copy of the mount" in said and "default/old" not in said
+        host.process(1, "systemd", 1, "sda")
+        assert "node_exporter" not in await event()
+
+        host.delete("sda")
+        assert await host.held() == 0
+        assert isinstance(await two.take(lun), Granted)
+
+    play(kubernetes, scenario)
