@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A Kubernetes node of dd9a9d6e, run with that version's own code: samples/0.2.0b/stores/kubernetes-node.zip.
+"""A Kubernetes node of dd9a9d6e, run with that version's own code from samples/0.2.0b/.
 
-It reads one JSON list a line, a question and its arguments, and prints the answer. The archive was made with ``git
-archive --format=zip dd9a9d6e`` of the modules that this file loads.
+It reads one JSON list a line, a question and its arguments, and prints the answer.
 """
 
 from __future__ import annotations
@@ -37,6 +36,16 @@ class Node:
         answer = await self.store.acquire(claims, {}, budget_s=WITHIN_S)
         return "" if isinstance(answer, Granted) else answer.reason
 
+    async def give(self, name: str) -> None:
+        resource = ResourceId.parse(name)
+        await self.store.release(frozenset({resource}), self.store._parts.sure[resource].token)
+
+    async def sweep(self, *luns: str) -> list[str]:
+        """Publish these LUNs, and return the nodes that a round then knows."""
+        await self.store.publish(frozenset(luns), "p")
+        self.store._looks.sweep_soon()
+        return sorted(record.holder.node for record in await (await self.store.nearby()).nodes())
+
     async def adopt(self) -> list[str]:
         return [str(lease.resource) for lease in await self.store.adopt()]
 
@@ -47,8 +56,8 @@ class Node:
         return [record.holder.node for record in await self.store.nodes()]
 
 
-async def main(url: str, ca: str, pem: str, name: str, place: str) -> None:
-    access = Store(StoreKind.KUBERNETES, endpoints=(url,), ca=ca, cert=pem, key=pem, ttl_s=600)
+async def main(url: str, ca: str, pem: str, name: str, place: str, ttl_s: str) -> None:
+    access = Store(StoreKind.KUBERNETES, endpoints=(url,), ca=ca, cert=pem, key=pem, ttl_s=int(ttl_s))
     node = Node(access, Holder(name, f"boot-of-{name}", "s1"), Path(place))
     await node.session.open()
     print(json.dumps(enforcer.__file__), flush=True)

@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import sys
+import tarfile
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -132,14 +133,27 @@ class BlockNode:
             await asyncio.wait([task])
 
 
+def released_source(cluster):
+    """Unpack the code and the manifest of dd9a9d6e, once for each test."""
+    place = cluster.where / "dd9a9d6e"
+    for archive in () if place.exists() else V0_2B.place.glob("source-*.tar.xz"):
+        with tarfile.open(archive) as packed:
+            for member in packed:
+                if member.name.startswith(("enforcer/", "tools/shipped/kubernetes/")):
+                    (place / member.name).parent.mkdir(parents=True, exist_ok=True)
+                    (place / member.name).write_bytes(packed.extractfile(member).read())
+    return place
+
+
 @asynccontextmanager
-async def released_node(cluster, name):
+async def released_node(cluster, name, ttl_s=600):
     """Start a process of dd9a9d6e. The result asks it a question of released_kubernetes_node.py."""
-    code = V0_2B.place / "stores/kubernetes-node.zip"
+    code = released_source(cluster)
     program = Path(__file__).parents[1] / "released_kubernetes_node.py"
     access = cluster.access_of(name)
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-S", "-P", program, *access.endpoints, access.ca, access.cert, name, cluster.where / name),
+        str(ttl_s),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": str(code)},
