@@ -13,6 +13,8 @@ from lab_groups import make_group
 from lab_kubelet import Plugin
 from lab_lease_nodes import SETTINGS, Node, until
 
+from enforcer.cluster.kubernetes.node_label import LABEL
+
 
 @pytest.fixture
 def boot(kubernetes, tmp_path):
@@ -44,8 +46,10 @@ def store_of(node):
 def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot, tmp_path):
     plugin = Plugin(tmp_path / "plugin")  # node-2 has no certificate, as on EKS
     plugin.prints(token=kubernetes.plane.tokens["system:node:node-2"])
+    kubernetes.admin("POST", "/api/v1/nodes", {"metadata": {"name": "node-2"}})
     one, two = boot("node-1"), boot("node-2", plugin)
     until(lambda: not store_of(one).get("joining") and not store_of(two).get("joining"), "the nodes do not join")
+    until(lambda: LABEL in kubernetes.admin("GET", "/api/v1/nodes/node-2")["metadata"].get("labels", ()), "no label")
     one.run("job")
     until(one.writes, "the command does not start")
     for node, leases in ((one, 1), (two, 0)):  # no node lists the leases of the whole cluster for its metrics
