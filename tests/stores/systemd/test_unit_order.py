@@ -151,3 +151,12 @@ def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_
         f"{paths.state_dir}/{mark.FILE}",
         f"!{CONTROL_SOCKET}",
     }
+
+
+def test_a_start_of_the_daemon_does_not_end_an_emergency_shell(top: Path) -> None:
+    """sysinit.target conflicts with that shell, and systemd pulls it in before it checks any condition."""
+    plan = Plan(top, EARLY)
+    started = [DAEMON]
+    for unit in started:
+        started += (plan.of(unit, "Wants") | plan.of(unit, "Requires")) - set(started)
+    assert "enforcer-unlabel.service" in started and "sysinit.target" not in started
