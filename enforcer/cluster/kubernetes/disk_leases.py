@@ -125,7 +125,7 @@ class DiskLeases:
                 await self._objects.delete(stored)
 
     async def inherit(self, node: str) -> None:
-        """Count the DiskLeases that a retired node has left as this node's, so that somebody trims them."""
+        """Count the DiskLeases that a retired or dead node has left as this node's, so that somebody trims them."""
         for disk in map(DiskLease.read, await self._objects.all(label(_LEFT_BY, node))):
             async with self.turn([disk.stored.of]):
                 await self.write(disk, disk.leases)

@@ -9,12 +9,15 @@ A quiet node reads a few sessions and one Node in each quarter of a ttl. While a
 each round. It records the fencing when it has seen the taint for the ward's ttl, under the conditions of
 ``sessions.py``. All times are of this node's boot clock.
 
+A ward is *settled* when no taint can free anything. Then nobody reads it until it renews again.
+
 The reads come from the server's memory, and may be old. That frees nothing: the fencing reads the taint anew, and its
 write fails if the session has changed.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from pathlib import Path
@@ -32,6 +35,7 @@ from enforcer.model.lease import Holder
 log = logging.getLogger(__name__)
 LOOKS_IN_TTL = 4
 _AHEAD = 3  # watchers whose sessions are read, so that the silence of nodes that die together is timed together
+_LONG_GONE_TTLS = 15  # after these, only a node with a lease is still watched
 _MOST_PLACED = 100  # sessions of an older version, in one sweep
 
 
@@ -49,14 +53,17 @@ class Taints:
         self._tainted_ns: dict[str, int] = {}  # ward -> since when each look has shown its taint
         self._next_ns = 0
         self._trouble = ""
+        self._turn = asyncio.Lock()  # the metrics look too
 
     async def watch(self, *, sweeps: bool) -> None:
         """Look at the wards, if that is due or this round sweeps. Raises nothing: no lease here depends on it."""
-        if not sweeps and boot_ns() < self._next_ns:
-            return
-        urgent = False
+        if (sweeps or boot_ns() >= self._next_ns) and not self._turn.locked():
+            async with self._turn:
+                await self._watch(sweeps=sweeps)
+
+    async def _watch(self, *, sweeps: bool) -> None:
         try:
-            urgent = await self._look()
+            urgent = await self._look(sweeps=sweeps)
             ring.note_watch(self._run_dir)
             for session in (await self._sessions.labelled(ring.UNPLACED))[:_MOST_PLACED] if sweeps else ():
                 urgent |= await self._sessions.change(session) is not None
@@ -68,7 +75,7 @@ class Taints:
             urgent = bool(self._tainted_ns)
         self._next_ns = 0 if urgent else boot_ns() + self._pause_ns
 
-    async def _look(self) -> bool:
+    async def _look(self, *, sweeps: bool) -> bool:
         """Return True if the next round must look again."""
         wards = await self._wards()
         heeded = [ward for ward in wards if ward is wards[0] or self._is_silent(ward) or not _is_open(ward)]
@@ -76,8 +83,8 @@ class Taints:
         self._tainted_ns = {node: since_ns for node, since_ns in self._tainted_ns.items() if node in nodes}
         urgent = any(map(self._is_silent, heeded))
         for ward in heeded:
-            if await self._heed(ward):
-                await self._sessions.change(ward, labels=[ring.SETTLED])
+            if await self._heed(ward, sweeps=sweeps) and await self._sessions.change(ward, labels=[ring.SETTLED]):
+                await self._disk_leases.inherit(ward.holder.node)  # last, so that a damaged one fails only one look
         return urgent or bool(self._tainted_ns)
 
     async def _wards(self) -> Sequence[NodeSession]:
@@ -100,7 +107,7 @@ class Taints:
     def _watches(self, session: NodeSession) -> bool:
         return ring.WATCHING in session.stored.metadata["labels"] and not self._is_silent(session)
 
-    async def _heed(self, ward: NodeSession) -> bool:
+    async def _heed(self, ward: NodeSession, *, sweeps: bool) -> bool:
         """Time the taint of a ward, and record the fencing when that is due. True if the ward is settled."""
         node = ward.holder.node
         is_gone = not self._sessions.left_s(ward)
@@ -111,8 +118,9 @@ class Taints:
         found = await self._api.get(f"{node_path(node)}?resourceVersion=0")
         if not has_taint(node, found):
             self._tainted_ns.pop(node, None)
-            # Few administrators retire the nodes that an autoscaler has deleted.
-            return is_gone and found is None and not await self._disk_leases.all(node, since=0)
+            # Few administrators retire the nodes that an autoscaler has deleted or stopped.
+            has_left = found is None or self._sessions.still_s(ward) >= _LONG_GONE_TTLS * ward.ttl_s
+            return sweeps and is_gone and has_left and not await self._disk_leases.all(node, since=0)
         stood_s = (asked_ns - self._tainted_ns.setdefault(node, boot_ns())) / SECOND_NS
         if stood_s >= ward.ttl_s + margin_s(ward.ttl_s):
             await self._sessions.heed_taints([node])

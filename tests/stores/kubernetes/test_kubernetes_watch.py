@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import pytest
 from lab_asking import play
-from lab_kubernetes import refused
+from lab_kubernetes import refused, sweep
+from test_kubernetes_cleans import unmounted
 
-from enforcer.cluster.kubernetes import looks, ring, session, sessions, standing, taints
+from enforcer.cluster.kubernetes import disk_leases, looks, ring, session, sessions, standing, taints
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
 
@@ -58,6 +59,10 @@ async def in_ring_order(c, count):
     for name in names:
         c.taint(name, tainted=False)
     return [await c.boot(name) for name in names]
+
+
+def reads(wire, node):
+    return any(f"/{node.holder.node}" in path for _, path in wire.requests)
 
 
 async def fenced(node):
@@ -136,32 +141,77 @@ def test_only_the_nearest_node_with_a_daemon_reads_a_dead_node(kubernetes, time)
         wires = [c.wire(node) for node in time.daemons]
         await time.passes(45)
         assert await fenced(watcher) == {dead.holder.node}
-        asked = [any(f"/{dead.holder.node}" in path for _, path in wire.requests) for wire in wires]
-        assert asked == [False, True, False]
+        assert [reads(wire, dead) for wire in wires] == [False, True, False]
 
     play(kubernetes, scenario)
 
 
 def test_nodes_that_are_gone_for_good_cost_nothing_until_one_returns(kubernetes, time):
     async def scenario(c):
-        watcher, deleted, confirmed, holder = await in_ring_order(c, 4)
+        watcher, deleted, confirmed, off, holder = await in_ring_order(c, 5)
         time.run(watcher)
+        wire = c.wire(watcher)
+
+        async def watched_after(seconds):
+            time.now_s += seconds
+            await time.passes(ROUND_S)
+            wire.requests.clear()
+            await sweep(watcher)
+            return [node for node in (deleted, confirmed, off, holder) if reads(wire, node)]
+
         await holder.must_take("a")
         await watcher.store.fence_confirm(confirmed.holder.node, confirmed.holder.boot_id, "root", force=True)
         for node in (deleted, holder):
             c.admin("DELETE", f"/api/v1/nodes/{node.holder.node}")
-        await time.passes(48)
-        c.taint(holder.holder.node)  # it has a lease, so it is still watched
-        await time.passes(54)
-        assert holder.holder.node in await fenced(watcher)
-        wire = c.wire(watcher)
-        await time.passes(12)
-        assert not [path for _, path in wire.requests if "/node-" in path and "/node-0" not in path]
+        await time.passes(ROUND_S)
+        assert await watched_after(45) == [off, holder]
+        assert await watched_after(600) == [holder]
 
         await deleted.session.renew(budget_s=30)
-        c.taint(deleted.holder.node)
+        for node in (deleted, holder):
+            c.taint(node.holder.node)
         await time.passes(54)
-        assert deleted.holder.node in await fenced(watcher)
+        assert {deleted.holder.node, holder.holder.node} <= await fenced(watcher)
+
+    play(kubernetes, scenario)
+
+
+def test_the_free_disks_of_a_deleted_node_are_trimmed_although_nobody_retires_it(kubernetes, time, monkeypatch):
+    monkeypatch.setattr(disk_leases, "MOST_LEFT", 1)
+
+    async def scenario(c):
+        watcher, deleted = await in_ring_order(c, 2)
+        time.run(watcher)
+        await unmounted(deleted, "theirs")
+        c.admin("DELETE", "/api/v1/nodes/node-1")
+        await time.passes(ROUND_S)
+        time.now_s += 45
+        await time.passes(ROUND_S)
+        await unmounted(watcher, "ours")
+        await sweep(watcher)
+        assert c.names("diskleases") == ["ours"]
+
+    play(kubernetes, scenario)
+
+
+def test_a_look_for_the_metrics_does_not_watch_beside_a_round(kubernetes):
+    """Each watch would forget the sessions that the other has just read."""
+
+    async def scenario(c):
+        node = await c.boot("node-1")
+        wire = c.wire(node)
+
+        async def fate(_method, path, _payload, send):
+            if "/nodesessions?" in path:
+                wire.fate = None
+                wire.requests.clear()
+                await sweep(node)
+                assert not any("/nodesessions?" in path for _, path in wire.requests)
+            return await send()
+
+        wire.fate = fate
+        await sweep(node)
+        assert wire.fate is None
 
     play(kubernetes, scenario)
 
