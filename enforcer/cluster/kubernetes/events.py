@@ -9,6 +9,7 @@ import logging
 
 from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes.api import Api, Json
+from enforcer.cluster.kubernetes.objects import name_of
 from enforcer.cluster.kubernetes.sessions import TAINT
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.escape import for_terminal
@@ -41,6 +42,11 @@ def message(intent: Intent, verdict: Verdict, *, by_path: bool = True) -> str:
             remedies = [f"once {holder.node} is switched off: {taint}", f"or on a node: {verdict.remedy}"]
         elif held.liveness is Liveness.LIVE and not verdict.remedy:
             remedies = [_to_share(intent, held.lease, by_path=by_path) or _to_free(held.lease)]
+    if verdict.veto == "ext4-recovery" and intent.device:
+        # Its own remedy needs the disk, which a driver may detach after each refusal.
+        names = " ".join(sorted({name_of(resource.lun) for resource in intent.device.resources}))
+        delete = f"kubectl delete --wait=false disklease {names}"
+        remedies.append(f"or, if it is off or the volume was restored from a snapshot: {delete}")
     return for_terminal("; ".join(filter(None, (said, *remedies))), MOST_CHARACTERS)
 
 

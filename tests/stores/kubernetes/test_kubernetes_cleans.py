@@ -3,17 +3,20 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 
 import pytest
 from lab_asking import play
 from lab_kubernetes import refused, sweep
 
-from enforcer.cluster.kubernetes import disk_leases, rebuild
+from enforcer.cluster.kubernetes import disk_leases, events, rebuild
 from enforcer.cluster.kubernetes import session as kubernetes_session
 from enforcer.cluster.rebuilding import Report
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.resource import ResourceId
+from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
+from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
+from enforcer.storage.vetoes.recovery import LAYER
 
 RECORD = CleanRelease(ResourceId("a"), "node-1", "then", "ext4 1 2 3")
 
@@ -77,6 +80,25 @@ def test_a_record_outlasts_a_refused_set_and_kubectl_shows_its_disk_as_free(kube
         assert free.split() == ["a", "a", "free"]
         assert not c.admin("GET", "diskleases/a")["metadata"].get("finalizers")
         assert (await two.must_take("a")).clean_before == (RECORD,)
+
+    play(kubernetes, scenario)
+
+
+def test_the_event_of_the_veto_has_a_command_that_ends_it_without_the_disk(kubernetes):
+    """A driver may detach the disk after each refusal. The command may also come in the middle of a try."""
+    lun = "iscsi:iqn.2026-01.org.example:Array"
+    device = Device(DevNum(8, 16), "sdb", (ResourceId(lun),), ())
+    intent = Intent(1, UseKind.MOUNT, Caller(1, 1, 0, "mount"), device=device)
+    said = events.message(intent, Verdict(Effect.REFUSE, 16, Source.VETO, "it is marked", veto=LAYER))
+    assert "snapshot" in said
+
+    async def scenario(c):
+        node = await c.boot("node-1")
+        await unmounted(node, lun)
+        trying = await node.must_take(lun)
+        c.plane.kubectl(*shlex.split(said.partition("kubectl ")[2]))
+        await node.store.release_clean(*trying.clean_before, trying.token)
+        assert (await node.must_take(lun)).clean_before == ()
 
     play(kubernetes, scenario)
 
