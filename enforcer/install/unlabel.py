@@ -14,7 +14,8 @@ from enforcer.model.errors import EnforcerError
 from enforcer.settings import Settings
 from enforcer.ways_out.label import unlabel
 
-_RETRY_S = 5.0  # on a node of the control plane, the API server starts after the kubelet
+_FIRST_PAUSE_S = 5  # on a node of the control plane, the API server starts after the kubelet
+_MOST_PAUSE_S = 60  # a node that has left its cluster never gets an answer
 
 
 def _is_in_force(pins: Path) -> bool:
@@ -27,12 +28,14 @@ def _is_in_force(pins: Path) -> bool:
 def until_done(chosen: Settings) -> None:
     """Try until the label is off, or the gate is in force after all."""
     told = ""
+    pause_s = _FIRST_PAUSE_S
     while not _is_in_force(Path(chosen.paths.bpffs)) and (left := unlabel(chosen)):
         if left != told:
             print(told := left, file=sys.stderr, flush=True)
         if not chosen.store.endpoints:  # the settings have a mistake, which no retry mends
             return
-        sleep(_RETRY_S)
+        sleep(pause_s)
+        pause_s = min(pause_s + 1, _MOST_PAUSE_S)
 
 
 if __name__ == "__main__":

@@ -167,6 +167,16 @@ def test_settings_that_cannot_be_read_leave_the_command(tmp_path):
     at_boot.until_done(replace(defaults, paths=replace(defaults.paths, bpffs=str(tmp_path))))
 
 
+def test_a_node_that_has_left_its_cluster_tries_ever_less_often(tmp_path, monkeypatch):
+    """Each try may run an exec plug-in."""
+    pauses = []
+    monkeypatch.setattr(at_boot, "sleep", pauses.append)
+    monkeypatch.setattr(at_boot, "unlabel", lambda _chosen: "no answer" * (len(pauses) < 100))
+    store = settings.Store(settings.StoreKind.KUBERNETES, endpoints=("https://api.invalid",))
+    at_boot.until_done(settings.Settings(store=store, paths=settings.Paths(bpffs=str(tmp_path))))
+    assert max(pauses[:10]) < 15 and pauses[-1] == 60
+
+
 def test_retire_names_the_command_because_a_node_may_not_label_another(kubernetes):
     async def scenario(c):
         register(c, **{LABEL: "true"})
