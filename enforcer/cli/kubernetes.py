@@ -42,7 +42,7 @@ _OF_A_POD = re.compile(rb"/plugins/[^/]+[.][^/]+/|/pods/[^/]+/volume")
 _NO_ROTATION = "the {proof} is embedded in {file}, so its copy does not rotate; run this again after each renewal"
 _ONLY_RECORDS = (
     f"the rule {RULE} only records; to enforce it: enforcer audit ready {RULE} && enforcer policy promote {RULE}, "
-    "then remove [defaults] from its file"
+    "then remove [defaults] from its file, and run enforcer policy reload"
 )
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"

@@ -284,7 +284,8 @@ def test_with_audit_it_refuses_nothing_and_a_promotion_leads_to_the_usual_policy
     (rule,), defaults = policy()
     assert (rule.mode, defaults) == ("audit", parse.parse(generate.LENIENT_DEFAULTS).defaults) and defaults != usual[1]
     for again in (said, node.set_up(), node.set_up("--audit")):
-        assert "enforcer policy promote kubernetes" in again and policy()[0] == (rule,)
+        assert "enforcer policy promote kubernetes" in again and "enforcer policy reload" in again
+        assert policy()[0] == (rule,)
     assert enforcer("policy", "promote", "kubernetes", "--dir", node.rules).code == Exit.OK
     file.write_text(file.read_text().partition("[defaults]")[0])
     assert policy() == usual and "promote" not in node.set_up()
