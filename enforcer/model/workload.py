@@ -31,6 +31,7 @@ class Workload:
     claim: str = ""  # NAMESPACE/NAME
     modes: frozenset[str] = frozenset()  # the claim's access modes
     block: bool = False  # its volumeMode is Block
+    readers: frozenset[str] = frozenset()  # the uids of the pods that name the claim only with readOnly: true
 
     @property
     def shares_block(self) -> bool:

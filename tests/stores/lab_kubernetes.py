@@ -119,9 +119,10 @@ class KubernetesCluster(Cluster):
         self.plane.call("DELETE", f"{ROOT}/diskleases/{lun}")
         assert lun not in self.names("diskleases")
 
-    def pod(self, name, node, *claims):
+    def pod(self, name, node, *claims, read_only=False):
         """Create a pod that uses these claims, and return its uid."""
-        volumes = [{"name": f"v{n}", "persistentVolumeClaim": {"claimName": claim}} for n, claim in enumerate(claims)]
+        sources = ({"claimName": claim, "readOnly": read_only} for claim in claims)
+        volumes = [{"name": f"v{n}", "persistentVolumeClaim": source} for n, source in enumerate(sources)]
         spec = {"nodeName": node, "containers": [{"name": "c", "image": "none"}], "volumes": volumes}
         return self.admin("POST", f"{DEFAULT}/pods", {"metadata": {"name": name}, "spec": spec})["metadata"]["uid"]
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from urllib.parse import quote
 
 from enforcer.cluster.kubernetes.api import Api, Json
@@ -105,7 +105,8 @@ class Pods:
         pods = tuple(sorted({each.pods[0] for each in found}))
         # Two claims can lead to one disk. It is shared only if both allow that.
         modes = frozenset.intersection(*(each.modes for each in found))
-        return Workload(pods, min(each.claim for each in found), modes, all(each.block for each in found))
+        readers = frozenset(pod.uid for pod in pods) - {each.pods[0].uid for each in found if not each.readers}
+        return Workload(pods, min(each.claim for each in found), modes, all(each.block for each in found), readers)
 
     async def _list(self) -> None:
         began_ns, wanted = boot_ns(), dict[tuple[str, str], tuple[Pod, Json]]()
@@ -140,10 +141,10 @@ class Pods:
             if (found := await self._api.get(f"/api/v1/persistentvolumes/{quote(bound, '')}")) is None:
                 return None
             modes = frozenset(texts(claim["spec"]["accessModes"])) & frozenset(texts(found["spec"]["accessModes"]))
-            workload = Workload((pod,), f"{pod.namespace}/{name}", modes)
-            return _Volume(
-                keys_of(bound, found["spec"]), replace(workload, block=found["spec"].get("volumeMode") == "Block")
-            )
+            block = found["spec"].get("volumeMode") == "Block"
+            readers = frozenset([pod.uid] if volume.get("persistentVolumeClaim", {}).get("readOnly") else ())
+            workload = Workload((pod,), f"{pod.namespace}/{name}", modes, block, readers)
+            return _Volume(keys_of(bound, found["spec"]), workload)
 
     def _complain(self, why: str) -> None:
         if why != self._trouble:

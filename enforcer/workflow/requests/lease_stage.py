@@ -80,6 +80,10 @@ class LeaseStage:
         outcome = await self._ask(request, device)
         if isinstance(outcome, Denied):
             return await self._denied(request, outcome)
+        shares = any(lease.mode is Mode.CW for lease in outcome.leases)
+        if shares and request.ask_writers and (denied := await request.ask_writers()):
+            self._leases.permit_over(request.permit_number)
+            return await self._denied(request, denied)
         if request.found.no_use:
             self._leases.keep_for_lost(outcome.leases)
         if boot_ns() - asked_ns > STALE_S * 1e9:  # the manager may have changed its mind

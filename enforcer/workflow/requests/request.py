@@ -17,6 +17,7 @@ from enforcer.cluster.view import Opinion
 from enforcer.kernel import abi
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
+from enforcer.model.lease import Denied
 from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.workload import Workload
@@ -28,6 +29,7 @@ from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes.loads import Load
 
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
+Objection = Callable[[], Awaitable[Denied | None]]
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
@@ -145,6 +147,7 @@ class Request:
     waits: bool = field(default=True, init=False)  # for a lease, if its rule says so
     pools: frozenset[Pool] = field(default=frozenset(), init=False)  # whose leases it needs too
     want: Want = field(init=False)  # in which mode it needs its lease
+    ask_writers: Objection | None = field(default=None, init=False)  # is called once it has a shared lease
     for_process: bool = field(default=False, init=False)  # its permit stays until a stage has seen its process finish
     opinion: Opinion = field(init=False)  # of the cluster manager
     holder_fenced: bool = field(default=False, init=False)  # who held the lease was fenced while the request waited
@@ -175,6 +178,7 @@ class Request:
         self.judged, self.volume, self.for_process = None, None, False
         self.workload, self.claim_late = None, False
         self.pools = frozenset()
+        self.ask_writers = None
 
     @property
     def permit_number(self) -> int:

@@ -8,6 +8,9 @@ the later one then finds the other, and checks the pods of both.
 A pod has *begun* once the kubelet's loop device holds its bind open for writing (MapBlockVolume in
 pkg/volume/util/util.go). That open was permitted, so the pod's later opens wait for nobody. The kernel remembers this
 over a restart of the daemon.
+
+A *reader* names its claim with ``readOnly: true``, so its containers may only read (makeBlockVolumes in
+pkg/kubelet/kubelet_pods.go). The open of its loop device waits for nobody, and does not excuse any later open.
 """
 
 from __future__ import annotations
@@ -15,7 +18,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection
-from dataclasses import replace
 from functools import partial
 
 from enforcer.cluster.kubernetes.pods import Pods
@@ -24,12 +26,12 @@ from enforcer.cluster.kubernetes.volume_paths import named_by
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import StoreUnavailable
-from enforcer.model.intent import Source, Verdict
+from enforcer.model.intent import Verdict
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.model.workload import READ_WRITE_MANY
 from enforcer.storage.disk_access import DiskAccess
-from enforcer.storage.kubelet_mounts import kubelet_mounts, looped_for_writing
+from enforcer.storage.kubelet_mounts import arguments, kubelet_mounts, looped_for_writing
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, Request
@@ -52,30 +54,26 @@ class SharedWriters:
         self._disks = disks
 
     async def join(self, request: Request) -> Verdict | None:
-        """Make a shared open depend on the other holders, unless it is for a pod that has begun."""
+        """Make a shared open depend on the other holders, unless it is for a writer that has begun, or a new reader."""
         workload = request.workload
         device = request.found.device
         if not request.want.raw or device is None or workload is None or READ_WRITE_MANY not in workload.modes:
             return GO_ON
         try:
-            _, begun = await asyncio.to_thread(self._bound, device.resources)
+            bound, begun = await asyncio.to_thread(self._bound, device.resources)
         except OSError:
-            begun = frozenset()
-        pods = {pod.uid for pod in workload.pods}
-        check = partial(self._objection, device, pods - begun or pods, request.deadline_ns)
-        request.want = replace(request.want, check=check)
+            bound = begun = frozenset()
+        writing = begun - workload.readers
         cgroup = request.caller.cgroup.replace("_", "-")  # systemd's slices spell a uid with underscores
-        if pods <= begun or any(uid in cgroup for uid in begun) or not self._shares(device):
+        if any(uid in cgroup for uid in writing):
             return GO_ON
-        if (denied := await check()) is None:  # no grant follows that would make the check
-            return GO_ON
-        return replace(request.refuse(Source.STORE, denied.reason, denied.remedy), blocking=denied.blocking)
-
-    def _shares(self, device: Device) -> bool:
-        """True if this node has the shared lease already, and nothing has to be done before a use."""
-        met = (self._leases.of(whole) for resource in device.resources for whole in resource.wholes())
-        shared = any(held is not None and held.lease.mode is Mode.CW and not held.stale for held in met)
-        return shared and self._leases.covered(device)
+        # The API server may not list the pod whose bind the kubelet's losetup names.
+        named = named_by(await asyncio.to_thread(arguments, self._disks.root, request.entry.tid)).pods
+        pods = {pod.uid for pod in workload.pods} | (named & bound)
+        new = pods - begun
+        if new - workload.readers or not (new or pods & writing):
+            request.ask_writers = partial(self._objection, device, new or pods, request.deadline_ns)
+        return GO_ON
 
     async def _objection(self, device: Device, pods: Collection[str], deadline_ns: int) -> Denied | None:
         try:

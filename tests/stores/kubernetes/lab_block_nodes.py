@@ -10,6 +10,7 @@ import shutil
 import sys
 import tarfile
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 sys.path += [str(Path(__file__).parents[2] / "unit" / part) for part in ("storage", "workflow")]
@@ -21,14 +22,18 @@ from lab_node import SECOND, B, disk
 from released_versions import V0_2B
 
 from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.storage import kubelet_mounts
+from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.workflow.disks.lent_flags import LentFlags
 from enforcer.workflow.disks.passive_maps import PassiveMaps
+from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import resolver
 from enforcer.workflow.requests.driver_maps import DriverMaps
 from enforcer.workflow.requests.judge import PodStages
 from enforcer.workflow.requests.pod_stage import PodStage
 from enforcer.workflow.requests.shared_writers import SharedWriters
+from enforcer.workflow.volumes.parts import VolumeParts
 
 DEVICES = "/var/lib/kubelet/plugins/kubernetes.io/csi/volumeDevices"
 
@@ -66,6 +71,10 @@ class BlockNode:
         passive = PassiveMaps(node.devices, node.current, node.disks)
         maps = DriverMaps(self.pods, passive, node.devices, node.leases, node.disks)
         self.court = Court(node, pods=PodStages(stage.recognise, stage.share, join=self.writers.join, load=maps.load))
+        # The stages for LVM judge every open, also on a plain disk.
+        client = LeaseClient(store, self.member.holder, lambda: None)
+        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
+        self.court.volumes = partial(Volumes(client, parts).stages, ())
 
     def write(self, path, content):
         (file := self.node.sysfs / path).parent.mkdir(parents=True, exist_ok=True)
@@ -75,9 +84,9 @@ class BlockNode:
         lines = (f"30 20 0:5 /{name} {path} rw - devtmpfs udev rw\n" for path, name in self._binds.values())
         self.write("proc/self/mountinfo", "".join(lines))
 
-    async def schedule(self, pod, claim="vm"):
+    async def schedule(self, pod, claim="vm", *, read_only=False):
         """Create a pod, and return its uid once this node can read its claim."""
-        uid = self._cluster.pod(pod, self.name, claim)
+        uid = self._cluster.pod(pod, self.name, claim, read_only=read_only)
         await until(lambda: self.pods.find([f"{DEVICES}/pv-{claim}/dev/{uid}"]))
         return uid
 
@@ -105,7 +114,9 @@ class BlockNode:
     async def map(self, uid, claim="vm", dev=SECOND):
         """Do the kubelet's steps for a pod, and return the verdict about the open of its loop device."""
         self.bind(uid, claim, dev)
+        self.write(f"proc/{entry().tid}/cmdline", f"losetup\0-f\0{self._binds[uid][0]}\0")
         verdict = await self.judge(entry(dev=dev))
+        self.write(f"proc/{entry().tid}/cmdline", "")
         if verdict.token:
             self.loop(uid)
             self.node.count(dev, uses=1)

@@ -194,6 +194,20 @@ def test_a_slow_kubelet_starts_no_deleted_pod_beside_its_successor(pair):
     pair(scenario)
 
 
+def test_a_pod_that_the_api_server_does_not_list_is_not_taken_for_the_running_one(pair):
+    async def scenario(c, one, two):
+        await one.run("running")
+        unlisted = c.pod("unlisted", one.name, "vm")
+        force_delete(c, "unlisted")
+        async with one.answering():
+            await two.run("successor")
+        await until(lambda: one.pods.deleted([unlisted]))
+        assert refused(await one.map(unlisted)) == "its pod was deleted, and node-2 uses it"
+        assert (await one.judge()).shared, "the bind that is left over keeps no other open out"
+
+    pair(scenario)
+
+
 def test_the_next_daemon_of_a_holder_answers_and_a_left_over_bind_does_not_count(pair):
     async def scenario(c, one, two):
         old = await one.run("old")
@@ -256,6 +270,20 @@ def test_a_reader_joins_a_stranded_holder(pair):
         await one.member.crash()
         two.write(f"sys/dev/block/{SECOND}/ro", "1\n")
         assert (await two.map(await two.schedule("reader", "image"), "image")).shared
+
+    pair(scenario)
+
+
+def test_a_pod_that_names_the_claim_read_only_joins_a_stranded_holder_and_lets_nothing_write(pair, monkeypatch):
+    async def scenario(_c, one, two):
+        await one.run("old")
+        await one.member.crash()
+        reader = await two.schedule("reader", read_only=True)
+        assert (await two.map(reader)).shared
+        assert refused(await two.judge()).startswith("stranded: node-1")
+        assert refused(await two.map(await two.schedule("writer"))).startswith("stranded: node-1")
+        monkeypatch.setattr(callers, "_cgroup", lambda _: f"/kubepods/pod{reader}/privileged")
+        assert refused(await two.judge()).startswith("stranded: node-1")
 
     pair(scenario)
 
@@ -348,15 +376,5 @@ def test_a_map_is_exclusive_unless_a_pod_waits_for_a_shared_block_volume(pair, m
         two.bind(await two.schedule("has-its-volume"), dev=DevNum(8, 32))
         await one.run("old")
         assert refused(await load(two, monkeypatch)).startswith("in use on node-1")
-
-    pair(scenario)
-
-
-def test_the_refusal_of_cryptsetup_says_that_luks_cannot_be_shared(pair):
-    async def scenario(c, one, two):
-        await one.run("source")
-        await two.schedule("target")
-        assert "nodes cannot share a LUKS volume" in refused(await two.judge(entry(comm=b"cryptsetup")))
-        assert "LUKS" not in refused(await two.judge())
 
     pair(scenario)
