@@ -51,9 +51,13 @@ def message(intent: Intent, verdict: Verdict, *, by_path: bool = True) -> str:
 
 
 def _to_share(intent: Intent, lease: Lease, *, by_path: bool) -> str:
-    """Say why the pods of a ReadOnlyMany claim do not share its filesystem; "" if a writer of another claim has it."""
+    """Say why nodes do not share a claim that is meant for many; "" if that is not what keeps the pod out."""
     workload = intent.workload
-    if workload is None or READ_ONLY_MANY not in workload.modes or workload.block:
+    if workload is None or not (workload.shares_block or READ_ONLY_MANY in workload.modes):
+        return ""
+    if intent.caller.comm == "cryptsetup":
+        return f"nodes cannot share a LUKS volume, because cryptsetup opens its disk for writing; {_to_free(lease)}"
+    if workload.block:
         return ""
     claim = lease.facts.get(CLAIM, "" if intent.read_only else workload.claim)
     if claim != workload.claim and lease.mode is not Mode.PR:

@@ -21,7 +21,7 @@ _PASSIVE = frozenset({"linear", "crypt"})
 
 
 class PassiveMaps:
-    """Remembers nothing, so a new daemon sees the same."""
+    """Tells a passive map by its tables. It remembers nothing, so a restart of the daemon changes no answer."""
 
     def __init__(self, devices: Devices, policy: CurrentPolicy, disks: DiskAccess) -> None:
         self._devices = devices

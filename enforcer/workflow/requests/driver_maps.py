@@ -14,10 +14,10 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from enforcer.cluster.kubernetes.pods import Pods
+from enforcer.cluster.kubernetes.pods import FIND_S, Pods
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.intent import Source, Verdict
-from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.resource import Device, DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.kubelet_mounts import kubelet_mounts
 from enforcer.workflow.disks.devices import Devices
@@ -25,11 +25,9 @@ from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, Request
 
-_LUKS = "cryptsetup opens the disk for writing before the kubelet binds it, so nodes cannot share a LUKS volume"
-
 
 class DriverMaps:
-    """Any other table goes on to the exclusive lease."""
+    """Lets passive maps load. Any other table goes on to the exclusive lease."""
 
     def __init__(self, pods: Pods, maps: PassiveMaps, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
         self._pods = pods
@@ -41,24 +39,24 @@ class DriverMaps:
     async def load(self, request: Request) -> Verdict | None:
         """Permit the table of a passive map as a carrier, if a shared block volume may need it."""
         found = request.found
-        if request.kind is UseKind.WRITE_OPEN and request.caller.comm == "cryptsetup" and not request.want.raw:
-            request.because = request.because or (_LUKS if await self._is_wanted(request) else "")
         table = found.named
-        if table is None or table.dev is None or found.device is None or found.others or request.pools:
+        if table is None or table.dev is None or found.device is None or found.others:
             return GO_ON
-        if not self._maps.would_be(table, found.device.dev) or not await self._is_wanted(request):
+        if not self._maps.would_be(table, found.device.dev) or not await self._is_wanted(request, found.device):
             return GO_ON
         if self._disks.exists(table.dev) and not self._leads_to_the_same(table.dev, found.device):
             return GO_ON
         return replace(request.permit(Source.POLICY, "the map needs no lease until it is used"), carrier=True)
 
-    async def _is_wanted(self, request: Request) -> bool:
+    async def _is_wanted(self, request: Request, disk: Device) -> bool:
         """True if the disk is bound for a claim that nodes share, or if a pod here waits for such a volume."""
         if request.workload is not None and request.workload.block:
             return request.workload.shares_block
         try:
             mounts = await asyncio.to_thread(kubelet_mounts, self._disks.root)
-            return await self._pods.await_shared_block(mount.path for mount in mounts if mount.raw)
+            # Under a lease, the table needs no API server. Its map may be suspended meanwhile.
+            async with asyncio.timeout(FIND_S if self._leases.covered(disk) else None):
+                return await self._pods.await_shared_block(mount.path for mount in mounts if mount.raw)
         except (OSError, StoreUnavailable):
             return False
 

@@ -85,9 +85,9 @@ def machines(tmp_path, monkeypatch):
     monkeypatch.setattr(events, "PAUSE_S", 0)
     monkeypatch.setattr(resolver, "companions", lambda *_, **__: Companions(()))
 
-    async def start(c, mode="ReadWriteOnce"):
+    async def start(c, *modes):
         """The pod ``old`` on node-1 and the pod ``new`` on node-2 have the claim ``data``."""
-        c.claim("data", {"csi": {"driver": "san.example", "volumeHandle": HANDLE}}, mode)
+        c.claim("data", {"csi": {"driver": "san.example", "volumeHandle": HANDLE}}, *modes)
         made = []
         for name, pod in (("node-1", "old"), ("node-2", "new")):
             c.pod(pod, name, "data")
@@ -205,6 +205,21 @@ def test_a_driver_that_stages_a_read_only_many_claim_writable_is_told_the_mount_
         await one.call(mount(target=STAGED.encode()))
         assert refuses(await two.call(FSCK))
         await event(c, "for a CSI driver mountOptions: [ro] in its PersistentVolume")
+
+    play(kubernetes, scenario)
+
+
+@pytest.mark.parametrize("modes", [("ReadWriteMany", "Block"), ("ReadOnlyMany",), ("ReadWriteOnce",)], ids=" ".join)
+def test_a_refused_cryptsetup_is_told_that_nodes_cannot_share_luks_if_its_claim_is_for_many(
+    kubernetes, machines, modes
+):
+    async def scenario(c):
+        one, two = await machines(c, *modes)
+        await one.call(mount(target=STAGED.encode()))
+        assert refuses(await two.call(entry(comm=b"cryptsetup")))
+        said = await event(c, "end default/old; if that is deleted already")
+        assert ("nodes cannot share a LUKS volume" in said) == modes[0].endswith("Many")
+        assert "mountOptions" not in said
 
     play(kubernetes, scenario)
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -16,6 +17,7 @@ from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.disks.passive_maps import PassiveMaps
+from enforcer.workflow.requests import driver_maps
 from enforcer.workflow.requests.driver_maps import DriverMaps
 from enforcer.workflow.requests.judge import PodStages
 
@@ -88,6 +90,14 @@ def test_a_map_in_use_gets_a_new_table_under_its_lease(court, node, maps):
     run(node.take(node.add(disk(MAP, "dm-0", B, below=(SECOND,), size_bytes=1 << 20))))
     node.count(MAP, uses=1)
     assert court.judge(TABLE)[1].carrier
+
+
+def test_a_table_on_a_leased_disk_does_not_wait_for_a_silent_api_server(court, node, maps, monkeypatch):
+    silent = SimpleNamespace(await_shared_block=lambda _: asyncio.Event().wait())
+    court.pods = PodStages(load=DriverMaps(silent, maps, node.devices, node.leases, node.disks).load)
+    monkeypatch.setattr(driver_maps, "FIND_S", 0)
+    run(node.take(node.there[SECOND]))
+    assert court.judge(TABLE)[1].token
 
 
 @pytest.mark.parametrize(("tables", "carried"), [((LINEAR,), True), ((INTEGRITY, LINEAR), False)])
