@@ -17,9 +17,8 @@ _SECTOR = 512
 _RECORD = b"\xfe\xed\xba\xbe"  # XLOG_HEADER_MAGIC_NUM, fs/xfs/libxfs/xfs_log_format.h
 _LONGEST_RECORD = 520  # sectors: XLOG_MAX_RECORD_BSIZE and its headers
 _UNMOUNT = 0x20  # XLOG_UNMOUNT_TRANS
-_NO_REPLAY = re.compile(
-    r"(?:^|,|^-o|^--options=)(?:norecovery|noload|nologreplay|rescue=(?:\w+:)*(?:nologreplay|all)(?::\w+)*)(?:,|$)"
-)
+_NO_REPLAY = re.compile(r"norecovery|noload|nologreplay|rescue=(?:\w+:)*(?:nologreplay|all)(?::\w+)*")
+_QUOTA = re.compile(r"(?:no|u|usr|g|grp|p|prj)?quota|[ugp]?qnoenforce")  # xfs_fs_parameters, fs/xfs/xfs_super.c
 
 
 def _ext4_is_dirty(read: Read) -> bool:
@@ -83,9 +82,23 @@ def is_dirty(fstype: str, read: Read) -> bool:
     return _READERS[fstype](read)
 
 
+def _options(words: Iterable[str]) -> list[str]:
+    """Split lists of mount options, and arguments of mount(8), into single options."""
+    return [each for word in words for each in word.removeprefix("--options=").removeprefix("-o").split(",")]
+
+
 def skips_replay(words: Iterable[str]) -> bool:
     """Tell whether one of these lists of mount options, or arguments of mount(8), forbids the replay."""
-    return any(map(_NO_REPLAY.search, words))
+    return any(map(_NO_REPLAY.fullmatch, _options(words)))
+
+
+def replay_options(fstype: str, words: Iterable[str]) -> list[str]:
+    """List the options of a mount that replays the journal in place of a mount with these words.
+
+    XFS switches off on the disk each quota that the options lack, and a read-only device cannot switch it on again
+    (xfs_qm_newmount, fs/xfs/xfs_qm_bhv.c). It needs ``nouuid`` if the source of a snapshot is mounted on the same node.
+    """
+    return ["ro", "nouuid", *filter(_QUOTA.fullmatch, _options(words))] if fstype == "xfs" else ["ro"]
 
 
 def skip_option(fstype: str) -> str:

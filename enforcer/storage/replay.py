@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from enforcer.linux.run import TimeoutExpired, run
@@ -36,9 +37,8 @@ os.close(context)
 """
 
 
-def replay(root: Path, dev: DevNum, fstype: str) -> None:
-    """Replay the journal of a device whose exclusive lease is held. Raises OSError."""
-    flags = ["ro", "nouuid"] if fstype == "xfs" else ["ro"]  # the source of a snapshot may be mounted here
+def replay(root: Path, dev: DevNum, fstype: str, flags: Sequence[str]) -> None:
+    """Replay the journal of a device whose exclusive lease is held, with these mount options. Raises OSError."""
     try:
         node = devname(root, dev)
         if node is None or number_of(Path(node).stat()) != dev:

@@ -44,10 +44,10 @@ _DIRTY = "its journal must be replayed"
 
 
 class ReplayStage:
-    """``replay(dev, fstype)`` blocks, and raises OSError."""
+    """Replays journals for readers. ``replay(dev, fstype, options)`` mounts for that, blocks, and raises OSError."""
 
     def __init__(
-        self, leases: Leases, flags: LentFlags, disks: DiskAccess, replay: Callable[[DevNum, str], None]
+        self, leases: Leases, flags: LentFlags, disks: DiskAccess, replay: Callable[[DevNum, str, list[str]], None]
     ) -> None:
         self._leases = leases
         self._flags = flags
@@ -63,7 +63,7 @@ class ReplayStage:
         want = request.want
         try:
             async with self._turns.setdefault(device.dev, asyncio.Lock()):
-                skips = journals.skips_replay([from_bytes(request.entry.options), *request.arguments])
+                skips = journals.skips_replay(_words(request))
                 refusal = None if skips else await self._clean(lease, request, device)
                 refusal = refusal or await self._reopen(request, device)
         except TimeoutError:
@@ -121,8 +121,10 @@ class ReplayStage:
         if self._is_read_only(device) or (lent and _has_opened(request)):
             return request.refuse(Source.POLICY, "the device was still read-only", "try again")
         if await self._is_dirty(request, device):  # another node may have replayed it just before the grant
+            fstype = request.found.fstype
+            replay = partial(self._replay, device.dev, fstype, journals.replay_options(fstype, _words(request)))
             try:
-                await self._disks.ask(_JOURNAL, device.dev, partial(self._replay, device.dev, request.found.fstype))
+                await self._disks.ask(_JOURNAL, device.dev, replay)
                 trouble = "it is still dirty" if await self._is_dirty(request, device) else ""
             except TimeoutError:
                 raise
@@ -189,6 +191,11 @@ def _will_read(request: Request) -> bool:
     enforced = request.decision.mode is not RuleMode.AUDIT
     journaled = request.found.fstype in journals.JOURNALED
     return enforced and journaled and request.intent.read_only and not request.found.others
+
+
+def _words(request: Request) -> list[str]:
+    """The options of mount(2), and the arguments of mount(8), which passes its options by fsconfig(2)."""
+    return [from_bytes(request.entry.options), *request.arguments]
 
 
 def _has_opened(request: Request) -> bool:

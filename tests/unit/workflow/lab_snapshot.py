@@ -44,7 +44,8 @@ class Snapshot:
     def unmounted(self) -> None:
         self.node.disks.write(SECOND, 1024 + 0x60, bytes(4))
 
-    def _replay(self, _dev, _fstype) -> None:
+    def _replay(self, _dev, _fstype, options) -> None:
+        self.options = options
         self.replays.append((self.mode, self.read_only))
         self.during_replay()
 

@@ -18,6 +18,7 @@ from enforcer.model.intent import Effect
 from enforcer.model.resource import Mode
 from enforcer.model.workload import Pod, Workload
 from enforcer.policy.rules import RuleMode
+from enforcer.storage import journals
 from enforcer.workflow.requests import replay_stage
 
 PATH = "/var/lib/kubelet/plugins/kubernetes.io/volume"
@@ -152,6 +153,12 @@ def test_a_journal_that_cannot_be_read_gets_no_permit(node, snapshot):
     node.store.hold(B, OTHER)
     run(node.leases.release_unused())
     assert "in use on node-2" in verdict_of(snapshot).reason
+
+
+def test_an_xfs_is_replayed_with_the_quotas_of_the_pods_mount(snapshot, monkeypatch):
+    monkeypatch.setattr(journals, "is_dirty", lambda *_: not snapshot.replays)
+    assert verdict_of(snapshot, fstype=b"xfs", options=b"noatime,prjquota,uqnoenforce,x-quota").reader
+    assert snapshot.options == ["ro", "nouuid", "prjquota", "uqnoenforce"]
 
 
 def test_a_btrfs_that_has_opened_a_writable_device_reads_at_the_next_try(node, snapshot):
