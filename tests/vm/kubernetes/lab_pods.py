@@ -10,7 +10,7 @@ import pytest
 from tools.lab import pace
 from tools.lab.kubernetes.control_plane import GROUP
 from tools.lab.kubernetes.site import API_CARD, Site
-from tools.lab.kubernetes.workloads import Claim
+from tools.lab.kubernetes.workloads import CORE, DEFAULT, Claim
 
 ONE = "node-1"
 TWO = "node-2"
@@ -79,6 +79,19 @@ def wait_detached(site: Site, node: str, claim: Claim) -> None:
         return site.sh(node, f"journalctl -b -u kubelet -o cat | grep -E 'Un(map|mount)Device .*pv-{claim.name}'; true")
 
     pace.until(60, lambda: "succeeded" in told(), lambda: f"{node} does not detach {claim.name}: {told()}", every_s=5)
+
+
+def bind(site: Site, claim: Claim, source: dict[str, Any]) -> Claim:
+    """Create a claim and a PersistentVolume of another kind than iSCSI, and wait for the binder."""
+    both = {"accessModes": [claim.access], "volumeMode": "Block" if claim.block else "Filesystem"}
+    size = {"storage": "64Mi"}
+    volume = f"pv-{claim.name}"
+    offer = {"metadata": {"name": volume}, "spec": {**both, **source, "capacity": size}}
+    wish = {"metadata": {"name": claim.name}, "spec": {**both, "resources": {"requests": size}, "volumeName": volume}}
+    assert site.plane.call("POST", f"{CORE}/persistentvolumes", offer)[0] == 201
+    assert site.plane.call("POST", f"{DEFAULT}/persistentvolumeclaims", wish)[0] == 201
+    site.plane.kubectl("wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=5m", f"pvc/{claim.name}")
+    return claim
 
 
 def start_writer(site: Site, pod: str, node: str, claim: Claim) -> None:

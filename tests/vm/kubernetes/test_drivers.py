@@ -6,38 +6,35 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 
-from lab_pods import ONE, REFUSED, TWO, leases, verdicts, wait_shown
+from lab_pods import ONE, REFUSED, TWO, bind, leases, verdicts, wait_shown
 
 from tools.lab import pace
 from tools.lab.kubernetes.site import Site
-from tools.lab.kubernetes.workloads import CORE, DEFAULT, READ, Claim, portal
+from tools.lab.kubernetes.workloads import READ, Claim, portal
 from tools.lab.san import fabric
 
 ONE_LINE = "echo $NODE | dd of=/data/log conv=fsync && exec sleep inf"
+OWN_PORTAL = 3  # a kubelet may still be logging out of the others
 
 
 def csi_claim(site: Site, name: str, access: str = "ReadWriteOnce") -> Claim:
     """Make a claim whose handle is its name. Its pods wait for ever, because no kubelet has that driver."""
-    size = {"storage": "64Mi"}
-    offer = {"accessModes": [access], "capacity": size, "csi": {"driver": "lab.example", "volumeHandle": name}}
-    wish = {"accessModes": [access], "resources": {"requests": size}, "volumeName": f"pv-{name}"}
-    site.plane.call("POST", f"{CORE}/persistentvolumes", {"metadata": {"name": f"pv-{name}"}, "spec": offer})
-    site.plane.call("POST", f"{DEFAULT}/persistentvolumeclaims", {"metadata": {"name": name}, "spec": wish})
-    return Claim(name, site.volume(name), access)
+    source = {"csi": {"driver": "lab.example", "volumeHandle": name}}
+    return bind(site, Claim(name, site.volume(name), access), source)
 
 
 @contextlib.contextmanager
 def attached(site: Site, node: str, claim: Claim) -> Iterator[str]:
     """Log in, and scan for one LUN. Yields its device."""
     target = fabric.name(fabric.ISCSI)
-    iscsiadm = f"iscsiadm -m node -T {target} -p {portal(1)}"
-    link = f"/dev/disk/by-path/ip-{portal(1)}-iscsi-{target}-lun-{claim.volume.number}"
-    login = f"{iscsiadm} -o new; {iscsiadm} -o update -n node.session.scan -v manual; {iscsiadm} --login"
-    scan = (
-        f"for h in $(ls /sys/class/iscsi_host); do echo 0 0 {claim.volume.number} >/sys/class/scsi_host/$h/scan; done"
-    )
-    site.sh(node, f"{login}; {scan}; until [ -e {link} ]; do sleep 1; done")
+    iscsiadm = f"iscsiadm -m node -T {target} -p {portal(OWN_PORTAL)},{OWN_PORTAL}"
+    link = f"/dev/disk/by-path/ip-{portal(OWN_PORTAL)}-iscsi-{target}-lun-{claim.volume.number}"
+    addresses = "/sys/class/scsi_host/*/device/session*/connection*/iscsi_connection/*/persistent_address"
+    host = f"$(grep -l {fabric.portal_address(fabric.ISCSI, OWN_PORTAL)} {addresses} | cut -d/ -f1-5)"
+    site.sh(node, f"{iscsiadm} -o new && {iscsiadm} -o update -n node.session.scan -v manual && {iscsiadm} --login")
     try:
+        site.sh(node, f"echo 0 0 {claim.volume.number} >{host}/scan")
+        pace.until(120, lambda: site.nodes[node].run(f"test -e {link}").ok, f"{node} has no {link}", every_s=1)
         yield site.sh(node, f"readlink -f {link}")
     finally:
         site.sh(node, f"{iscsiadm} --logout; {iscsiadm} -o delete")
@@ -55,7 +52,8 @@ def test_the_first_reader_of_a_snapshot_has_its_journal_replayed_and_a_second_jo
 
     site.pods.create("first", TWO, claim, READ)
     site.pods.wait_running("first")
-    assert site.writers(claim) == [TWO] and verdicts(site, TWO, claim, "refuse") == []
+    assert site.writers(claim) == [TWO]
+    assert "enforcer-replay" in [each["caller"]["comm"] for each in verdicts(site, TWO, claim, "permit")]
     mark = site.array.mark()
     site.pods.create("second", ONE, claim, READ)
     site.pods.wait_running("second")
@@ -84,7 +82,7 @@ def test_a_pod_is_told_who_has_its_disk_whichever_call_of_its_driver_is_refused(
             for pod, call in {
                 "fsck": f"e2fsck -p {new}",
                 "map": encrypt(new),
-                "mount": f"mount -mt ext4 {new} {place}",
+                "mount": f"mount -m -t ext4 {new} {place}",
             }.items():
                 site.pods.create(pod, TWO, claim)
                 site.sh(TWO, f"! {call}")
@@ -96,3 +94,4 @@ def test_a_pod_is_told_who_has_its_disk_whichever_call_of_its_driver_is_refused(
         finally:
             site.sh(ONE, f"umount {place}; dmsetup remove --retry secret; true")
     assert site.pods.events("unrelated", REFUSED) == [] and site.writers(claim) == [ONE]
+    site.pods.delete("unrelated", force=True)

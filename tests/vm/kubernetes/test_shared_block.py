@@ -6,14 +6,16 @@ from __future__ import annotations
 import re
 import uuid
 
-from lab_pods import ONE, REFUSED, TAINT, TWO, leases, verdicts, wait_shown
+from lab_pods import ONE, REFUSED, TAINT, TWO, bind, leases, verdicts, wait_shown
 
 from tools.lab import pace
 from tools.lab.kubernetes.site import API_CARD, Site
-from tools.lab.kubernetes.workloads import CORE, DEFAULT, STAMP, Claim
+from tools.lab.kubernetes.workloads import STAMP, Claim
 from tools.lab.san import fabric
 from tools.lab.san.initiator import Initiator
 
+# It keeps its disk open, as QEMU does. A deleted pod, or one on a node that is cut off, could not open it again.
+GUEST = "exec 3<>/data && while echo $NODE | dd bs=4096 conv=sync,fsync >&3; do sleep 2; done"
 MAP = "/dev/mapper/driver"
 WRITE = f"dd if=/dev/zero of={MAP} bs=4096 seek=9 count=1 oflag=direct conv=notrunc"
 
@@ -42,7 +44,7 @@ def refusal(site: Site, node: str, claim: Claim, command: str) -> str:
 
 def test_the_successor_of_a_force_deleted_pod_writes_only_after_that_has_ended(site: Site) -> None:
     claim = site.claim("guest", "ReadWriteMany", block=True)
-    site.pods.create("old", ONE, claim, STAMP)
+    site.pods.create("old", ONE, claim, GUEST)
     site.pods.wait_running("old")
     site.wait_writing(ONE, claim)
     site.sh(ONE, "systemctl stop kubelet")
@@ -67,16 +69,8 @@ def test_the_successor_of_a_force_deleted_pod_writes_only_after_that_has_ended(s
 def claim_of_the_map(site: Site, name: str) -> Claim:
     """Make a namespace, and a claim that the kubelets take from ``MAP``."""
     claim = Claim(name, site.array.create(name, fabric.NVME, lun=1), "ReadWriteMany", block=True)
-    both = {"accessModes": [claim.access], "volumeMode": "Block"}
-    size = {"storage": "64Mi"}
     anywhere = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
-    local = {"local": {"path": MAP}, "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}}}
-    offer = {"metadata": {"name": f"pv-{name}"}, "spec": {**both, **local, "capacity": size}}
-    wish = {"metadata": {"name": name}, "spec": {**both, "resources": {"requests": size}, "volumeName": f"pv-{name}"}}
-    assert site.plane.call("POST", f"{CORE}/persistentvolumes", offer)[0] == 201
-    assert site.plane.call("POST", f"{DEFAULT}/persistentvolumeclaims", wish)[0] == 201
-    site.plane.kubectl("wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=5m", f"pvc/{name}")
-    return claim
+    return bind(site, claim, {"local": {"path": MAP}, "nodeAffinity": {"required": {"nodeSelectorTerms": [anywhere]}}})
 
 
 def attach(site: Site, node: str, claim: Claim) -> str:
@@ -86,7 +80,7 @@ def attach(site: Site, node: str, claim: Claim) -> str:
     names = f"nqn={fabric.name(fabric.NVME)},hostnqn={host},hostid={uuid.uuid5(uuid.NAMESPACE_DNS, host)}"
     disk = Initiator.device(claim.volume)
     site.sh(node, f"modprobe nvme-tcp && echo transport=tcp,{target},{names} >/dev/nvme-fabrics")
-    site.sh(node, f"until test -e {disk}; do sleep 1; done")
+    pace.until(120, lambda: site.nodes[node].run(f"test -e {disk}").ok, f"{node} has no {disk}", every_s=1)
     return f"0 131072 linear {disk} 0"
 
 
