@@ -12,8 +12,8 @@ MUTANTS = (
         "mode-raw-writer",
         "A raw writer does not pass under the lease of a cluster filesystem that is mounted here.",
         "bpf/gate.h",
-        "	if (g && live(g) && enf_covers(g->flags, false) &&",
-        "	if (g && live(g) &&",
+        "	leased = g && live(g, dev) && enf_covers(g->flags, false) &&",
+        "	leased = g && live(g, dev) &&",
         f"{VM}::test_two_nodes_have_a_gfs2_at_once",
     ),
     Mutant(

@@ -233,8 +233,8 @@ DEAD_MUTANTS = (
         "silence-lets-write",
         "Without a daemon a guarded device cannot be opened for writing.",
         "bpf/gate.h",
-        "\tsilence = unanswered(g);\n",
-        "\tsilence = 0;\n",
+        "\tsilence = leased ? 0 : unanswered(g);",
+        "\tsilence = 0;",
         f"{DEAD}::test_a_guarded_device_cannot_be_written",
     ),
     Mutant(
