@@ -24,9 +24,10 @@ def test_a_copy_of_the_mount_keeps_the_lease_until_the_disk_is_deleted_and_the_e
     state = f"/sys/block/{disk.removeprefix('/dev/')}/device/state"
     agent = site.nodes[ONE].spawn("exec unshare -m --propagation private sleep 900")
     try:
-        site.sh(ONE, f"systemctl stop kubelet && {END_CONTAINERS} && grep -q {staged} /proc/{agent.pid}/mountinfo")
+        site.sh(ONE, f"until grep -qx sleep /proc/{agent.pid}/comm; do sleep 0.2; done")
+        site.sh(ONE, f"systemctl stop kubelet && {END_CONTAINERS}")
         site.pods.delete("old", force=True)
-        site.sh(ONE, f"umount -A {disk} && rmdir {staged}")
+        site.sh(ONE, f"umount -A {disk}")  # an rmdir would end the copy too (detach_mounts(), fs/namespace.c)
         pace.until(60, lambda: "default/old" not in str(leases(site)), "the lease still names the pod", every_s=2)
 
         site.pods.create("new", TWO, claim)
@@ -45,5 +46,6 @@ def test_a_copy_of_the_mount_keeps_the_lease_until_the_disk_is_deleted_and_the_e
         site.sh(ONE, f"grep -q {staged} /proc/{agent.pid}/mountinfo")
     finally:
         agent.kill()
+        site.nodes[ONE].run(f"rmdir {staged}")  # the kubelet counts these directories before it logs out
     site.wait_writing(TWO, claim)
     assert site.writers(claim) == [ONE, TWO]
