@@ -32,7 +32,8 @@ _NO_COPIES = frozenset({"linear", "striped"})
 _MOST_LAYERS = 16
 # The drivers whose deletions is_deleting() sees. rbd ends its requests first (do_rbd_remove(), drivers/block/rbd.c).
 _WATCHED = ("sd", "nvme", "vd", "rbd")
-_ENDING = frozenset({"deleting", "deleting (no IO)", "dead"})
+_ENDING = frozenset({"deleting", "deleting (no IO)"})  # a "dead" controller is disabled, and may stay for ever
+_DRIVER_OK = 4  # include/uapi/linux/virtio_config.h
 
 
 class NoPath(OSError):
@@ -122,7 +123,7 @@ def dead_maps(disks: DiskAccess, dev: DevNum, depth: int = 0) -> dict[DevNum, st
         below = tuple(filter(None, linked.values()))
         takes_paths = not linked or names.is_multipath(sysfs.read_text(f"{directory}/dm/uuid") or "")
         if takes_paths and (linked or {target.type for target in dmtable.status_of(disks, dev)} != {"error"}):
-            return None
+            return None  # only an error table says that nobody means to give it a path again
     elif not sysfs.exists(f"{directory}/loop") or not (below := stack.read_layer(disks.root, dev).below):
         return None
     for lower in below:
@@ -144,10 +145,17 @@ def is_deleting(root: Path) -> bool:
     for bus, devices in (("scsi", scsi), ("virtio", virtio)):
         if {device.name for device in devices}.difference(sysfs.children(root / "sys/bus" / bus / "devices")):
             return True
-    unbound = (device for device in scsi if not sysfs.exists(device / "driver"))
-    if any(sysfs.read_int(device / "device_busy") for device in unbound):
+    if any(_may_have_requests(device) for device in (*scsi, *virtio) if not sysfs.exists(device / "driver")):
         return True
     return any(sysfs.read_text(each / "state") in _ENDING for each in _below([root / "sys/class/nvme"], ".+"))
+
+
+def _may_have_requests(unbound: Path) -> bool:
+    """Tell that of a SCSI or virtio device. An unbind removes the link to its driver first (drivers/base/dd.c)."""
+    if unbound.name.startswith("virtio"):
+        return bool(int(sysfs.read_text(unbound / "status") or "0", 16) & _DRIVER_OK)
+    blocked_disk = sysfs.read_int(unbound / "type") == 0 and sysfs.read_text(unbound / "state") == "blocked"
+    return blocked_disk or bool(sysfs.read_int(unbound / "device_busy"))  # that counts no request that waits
 
 
 def _below(directories: list[Path], *patterns: str) -> list[Path]:
