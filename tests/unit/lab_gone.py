@@ -88,6 +88,11 @@ class Host(Machine):
     def count(self, name, uses=1):
         self.tables.ledger[self.numbers[name].to_kernel()] = abi.Ledger(uses=uses)
 
+    def filesystem(self, name):
+        """Let the kernel know of a filesystem on a device. No mount namespace has it."""
+        number = self.numbers[name].to_kernel()
+        self.tables.supers.put(number, abi.Super(dev=number))
+
     async def use(self, device, *names, facts=None):
         """Take the leases of a device, and let the kernel count a use of these."""
         granted = await self.leases.acquire(device, 1, facts or {}, budget_s=LONG_S)

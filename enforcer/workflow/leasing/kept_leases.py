@@ -14,6 +14,7 @@ from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.linux import atomic_file
 from enforcer.model.clock import boot_ns
+from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.kept import KEPT, Cause, Kept
 from enforcer.model.lease import HeldLease, Lease, Liveness
@@ -116,12 +117,12 @@ class LeftoverMounts:
             self._wake.clear()
             try:
                 await self.once()
-            except OSError as error:
+            except (OSError, EnforcerError) as error:
                 log.debug("mounts that are left over cannot be looked for: %s", error)
             await asyncio.sleep(_REST_S * early)
 
     async def once(self) -> None:
-        """One round. Raises OSError."""
+        """One round. Raises OSError, KernelError."""
         leases = self._kept.leases()
         if not leases:  # perhaps they are not adopted yet
             return

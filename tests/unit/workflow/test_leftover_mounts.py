@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import shutil
+from unittest.mock import AsyncMock
 
 import pytest
 from lab_gone import Host, without_delay
 from lab_node import ME, Store, run
 
-from enforcer.kernel import abi
+from enforcer.kernel.libbpf import KernelError
 from enforcer.model.kept import Cause
 from enforcer.storage import mount_points
 from enforcer.storage.nodes import filesystem_of
@@ -69,13 +70,20 @@ def test_a_quiet_round_searches_for_nobody(host, monkeypatch):
     assert reasons(host) == [COPY]
 
 
+def test_a_table_of_the_kernel_that_cannot_be_read_does_not_end_the_loop(host, monkeypatch):
+    monkeypatch.setattr(kept_leases, "_EVERY_S", 0.01)
+    monkeypatch.setattr(host.leftovers, "once", AsyncMock(side_effect=[KernelError("no answer"), StopAsyncIteration]))
+    with pytest.raises(StopAsyncIteration):
+        run(host.leftovers.run())
+
+
 @pytest.mark.parametrize("mounted", [False, True])
 def test_without_a_process_only_a_filesystem_that_still_exists_is_a_reason(host, mounted):
     host.process(1, "systemd", 1, "sda")
     assert reasons(host) == []
     host.process(1, "systemd", 1)
     if mounted:
-        host.tables.supers.put(1, abi.Super(dev=host.numbers["sda"].to_kernel()))
+        host.filesystem("sda")
     assert ["without a process" in why for why in reasons(host)] == [True] * mounted
 
 
