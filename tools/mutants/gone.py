@@ -35,6 +35,14 @@ MUTANTS = (
         f"{_TESTS}::test_the_lease_goes_when_the_disk_is_deleted_and_its_requests_have_ended",
     ),
     Mutant(
+        "mendable-is-gone",
+        "A map that the host has mounted keeps the lease, because it may get a new disk.",
+        _UNUSED,
+        "return bool(raw or mount_points(self._disks.root, tops))",
+        "return bool(raw)",
+        f"{_TESTS}::test_a_map_whose_use_goes_on_keeps_the_lease_and_may_get_a_new_disk",
+    ),
+    Mutant(
         "dead-map-forgotten",
         "The next daemon gives a dead map in use no disk either.",
         "enforcer/storage/map_memory.py",

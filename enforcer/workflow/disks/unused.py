@@ -7,7 +7,7 @@ close only if nobody else has the device open, not even for reading (bdev_releas
 after the lease has gone is written into somebody else's filesystem. A path that is down cannot be written back, so it
 keeps the lease if its last close has left such pages.
 
-A use can outlast its disks, as when another mount namespace keeps a copy of the mount. It keeps no lease then.
+A use can outlast its disks, as when another mount namespace keeps a copy of the mount. See :class:`GoneDisks`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from functools import partial
 
 from enforcer.lost.removals import read_removals
 from enforcer.model.clock import boot_ns
+from enforcer.model.errors import EnforcerError
+from enforcer.model.index import Index
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.lease import Lease
 from enforcer.model.pools import PoolKind, pools_in
@@ -26,6 +28,9 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims, paths
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.mount_points import mount_points
+from enforcer.storage.mounts import btrfs_siblings
+from enforcer.storage.stack import read_layer
 from enforcer.storage.sysfs import Unreadable
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
@@ -51,7 +56,8 @@ class GoneDisks:
     """Writes off the uses that can reach no disk any more. The ordinary release then finds their leases unused.
 
     The kernel must have deleted every disk under a use, and have ended their requests. A map above them can still be
-    given a table with a new disk, so it is noted as *dead*, and gets none while it is in use.
+    given a table with a new disk, as by ``lvchange --refresh``. So it keeps the lease while the host has it mounted, or
+    a program has it open. Otherwise it is noted as *dead*, and gets no disk while it is in use.
     """
 
     def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
@@ -85,22 +91,31 @@ class GoneDisks:
 
         ``leases``: all that are held. ``inherited``: one of them may be for a map whose LUN nobody can tell.
         """
+        suspects = self.suspects()
+        ties = {lease.resource: _ties(lease) for lease in leases} if suspects else {}
+        tied = Index[object, ResourceId]()
+        for resource, some in ties.items():
+            tied.put(resource, some)
+        tried = set[DevNum]()
         done = False
-        for dev in self.suspects():
+        for dev in suspects:
             known = self._known.get(dev)
-            if known is None or known.dead or not known.guarding.guarded or not (known.device.resources or inherited):
+            if dev in tried or known is None or known.dead:
                 continue
+            if not known.guarding.guarded or not (known.device.resources or inherited):
+                continue
+            own = filter(None, (most_specific(ties, resource) for resource in known.device.resources))
+            use = self._whole_use(known.device, {each for one in own for tie in ties[one] for each in tied.of(tie)})
+            tried.update(device.dev for device in use)
             try:
-                done |= await self._write_off(self._whole_use(known.device, leases))
-            except (OSError, Unreadable) as error:
+                done |= await self._write_off(use)
+            except (OSError, EnforcerError) as error:
                 log.warning("%s cannot be written off: %s", known.device.name, str(error) or "no answer")
         return done
 
-    def _whole_use(self, device: Device, leases: Collection[Lease]) -> list[Device]:
-        """Find all that is in use under the device's leases, or under those of the same grant or btrfs."""
-        own = {most_specific(self._devices.table.grips, resource) for resource in device.resources}
-        ties = {tie for lease in leases if lease.resource in own for tie in _ties(lease)}
-        counted = (dev for lease in leases if ties & _ties(lease) for dev in self._devices.counted_for(lease.resource))
+    def _whole_use(self, device: Device, leased: Iterable[ResourceId]) -> list[Device]:
+        """List the device, all that is in use under these leases, and all that stands on one of them."""
+        counted = (dev for resource in leased for dev in self._devices.counted_for(resource))
         used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
         return [*{each.dev: each for low in used for each in (low, *self._devices.above(low.dev))}.values()]
 
@@ -135,10 +150,21 @@ class GoneDisks:
             maps |= found
         if maps and any(map(self._disks.exists, whole)):
             return None  # the map may be about to get that disk
+        if any(read_layer(self._disks.root, dev).gone for dev in maps) and self._goes_on(use):
+            return None  # somebody may mend the map, and no other node must have written by then
         run_dir = self._devices.run_dir
         if run_dir is not None and any(luns.intersection(each.luns) for each in read_removals(run_dir)):
             return None  # the way back from a cut waits for the end of these uses
         return None if paths.is_deleting(self._disks.root) else maps  # last: the disks had left sysfs by then
+
+    def _goes_on(self, use: list[Device]) -> bool:
+        """Tell whether a use is more than idle maps, and filesystems that the host has not mounted."""
+        used = {device.dev for device in use if self._devices.uses.in_use(device.dev)}
+        # An idle loop device hides no use: the kubelet puts one on each block volume, and the pod opens the volume.
+        holders = (device for device in use if device.dev in used or device.name.startswith("dm-"))
+        tops = used.difference(*(device.below for device in holders))
+        raw = tops.difference(self._uses.mounted(), btrfs_siblings(self._disks.root, list(tops)))
+        return bool(raw or mount_points(self._disks.root, tops))
 
     def _stays_dead(self, dev: DevNum, since_ns: int) -> bool:
         """Tell whether the gate can keep a map from a new disk. Without a daemon, it knows only of counted uses."""
@@ -147,13 +173,17 @@ class GoneDisks:
             return False
         return _is_enforced(known) and _is_enforced(self._devices.classifier.as_dead(known.found or known.device))
 
+    def has_dead_maps(self) -> bool:
+        return any(known.dead for known in self._known.values())
+
     def admit_table(self, dev: DevNum, until_ns: int) -> bool:
         """Tell whether a map may get a table that leads to a disk. Until then it is not written off. Raises OSError."""
         known = self._known.get(dev)
         if dev in self._devices.dead_maps:
             stack = [dev, *(device.dev for device in self._devices.above(dev))]
-            stale = any(self._devices.uses.in_use(each) or self._uses.unwritten(each) for each in stack)
-            if (stale or self._devices.unseen) and known is not None and _is_enforced(known):
+            counted = any(self._uses.busy(each) or self._uses.unwritten(each) for each in stack)
+            same = self._disks.exists(dev)  # the next map with this number is not in sysfs before its first table
+            if same and (counted or self._devices.used_uncounted(stack)) and (known is None or _is_enforced(known)):
                 return False
             for each in stack:
                 self._devices.dead_maps.discard(each)
@@ -177,7 +207,7 @@ class GoneDisks:
 
 
 def _ties(lease: Lease) -> set[object]:
-    """The leases of one filesystem have one of these in common."""
+    """List what the leases of one filesystem may have in common: the token of their grant, or their btrfs."""
     return {lease.token, *(pool for pool in pools_in(lease.facts) if pool.kind is PoolKind.BTRFS)}
 
 

@@ -98,7 +98,7 @@ class Releases:
             if ended is None or clock() >= all_at:
                 self._devices.classifier.forget_closed()
                 if (self._writing_off is None or self._writing_off.done()) and self._vacancy.gone.suspects():
-                    self._writing_off = asyncio.create_task(self._write_off())
+                    self._writing_off = asyncio.create_task(self._write_off_and_rest())
                 ended = self._held.keys() | self._ledger.reservations.left_by_earlier_boots()
                 all_at = next_tick(ALL_S)
             async for resource in in_portions(ended - self._giving.keys()):
@@ -107,6 +107,13 @@ class Releases:
                     self._end_pause(resource)
                 elif resource not in self._giving and clock() >= self._not_before_s.get(resource, 0.0):
                     self._giving[resource] = asyncio.create_task(self._give_back(resource))
+
+    async def _write_off_and_rest(self) -> None:
+        """Rest as after a look: in an outage, hundreds of maps may wait for their paths for hours."""
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
+        await self._write_off()
+        await asyncio.sleep(min(_REST * (clock() - began_s), _LONGEST_REST_S))
 
     async def _write_off(self) -> None:
         """Let the uses whose disks are gone keep no lease."""

@@ -4,31 +4,44 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
-from lab_court import TABLE
 from lab_gone import SAN, Host
+from lab_gone_stacks import (
+    bare,
+    crypt,
+    crypt_on_multipath,
+    crypt_on_volume,
+    error_table,
+    in_use,
+    multipath,
+    partition,
+    piece,
+    restart,
+    table,
+    volume,
+)
 from lab_machine import lv_uuid
 from lab_node import ME, Store, run
 from lab_waiting import LONG_S
 
-from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.kernel.abi import GuardFlag, GuardState, Ledger
 from enforcer.kernel.tables import Present
 from enforcer.lost import removals
 from enforcer.lost.removals import Kind, Removal
 from enforcer.model.intent import Effect
 from enforcer.model.pools import PoolKind
 from enforcer.policy.rules import Defaults, Implicit, RuleMode
-from enforcer.storage import dmtable, paths
-from enforcer.storage.dmtable import DmTable, DmTarget
+from enforcer.storage import paths
+from enforcer.workflow.disks import unused
 from enforcer.workflow.disks.known import widened
 from enforcer.workflow.disks.pool_members import PoolMember
 from enforcer.workflow.leasing import releases
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
-from enforcer.workflow.requests.cut_maps import refuse_dead_map
-from enforcer.workflow.requests.request import Request
 
 
 @pytest.fixture
@@ -38,82 +51,6 @@ def host(tmp_path, monkeypatch):
     made.disk("sda")
     made.start()
     return made
-
-
-def partition(host):
-    host.part("sda", 1, "8:1")
-    host.disks.partition(host.numbers["sda"], 2048, 1024)
-    host.write(host.dirs["sda1"] / "start", "2048\n")
-    return ("sda1",)
-
-
-def crypt(host):
-    host.dm(0, "secret", "CRYPT-LUKS2-x", "sda")
-    return "dm-0", "sda"
-
-
-def volume(host):
-    host.dm(0, "vg-lv", lv_uuid("l"), "sda")
-    return ("dm-0",)
-
-
-def crypt_on_volume(host):
-    volume(host)
-    host.dm(1, "secret", "CRYPT-LUKS2-x", "dm-0")
-    return "dm-1", "dm-0"
-
-
-def multipath(host):
-    host.disks.multipath[host.dm(0, "mpatha", "mpath-36a", "sda")] = [host.numbers["sda"]]
-    return ("dm-0",)
-
-
-def crypt_on_multipath(host):
-    multipath(host)
-    host.dm(1, "secret", "CRYPT-LUKS2-x", "dm-0")
-    return "dm-1", "dm-0"
-
-
-def piece(host):
-    multipath(host)
-    host.disks.linear[host.dm(1, "mpatha1", "part1-mpath-36a", "dm-0")] = (2048, 2048)
-    host.look()
-    for name in ("sda", "dm-0"):
-        host.disks.partition(host.numbers[name], 2048, 2048)
-    return ("dm-1",)
-
-
-def bare(_host):
-    return ("sda",)
-
-
-async def in_use(host, stack):
-    """Make a stack, and use its top. Returns the name of that."""
-    names = stack(host)
-    host.look()
-    await host.use(host.device(names[0]), *names)
-    assert await host.held() == 1
-    return names[0]
-
-
-async def restart(host):
-    host.start()
-    await host.leases.adopt()
-
-
-async def table(host, name, target="linear"):
-    """Ask for a table. Returns the verdict of the stage, if it has one."""
-    request = Request.of(TABLE)
-    targets = (DmTarget(0, 8, target, b"8:16 0" * (target == "linear")),)
-    request.found.named = DmTable("map", "", host.numbers[name], targets)
-    request.deadline_ns = TABLE.asked_ns + int(100 * LONG_S * 1e9)
-    return await refuse_dead_map(host.leases.gone, request)
-
-
-def error_table(host, monkeypatch):
-    (host.dirs["dm-0"] / "slaves/sda").unlink()
-    monkeypatch.setattr(dmtable, "status_of", lambda *_: (DmTarget(0, 8, "error", b""),))
-    host.look()
 
 
 @pytest.mark.parametrize("when", ["never", "before the deletion", "during the deletion"])
@@ -159,6 +96,7 @@ def test_a_disk_that_is_down_is_not_gone(host, state):
         host.dm(0, "both", "", "sda", "sdb")
         host.look()
         await host.use(host.device("dm-0"), "dm-0", "sda", "sdb")
+        host.filesystem("dm-0")
         host.write(host.dirs["sdb"] / "device/state", f"{state}\n")
         host.delete("sda")
         assert await host.held() == 2
@@ -194,6 +132,68 @@ def test_a_map_with_an_error_table_keeps_the_lease_while_its_disk_is_there(host,
         host.delete("sda")
         assert await host.held() == 0
         assert (await table(host, "dm-0")).effect is Effect.REFUSE
+
+    run(scenario())
+
+
+def with_the_kubelets_loop_device(host):
+    crypt(host)
+    host.virtual("loop0", "7:0", loop__backing_file="/dev/dm-0\n")
+    return "dm-0", "sda"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("raw", [False, True], ids=["mounted on the host", "open in a program"])
+@pytest.mark.parametrize("stack", [volume, crypt_on_volume, with_the_kubelets_loop_device])
+def test_a_map_whose_use_goes_on_keeps_the_lease_and_may_get_a_new_disk(host, stack, raw, restarts, monkeypatch):
+    """So ``lvchange --refresh`` mends a volume after an outage."""
+    monkeypatch.setattr("enforcer.storage.stack.loop_backing", lambda *_: host.numbers["dm-0"])
+
+    async def scenario():
+        top = await in_use(host, stack, raw=raw)
+        if not raw:
+            host.process(1, "systemd", 1, top)
+        host.delete("sda")
+        if restarts:
+            await restart(host)
+        assert await host.held() == 1
+        assert await table(host, "dm-0") is None
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("end", ["umount", "error table"])
+def test_the_lease_of_such_a_map_goes_with_the_hosts_mount_or_with_its_table(host, end, monkeypatch):
+    async def scenario():
+        host.process(1, "systemd", 1, await in_use(host, volume))
+        host.delete("sda")
+        assert await host.held() == 1
+        if end == "umount":
+            host.process(1, "systemd", 1)
+        else:
+            error_table(host, monkeypatch)
+        assert await host.held() == 0
+
+    run(scenario())
+
+
+def test_a_map_that_nothing_uses_keeps_no_lease_and_may_get_a_new_disk(host):
+    async def scenario():
+        await in_use(host, crypt, raw=True)
+        host.count("dm-0", 0)
+        host.delete("sda")
+        assert await host.held() == 0
+        assert await table(host, "dm-0") is None
+
+    run(scenario())
+
+
+def test_a_btrfs_on_a_map_is_a_filesystem_although_it_has_a_number_of_its_own(host):
+    async def scenario():
+        await in_use(host, crypt, raw=True)
+        host.write("sys/fs/btrfs/uuid/devices/dm-0/dev", f"{host.numbers['dm-0']}\n")
+        host.delete("sda")
+        assert await host.held() == 0
 
     run(scenario())
 
@@ -291,6 +291,66 @@ def test_the_next_map_with_the_number_of_a_dead_one_is_alive(host):
         host.write(host.dirs["dm-0"] / "diskseq", "99\n")
         host.start()
         assert host.device("dm-0").resources == host.device("sdb").resources
+
+    run(scenario())
+
+
+def test_a_count_that_is_left_over_refuses_no_new_map_with_the_number_of_a_dead_one(host):
+    """Before its first table, a map is not in sysfs."""
+
+    async def scenario():
+        await in_use(host, crypt)
+        host.delete("sda")
+        assert await host.held() == 0
+        host.tables.ledger[host.numbers["dm-0"].to_kernel()] = Ledger(inflight=1)
+        host.leave_sysfs("dm-0")
+        assert await table(host, "dm-0") is None
+
+    run(scenario())
+
+
+def test_a_table_for_a_map_that_cannot_be_found_is_refused_while_a_map_is_dead(host):
+    async def scenario():
+        await in_use(host, crypt)
+        assert await table(host, None) is None
+        host.delete("sda")
+        assert await host.held() == 0
+        assert "could not be found" in (await table(host, None)).reason
+
+    run(scenario())
+
+
+def test_an_outage_under_many_leases_costs_no_more_for_each(host, monkeypatch):
+    async def scenario():
+        multipath(host)
+        for number in range(1, 6):
+            host.dm(number, f"vg-lv{number}", lv_uuid(str(number)), "dm-0")
+        host.look()
+        for number in range(1, 6):
+            await host.use(host.device(f"dm-{number}"), f"dm-{number}")
+        host.delete("sda")
+        read = []
+        monkeypatch.setattr(unused, "pools_in", lambda facts: read.append(facts) or ())
+        assert await host.held() == len(read) == 5
+
+    run(scenario())
+
+
+def test_the_loop_rests_after_a_try_that_took_long(host, monkeypatch):
+    for name, value in (("ALL_S", 0.01), ("_REST", math.inf), ("_LONGEST_REST_S", 10 * LONG_S)):
+        monkeypatch.setattr(releases, name, value)
+
+    async def scenario():
+        await in_use(host, multipath)
+        host.delete("sda")
+        rounds = asyncio.Queue()
+        monkeypatch.setattr(host.devices.classifier, "forget_closed", lambda: rounds.put_nowait(None))
+        monkeypatch.setattr(host.leases.gone, "write_off", tries := AsyncMock(return_value=False))
+        running = asyncio.create_task(host.leases.run())
+        for _ in range(5):
+            await rounds.get()
+        running.cancel()
+        assert tries.await_count == 1
 
     run(scenario())
 
@@ -398,27 +458,3 @@ def test_a_mount_from_before_the_gate_waits_for_the_deletion_and_is_no_use_of_th
         assert not host.device("sda").in_use
 
     run(scenario())
-
-
-@pytest.mark.parametrize(
-    ("file", "during", "after"),
-    [
-        ("sys/class/nvme/nvme1/state", "deleting", "connecting"),
-        ("sys/class/nvme/nvme1/state", "deleting (no IO)", "live"),
-        ("sys/class/nvme/nvme1/state", "dead", "resetting"),
-        ("sys/bus/scsi/devices/0:0:0:0/device_busy", "1", "0"),
-    ],
-)
-def test_a_controller_that_ends_and_an_unbound_disk_may_still_write(host, file, during, after):
-    (host.dirs["sda"] / "device/driver").rmdir()
-    host.write(file, during)
-    assert paths.is_deleting(host.root)
-    host.write(file, after)
-    assert not paths.is_deleting(host.root)
-
-
-def test_a_virtio_device_that_has_left_its_bus_may_still_write(host):
-    (host.root / "sys/class/pci_bus/0000:00/device/0000:00:05.0/virtio3").mkdir(parents=True)
-    assert paths.is_deleting(host.root)
-    (host.root / "sys/bus/virtio/devices/virtio3").mkdir(parents=True)
-    assert not paths.is_deleting(host.root)

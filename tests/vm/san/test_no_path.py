@@ -65,20 +65,41 @@ def test_a_restart_keeps_the_lease_of_what_is_mounted_without_a_path(san, layer,
     goes_on_and_moves(san, stack, mark)
 
 
-def test_a_mounted_volume_whose_namespace_is_gone_keeps_no_lease_and_gets_no_disk_again(san):
+def test_a_restart_keeps_the_lease_of_a_volume_whose_namespace_is_gone(san):
     one, two = san.nodes
     stack = made(san, Layer.VOLUME, san.namespace)
+    works(san, one, stack.mount)
+    san.initiators[one].logout(NVME)
+    before = list(san.leases_on(san.namespace))
+    restart(san, one)
+    time.sleep(ROUNDS_S)
+    assert list(san.leases_on(san.namespace)) == before
+    assert refusal(san, two, stack.mount)["holder"]["node"] == "node-1"
+    works(san, one, stack.umount)
+    moves(san, stack, two)
+
+
+def test_a_copy_of_the_mount_of_such_a_volume_keeps_no_lease_and_gets_no_disk_again(san):
+    one, two = san.nodes
+    stack = made(san, Layer.VOLUME, san.namespace)
+    refresh = f"vgchange --refresh --devices {stack.whole}"
     works(san, one, f"{stack.mount} && sync")
+    agent = one.spawn("exec unshare -m --propagation private sleep 900")
+    works(san, one, f"until grep -qx sleep /proc/{agent.pid}/comm; do sleep 0.2; done; {stack.umount}")
     san.initiators[one].logout(NVME)
     mark = san.array.mark()
-    pace.until(60, lambda: not list(san.leases_on(san.namespace)), "the lease stays")
+    san.wait_unleased(san.namespace, 60)  # the map's table must be older than a caller's deadline
     moves(san, stack, two)
     restart(san, one)
     san.initiators[one].login(NVME)
     san.initiators[one].wait_for(san.namespace)
-    assert "lease was given back" in refusal(san, one, f"vgchange --refresh --devices {stack.whole}")["reason"]
-    one.run(f"echo stale >{stack.place}/f; sync; umount {stack.place}")
+    assert "lease was given back" in refusal(san, one, refresh)["reason"]
+    copy = f"/proc/{agent.pid}/root{stack.place}"
+    works(san, one, f"grep -q {stack.place} /proc/{agent.pid}/mountinfo && ! dd of={copy}/f conv=fsync <<<stale")
     assert not san.array.writes(san.namespace, one, since=mark)
+    agent.kill()
+    pace.until(30, lambda: one.run(refresh).ok, "the map gets no disk after its use", every_s=1)
+    moves(san, stack, one)
 
 
 def test_a_map_gets_no_path_while_a_partition_on_it_is_mounted_without_the_lease(san):
