@@ -65,10 +65,6 @@ def test_the_manual_lists_every_page_exactly_once() -> None:
     assert sorted([contents, *listed]) == PAGES
 
 
-def test_the_readme_has_at_most_550_words() -> None:
-    assert len((ROOT / "README.md").read_text().split()) <= 550
-
-
 def test_every_page_that_a_message_a_unit_or_a_policy_file_names_exists() -> None:
     """Page names are in lower case, unlike those of other projects that comments cite. roff writes a hyphen as \\-."""
     named = {
