@@ -12,6 +12,7 @@ import difflib
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 MORE = "..."
 STATUS = "echo $?"
@@ -74,6 +75,19 @@ def steps(text: str, name: str) -> list[Command | Section]:
         if not any(each.startswith(f"{command} ") for each in typed):
             raise PageError(f"{name}:{number}: `{command}` is never run; put it into a ```console block")
     return found
+
+
+def part(text: str, heading: str) -> str:
+    """Keep the lines below a heading, up to the next one. All others become empty, so line numbers stay.
+
+    Raises PageError.
+    """
+    lines = text.splitlines()
+    if lines.count(heading) != 1:
+        raise PageError(f"the page must have the heading {heading!r} once")
+    first = lines.index(heading) + 1
+    kept = takewhile(lambda line: not line.startswith("##"), lines[first:])  # a single # may be a prompt
+    return "\n" * first + "\n".join(kept)
 
 
 def _block(lines: Iterator[tuple[int, str]], indent: str, place: str) -> list[str]:
