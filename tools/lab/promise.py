@@ -12,13 +12,13 @@ from tools.lab.vm import CommandFailed, Node
 CUT = '[lost]\nhypervisor_pauses = "no"\ncut = "6s"\n'
 
 
-def promise(node: Node, cluster: Cluster, timeout_s: float = 20) -> None:
+def promise(node: Node, cluster: Cluster, timeout_s: float = 20, *, section: str = CUT) -> None:
     """From the next lease on, until the node boots again. Raises CommandFailed.
 
-    It is a virtual machine, of which the settings say that nobody pauses it.
+    It is a virtual machine, of which the settings say that nobody pauses it. ``section`` is their ``[lost]``.
     """
     text = node.get("/etc/enforcer/enforcer.toml").decode()
-    node.put("/etc/enforcer/enforcer.toml", text.replace("[lost]\n", CUT))
+    node.put("/etc/enforcer/enforcer.toml", text.replace("[lost]\n", section))
     node.spawn("exec /bin/bash /run/start-revoker")
     node.run("kill $(pgrep -f '[e]nforcer.keeper.main'); sleep 0.3", check=True)
     node.spawn("exec /bin/bash /run/start-keeper")
