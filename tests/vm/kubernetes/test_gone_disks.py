@@ -10,7 +10,9 @@ from lab_pods import ONE, REFUSED, TWO, leases, start_writer, wait_shown
 from tools.lab import pace
 from tools.lab.kubernetes.site import Site
 
-END_CONTAINERS = "ctr -n k8s.io tasks ls -q | xargs -r ctr -n k8s.io tasks rm -f"
+# containerd deletes a task that has ended by itself, so "tasks rm" would race with it.
+END_CONTAINERS = """for task in $(ctr -n k8s.io tasks ls -q); do ctr -n k8s.io tasks kill -s KILL $task; done
+while ctr -n k8s.io tasks ls -q | grep -q .; do sleep 1; done"""
 ROUNDS_S = 8  # the daemon has tried several times to give the lease back by then
 
 
@@ -25,7 +27,7 @@ def test_a_copy_of_the_mount_keeps_the_lease_until_the_disk_is_deleted_and_the_e
     agent = site.nodes[ONE].spawn("exec unshare -m --propagation private sleep 900")
     try:
         site.sh(ONE, f"until grep -qx sleep /proc/{agent.pid}/comm; do sleep 0.2; done")
-        site.sh(ONE, f"systemctl stop kubelet && {END_CONTAINERS}")
+        site.sh(ONE, f"systemctl stop kubelet; {END_CONTAINERS}")
         site.pods.delete("old", force=True)
         site.sh(ONE, f"umount -A {disk}")  # an rmdir would end the copy too (detach_mounts(), fs/namespace.c)
         pace.until(60, lambda: "default/old" not in str(leases(site)), "the lease still names the pod", every_s=2)
