@@ -239,9 +239,10 @@ def _tested(place: Path, mutant: Mutant, kernel: str) -> tuple[Fate, str, str]:
 def judged_by_lint(mutant: Mutant, code: int, said: str) -> tuple[Fate, str]:
     """The fate of a mutant that the named check of ``make lint`` should find."""
     failed = next((line.partition(":")[2] for line in said.splitlines() if line.startswith("  failed:")), "").strip()
-    if failed == mutant.test:
-        return Fate.KILLED, failed
-    if code == 0:
+    others = [name for name in failed.split(", ") if name != "mutants apply"]  # the mutant has replaced its own text
+    if others == [mutant.test]:
+        return Fate.KILLED, mutant.test
+    if code == 0 or not others:
         return Fate.SURVIVED, f"{mutant.test} saw nothing"
     return Fate.NOT_JUDGED, f"lint ended with {code}, failed: {failed or 'nothing'}"
 
@@ -290,6 +291,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help=f"mutants, or {', '.join(Suite)}; all of them if none",
     )
     parser.add_argument("--list", action="store_true", help="show them and those that are stale, run nothing")
+    parser.add_argument("--check", action="store_true", help="show only those that are stale, run nothing")
     parser.add_argument("--control", action="store_true", help="break nothing: the tests of each mutant must pass")
     parser.add_argument("--kernel", default="6.12", help="series of the guests' kernel (default: 6.12)")
     options = parser.parse_args(arguments)
@@ -303,7 +305,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if stale := misfits(mutants, ROOT):  # said now, because a full run takes hours
         print("\n".join(stale), file=sys.stderr)
         return 1
-    if options.list:
+    if options.list or options.check:
         return 0
     try:
         outcomes = run(mutants, options.kernel, control=options.control)

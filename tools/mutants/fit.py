@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-import ast
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -54,5 +54,4 @@ def misfits(mutants: Iterable[Mutant], checkout: Path) -> list[str]:
 def _tests(file: Path) -> set[str]:
     if not file.exists():
         return set()
-    body = ast.parse(file.read_text()).body
-    return {node.name for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+    return set(re.findall(r"^(?:async )?def (\w+)", file.read_text(), re.MULTILINE))  # parsing would slow lint down

@@ -26,6 +26,7 @@ LINT: dict[str, tuple[str, ...]] = {
     "ruff check": ("-m", "ruff", "check", "--quiet"),
     "ruff format": ("-m", "ruff", "format", "--check", "--quiet"),
     "source text": ("-m", "tools.test.source_checks"),
+    "mutants apply": ("-m", "tools.mutants", "--check"),
     "mypy --strict": ("-m", "mypy", "--strict"),
     "clang -Wall -Wextra -Werror": ("tools/packaging/bpf.py", "--check"),
 }

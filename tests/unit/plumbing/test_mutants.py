@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from tools.mutants import __main__ as mutants
-from tools.mutants.__main__ import MUTANTS, Failure, Fate, failures, judged
+from tools.mutants.__main__ import MUTANTS, Failure, Fate, failures, judged, judged_by_lint
 from tools.mutants.fit import MutantError, broken, misfits
 from tools.mutants.row import Mutant, Suite
+from tools.test.tiers import LINT
 
 TEST = "tests/vm/test_10.py::test_it"
 ONE = Mutant("one", "It is so.", "enforcer/x.py", "a = 1\n", "a = 2\n", TEST)
@@ -83,6 +84,29 @@ def test_one_that_is_not_killed_fails_the_run(
         assert capsys.readouterr().out.splitlines()[-1] == ("1 killed, 0 not" if not code else "0 killed, 1 not")
 
 
+@pytest.mark.parametrize(
+    ("failed", "fate"),
+    [
+        ("ruff check", Fate.KILLED),
+        ("ruff check, mutants apply", Fate.KILLED),
+        ("mutants apply", Fate.SURVIVED),
+        ("ruff check, mutants apply, mypy --strict", Fate.NOT_JUDGED),
+        ("", Fate.NOT_JUDGED),
+    ],
+)
+def test_a_mutant_of_lint_is_not_judged_by_its_own_staleness(failed: str, fate: Fate) -> None:
+    mutant = Mutant("one", "It is so.", "enforcer/x.py", "a = 1\n", "a = 2\n", "ruff check")
+    assert judged_by_lint(mutant, 1, f"  failed: {failed}\n")[0] is fate
+
+
+@pytest.mark.usefixtures("checkout")
+def test_the_check_of_lint_runs_no_mutant_and_is_silent_if_all_apply(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    monkeypatch.setattr(mutants, "watch", pytest.fail)
+    _, module, *options = LINT["mutants apply"]
+    assert module == mutants.__package__ and mutants.main(options) == 0
+    assert capsys.readouterr() == ("", "")
+
+
 def test_names_are_their_own() -> None:
     assert len({m.name for m in MUTANTS}) == len(MUTANTS)
     assert not {m.name for m in MUTANTS} & set(Suite)
@@ -97,7 +121,7 @@ def test_names_are_their_own() -> None:
         ("tests/vm/test_10.py", None, f"one is stale: there is no test {TEST}"),
     ],
 )
-@pytest.mark.parametrize("words", [["one"], ["--list"]])
+@pytest.mark.parametrize("words", [["one"], ["--list"], ["--check"]])
 def test_a_stale_one_is_told_before_anything_runs(
     checkout: Path, capsys: pytest.CaptureFixture[str], words: list[str], file: str, text: str | None, said: str
 ) -> None:
