@@ -17,7 +17,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from enforcer.audit import reader
+from enforcer.audit.following import follow
+from enforcer.audit.reader import ALL
+from enforcer.audit.reading import Reading
 from enforcer.audit.record import Origin, build, event_id, stamp
 from enforcer.cli.main import main
 from enforcer.model.escape import to_json
@@ -101,6 +103,6 @@ def _prepare(logs: dict[int, Path], command: str) -> Callable[[int], Callable[[]
 
 
 def _begin(path: Path) -> None:
-    for record in reader.follow(path, past=10):
+    for record in follow(Reading(), path, ALL, 10):
         if record is None:
             return

@@ -19,7 +19,9 @@ from hypothesis import strategies as st
 from lab_waiting import HANG_S, LONG_S, wait_for
 
 from enforcer.audit import writer
-from enforcer.audit.reader import files, find, follow, last, lines, read
+from enforcer.audit.following import follow
+from enforcer.audit.reader import ALL, files, find, last, lines, read
+from enforcer.audit.reading import Reading
 from enforcer.audit.verify import Verification, verify
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
@@ -299,7 +301,7 @@ def test_followers_get_every_record_and_one_that_raises_is_dropped(path: Path) -
 
 
 def test_who_waits_for_a_log_reads_it_from_its_first_record(path: Path) -> None:
-    found = follow(path, poll_s=0.0)
+    found = follow(Reading(), path, ALL, 10)
     assert next(found) is None
     fill(path, 2)
     assert [seen.seq for _ in range(2) if (seen := next(found)) is not None] == [1, 2]
@@ -307,7 +309,7 @@ def test_who_waits_for_a_log_reads_it_from_its_first_record(path: Path) -> None:
 
 def test_following_the_file_survives_rotation(path: Path) -> None:
     fill(path, 2)
-    found = follow(path, poll_s=0.0, from_start=True)
+    found = follow(Reading(), path, ALL, None)
 
     def upcoming(source: Iterator[Record | None]) -> int:
         while (seen := next(source)) is None:
@@ -323,7 +325,7 @@ def test_following_the_file_survives_rotation(path: Path) -> None:
 
 def test_nothing_that_was_written_just_before_a_rotation_is_missed(path: Path) -> None:
     fill(path, 2)
-    found = follow(path, poll_s=0.0, past=1)
+    found = follow(Reading(), path, ALL, 1)
     assert next(found) is not None and next(found) is None
     with path.open("ab") as late:
         path.rename(path.with_name("audit.jsonl.1"))
@@ -338,7 +340,7 @@ def test_a_record_that_is_being_written_is_shown_when_it_is_whole(path: Path) ->
     fill(path, 3)
     text = path.read_bytes()
     path.write_bytes(text[:-30])
-    followers = [follow(path, poll_s=0.0), follow(path, poll_s=0.0, past=1)]
+    followers = [follow(Reading(), path, ALL, 0), follow(Reading(), path, ALL, 1)]
     assert [next(found) is None for found in followers] == [True, False]
     assert next(followers[1]) is None
     path.write_bytes(text)
