@@ -26,4 +26,30 @@ class _OldPaths:
         return old_paths.find_spec(name)
 
 
+def keep_released_names(module: str) -> None:
+    """Let a module fetch its old code from ``_released/`` when a program first asks for a name that it lacks.
+
+    A plain ``__getattr__`` in the module would make type checkers accept every name there, also in our own code.
+    """
+    names = vars(sys.modules[module])
+
+    def complete() -> None:
+        from enforcer import old_paths
+
+        old_paths.add_old_code(module, names)
+
+    def missing(name: str) -> object:
+        if name == "__all__" or not name.startswith("__"):  # each import asks for __path__, and import * for __all__
+            complete()
+        if name not in names:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        return names[name]
+
+    def listed() -> list[str]:
+        complete()
+        return list(names)
+
+    names.update(__getattr__=missing, __dir__=listed)
+
+
 sys.meta_path.append(_OldPaths)

@@ -2,14 +2,15 @@
 """Modules that programs of others may import by an older path: it leads to the very same module.
 
 Only what nobody else finds is looked for here (``enforcer/__init__.py``), so this file is not even read as long as
-nobody uses an old path.
+nobody uses an old path. The same holds for the old code of a module that has kept its path.
 """
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
 import sys
-from importlib.abc import Loader
+import threading
+from importlib.abc import InspectLoader, Loader
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -111,6 +112,17 @@ NOW_AT = {
     "workflow.vetoing": "workflow.disks.veto_checks",
     "workflow.wayback": "workflow.disks.cut_recovery",
 }
+# Modules that call keep_released_names(), and the file with their old code.
+OLD_CODE = {
+    "audit.reader": "_released.audit_reader",
+    "history.scan": "_released.history_scan",
+    "storage.reservations": "_released.storage_reservations",
+    "umount.units": "_released.umount_units",
+    "uses.answer": "_released.uses_answer",
+    "uses.managers": "_released.uses_managers",
+}
+
+_adding = threading.RLock()
 
 
 class _Loader(Loader):
@@ -130,3 +142,23 @@ class _Loader(Loader):
 def find_spec(name: str) -> ModuleSpec | None:
     """None if no module of ours ever had this path."""
     return ModuleSpec(name, _Loader()) if name.removeprefix("enforcer.") in NOW_AT else None
+
+
+def add_old_code(module: str, names: dict[str, object]) -> None:
+    """Run the old code of a module once, with the module's ``names`` as its globals.
+
+    So it behaves as if it still stood there: a pickle names the released path, and a patch reaches all callers.
+    """
+    spec = importlib.util.find_spec(f"enforcer.{OLD_CODE[module.removeprefix('enforcer.')]}")
+    assert spec is not None and isinstance(spec.loader, InspectLoader)
+    with _adding:
+        if "__getattr__" not in names:  # another thread was first
+            return
+        code = spec.loader.get_code(spec.name)
+        assert code is not None
+        living = dict(names)
+        try:
+            exec(code, names)
+        finally:
+            names.update(living)  # the docstring stays, and so does a patch that is in force
+        del names["__getattr__"], names["__dir__"]

@@ -8,90 +8,28 @@ file.
 from __future__ import annotations
 
 import os
-import time
 from collections import deque
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from enforcer import keep_released_names
 from enforcer.audit.backwards import lines_backwards
-from enforcer.audit.log_file import MOST_LINE, files, held_files, is_pipe, is_plain, lines, opened
-from enforcer.audit.parts import Part, must_be_a_log, own_lines, parsed, record_in
+from enforcer.audit.log_file import MOST_LINE, held_files, opened
+from enforcer.audit.parts import Part, parsed
 from enforcer.audit.since import beginnings
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.linux.presence import exists
 from enforcer.model.places import AUDIT_LOG
 
-__all__ = ["ALL", "LOG", "files", "find", "follow", "last", "lines", "own_lines", "parts_of", "read"]
 LOG = Path(AUDIT_LOG)  # programs import it from here
 ALL: Final = Wanted()
-_POLL_S = 0.25
-
-
-def read(path: Path, *, rotated: bool = False, wanted: Wanted = ALL) -> Iterator[Record]:
-    """The records of a log, oldest first; damaged lines are left out (``verify`` counts them). Raises EnforcerError."""
-    for part in parts_of(path, rotated, wanted):
-        yield from part.records(wanted)
 
 
 def last(path: Path, count: int, *, rotated: bool = False, wanted: Wanted = ALL) -> list[Record]:
-    """The latest ``count`` of what ``read`` gives, in the same order, from the end of the log."""
+    """Read the latest ``count`` records from the end of the log, and return them oldest first."""
     return _last(parts_of(path, rotated, wanted), count, wanted)
-
-
-def find(path: Path, event: str) -> Record | None:
-    """The newest record of an event id, looked for in the log and then in its rotated files."""
-    found = last(path, 1, rotated=True, wanted=ALL.by_event(event))
-    return found[0] if found else None
-
-
-def follow(
-    path: Path,
-    *,
-    poll_s: float = _POLL_S,
-    from_start: bool = False,
-    past: int | None = None,
-    wanted: Wanted = ALL,
-) -> Iterator[Record | None]:
-    """New records as they are written, for ever; None whenever there is nothing new, so a caller can stop.
-
-    The latest ``past`` ones come first; if that is None, all since the time that is wanted, if there is one. A pipe is
-    new as a whole, and it ends.
-    """
-    while not exists(path):
-        from_start = True  # all that a log holds is new if it was not there
-        yield None
-        time.sleep(poll_s)
-    if is_pipe(path):
-        for piped in read(path, wanted=wanted):
-            yield from (piped, None)
-        return
-    file = opened(path)
-    try:
-        if not from_start:
-            yield from _go_to(file, path, past, wanted)
-        rest, replaced = b"", False
-        while True:
-            if text := file.readline(MOST_LINE):
-                too_long = len(rest) > MOST_LINE  # then its end is not kept, only whether there is one
-                rest = rest[:-1] + text[-1:] if too_long else rest + text
-                ended = not too_long and rest.endswith((b"\n", b"}"))
-                record = record_in(rest, wanted) if ended else None
-                if record is not None:
-                    yield record
-                if record is not None or rest.endswith(b"\n"):
-                    rest = b""
-            elif replaced:
-                file.close()
-                file, rest, replaced = opened(path), b"", False
-            elif _replaced(path, file.fileno(), file.tell()):
-                replaced = True  # something may have been written to the old file since it was read
-            else:
-                yield None
-                time.sleep(poll_s)
-    finally:
-        file.close()
 
 
 def new_lines(path: Path) -> Iterator[tuple[int, bytes] | None]:
@@ -132,29 +70,6 @@ def _last(parts: list[Part], count: int, wanted: Wanted) -> list[Record]:
     return list(found)
 
 
-def _go_to(file: BinaryIO, path: Path, past: int | None, wanted: Wanted) -> Iterator[Record]:
-    """Go to the first record that is to be shown. What comes before it in other files is given here."""
-    if past is None and wanted.since is None:
-        file.seek(_end(file))
-        return
-    *older, part = parts_of(path, wanted.since is not None, wanted)
-    if not is_plain(path):  # nobody writes to it
-        yield from _last([*older, part], past, wanted) if past is not None else read(path, rotated=True, wanted=wanted)
-        file.seek(0, os.SEEK_END)
-        return
-    if past is None:
-        must_be_a_log(path)
-        for other in older:
-            yield from other.records(wanted)
-        file.seek(part.place)
-        return
-    places = [place for place, _ in part.backwards(file, past, wanted)]
-    if not places:
-        must_be_a_log(path)
-    yield from _last(older, past - len(places), wanted)
-    file.seek(places[-1] if places else _end(file))
-
-
 def _end(file: BinaryIO) -> int:
     """Where the next line begins: one that is being written is still to come."""
     size = file.seek(0, os.SEEK_END)
@@ -171,3 +86,6 @@ def _replaced(path: Path, fd: int, position: int) -> bool:
         return False  # between rename and create: wait
     here = os.fstat(fd)
     return (there.st_dev, there.st_ino) != (here.st_dev, here.st_ino) or there.st_size < position
+
+
+keep_released_names(__name__)

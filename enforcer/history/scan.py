@@ -4,19 +4,17 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
-from enforcer.audit.line import Line, decoder
-from enforcer.audit.parts import Part
+from enforcer import keep_released_names
 from enforcer.audit.reading import Batch, Reading
 from enforcer.audit.record import stamp
 from enforcer.audit.unread import meets
 from enforcer.audit.wanted import Wanted
 
-Shape = TypeVar("Shape", bound=Line)
 STOPPED = ("refuse", "would-refuse")
 LATEST_S = 2.5e11  # the year 9892: later times cannot be shown in every time zone
 
@@ -31,24 +29,6 @@ class Scope:
     nodes: list[str] = field(default_factory=list)
     damaged: int = 0  # lines that are no records
     lost: int = 0  # records that the daemon could not write
-
-
-def scan(
-    parts: Iterable[Part],
-    wanted: Wanted,
-    scope: Scope,
-    shape: type[Shape],
-    unfiltered: Callable[[list[Shape]], None] | None = None,
-    unread: Collection[str] = (),
-) -> Iterator[list[Shape]]:
-    """The wanted records, each file in its own order. It fills in ``scope``. Raises EnforcerError.
-
-    ``unfiltered`` is given all records, wanted or not. ``unread``: keys that nobody will look at.
-    """
-    reading = Reading(decoder(shape, unread))
-    batches = (batch for part in parts for batch in reading.of_part(part, part.path))
-    yield from choose(batches, wanted, scope, unfiltered)
-    count_missing(reading, wanted.since, scope)
 
 
 def count_missing(reading: Reading, since: datetime | None, scope: Scope) -> None:
@@ -97,3 +77,6 @@ def each_in_seconds(times: list[str]) -> list[float]:
 def written(time_s: float) -> str:
     """RFC 3339 in UTC."""
     return stamp(datetime.fromtimestamp(time_s, UTC))
+
+
+keep_released_names(__name__)

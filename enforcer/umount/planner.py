@@ -71,7 +71,7 @@ def make(tops: tuple[Mount, ...], scene: Scene, wish: Wish) -> Plan:
         served, direct = _by_service(found.values(), units, cluster, scene.root / "proc")
     using = {use.owner.name: USES for use in users if use.owner.kind is Kind.UNIT and use.owner not in around}
     using |= {each.unit: f"runs {each}, which uses it" for each in served}
-    needs = managers.units(spread(answer.subject, scene.mounts, scene.root), scene.mounts, scene.root, None, _WITHIN_S)
+    needs = managers.active_units(spread(answer.subject, scene.mounts, scene.root), scene.mounts, scene.root, _WITHIN_S)
     needing = {need.name: "needs it mounted" for need in needs}
     own_units = {each.name for each in around if each.kind is Kind.UNIT}
     stop = Stop()
@@ -123,7 +123,7 @@ def still_alive(tops: tuple[Mount, ...], scene: Scene) -> tuple[str, ...]:
     """What keeps the filesystem alive after it was unmounted here: other mount namespaces, most of all."""
     devices = frozenset(dev for mount in tops for dev in devices_of(scene.root, mount))
     filesystems = frozenset(mount.dev for mount in tops)
-    answer = answers.gather(Subject(filesystems, devices), scene.mounts, scene.pids, scene.root, b"")
+    answer = answers.find_uses(Subject(filesystems, devices), scene.mounts, scene.pids, scene.root, ask_managers=False)
     places = (f"{mount.path} in the mount namespace of {mount.within}" for mount in answer.mounts if mount.within)
     return (*dict.fromkeys(places), *answer.unnamed)
 
@@ -181,7 +181,7 @@ def _uses(ending: Collection[Mount], scene: Scene) -> tuple[Answer, list[OwnerUs
     ids = {mount.id for mount in ending}
     stay = {mount.dev for mount in scene.mounts.own if mount.id not in ids}
     subject = Subject(frozenset(mount.dev for mount in ending) - stay)
-    answer = answers.gather(subject, scene.mounts, scene.pids, scene.root, b"")
+    answer = answers.find_uses(subject, scene.mounts, scene.pids, scene.root, ask_managers=False)
     users = answer.owners
     if partly := frozenset(str(mount.id).encode() for mount in ending if mount.dev in stay):
         known = frozenset(str(mount.id).encode() for mount in scene.mounts.all)

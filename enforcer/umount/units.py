@@ -11,26 +11,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
+from enforcer import keep_released_names
 from enforcer.linux.systemd import IDLE, PULLS_IN
 from enforcer.model.escape import for_terminal
 from enforcer.umount import unit_facts
 from enforcer.umount.plan import Step
-from enforcer.umount.unit_facts import LISTS, NAME, NEED_IT, STOP_WITH_IT, WORDS, WORDS_OF_STOPS
-from enforcer.uses.managers import NOT_IDLE, UNIT_TYPES, read_shown
+from enforcer.umount.unit_facts import NAME, NEED_IT, STOP_WITH_IT
 
-_KEYS = ("Id", *WORDS, *WORDS_OF_STOPS, "Accept", "KillMode", "MainPID", *LISTS, "RequiresMountsFor")
-SHOW = ("systemctl", "show", NOT_IDLE, f"--property={','.join(_KEYS)}", *UNIT_TYPES)
 _CAN_START_AGAIN = (".service", ".socket", ".timer", ".path")
 _AFTER_UMOUNT = ("BoundBy", "PropagatesStopTo")  # UNIT_ATOM_RETROACTIVE_STOP_ON_STOP: umount(8) makes no stop job
 
 USES = "uses it"
 
 Unit = unit_facts.Unit
-
-
-def read_units(said: bytes) -> dict[str, Unit]:
-    """Read what ``SHOW`` prints. The planner does not use this text: it lacks idle units and mounts."""
-    return read_shown(said)
 
 
 @dataclass(slots=True)
@@ -207,3 +200,6 @@ def _escaped(part: bytes) -> str:
     return "".join(
         chr(byte) if NAME.fullmatch(chr(byte)) and byte not in b"-\\@" else f"\\x{byte:02x}" for byte in part
     )
+
+
+keep_released_names(__name__)

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from enforcer import keep_released_names
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes
 from enforcer.model.plural import counted
@@ -72,12 +73,12 @@ def pids_of(proc: Path) -> tuple[int, ...]:
     return tuple(sorted(number for number in numbers if number != os.getpid()))
 
 
-def gather(
-    subject: Subject, mounts: Mounts, pids: Sequence[int], root: Path = Path("/"), units: bytes | None = None
+def find_uses(
+    subject: Subject, mounts: Mounts, pids: Sequence[int], root: Path, *, ask_managers: bool = True
 ) -> Answer:
     """Look at mounts, processes and the kernel's own uses. Raises nothing: what cannot be seen is said.
 
-    ``units``: what ``systemctl show`` has said to a caller that asks the managers itself. Then none is asked here.
+    A caller that asks systemd and Pacemaker itself turns ``ask_managers`` off.
     """
     answer = Answer(subject)
     all_of_it = spread(subject, mounts, root)
@@ -94,13 +95,14 @@ def gather(
             answer.kernel += [use for use in look() if use.dev not in subject.devices]
         except Unreadable as error:
             answer.unseen.append(str(error))
-    names = managers.programs(proc, pids) if units is None else ()
-    ask: managers.Ask | None = None if units is None else lambda _: units
-    for need in (managers.units(all_of_it, mounts, root, ask), managers.resources(all_of_it, mounts, names, root)):
-        try:
-            answer.needs += need
-        except EnforcerError as error:
-            answer.unseen.append(str(error))
+    if ask_managers:
+        units = managers.active_units(all_of_it, mounts, root)
+        resources = managers.resources(all_of_it, mounts, managers.programs(proc, pids), root)
+        for needs in (units, resources):
+            try:
+                answer.needs += needs
+            except EnforcerError as error:
+                answer.unseen.append(str(error))
     answer.unnamed = list(Unnamed(mounts, DiskAccess(root=root)).uses(all_of_it, found, answer.kernel))
     _unseen(answer, found, mounts)
     return answer
@@ -163,3 +165,6 @@ def _unseen(answer: Answer, found: Found, mounts: Mounts) -> None:
         answer.unseen.append(
             f"the mount namespace that {mount.shown_target} keeps has no process: nobody sees its mounts"
         )
+
+
+keep_released_names(__name__)

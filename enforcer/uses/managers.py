@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from enforcer import keep_released_names
 from enforcer.linux.run import TimeoutExpired, run
-from enforcer.linux.systemd import IDLE, Systemd
+from enforcer.linux.systemd import Systemd
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.model.resource import DevNum
@@ -28,10 +28,6 @@ WITHIN_S = 2.0
 _PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
 #: Without mounts: the list fails for one whose path is not UTF-8, and any user may make that by FUSE.
 UNIT_TYPES = ("*.service", "*.socket", "*.timer", "*.path", "*.target", "*.scope", "*.slice")
-#: systemctl asks for each unit by itself, and most units are inactive.
-NOT_IDLE = "--state=active,reloading,refreshing,activating,deactivating,maintenance"
-_UNITS = ("systemctl", "show", NOT_IDLE, "--property=Id,ActiveState,RequiresMountsFor", *UNIT_TYPES)
-_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*)"')
 #: As ``comm`` has them. On a remote node, the second one passes questions on to the cluster.
 CIB_SERVERS = frozenset({b"pacemaker-based", b"pacemaker-remot", b"pacemaker_remot"})
 
@@ -98,35 +94,19 @@ def systemd(root: Path, within_s: float) -> Iterator[Systemd]:
         raise EnforcerError(f"systemd cannot be asked: {for_terminal(error.strerror or str(error))}") from None
 
 
-def units(
-    spread: Spread, mounts: Mounts, root: Path, ask: Ask | None = None, within_s: float = WITHIN_S
-) -> Iterator[Need]:
-    """Yield the active units whose RequiresMountsFor leads to the filesystem. Raises EnforcerError.
-
-    ``ask`` is for a caller that has the text of ``systemctl show``. Without it, systemd itself is asked.
-    """
+def active_units(spread: Spread, mounts: Mounts, root: Path, within_s: float = WITHIN_S) -> Iterator[Need]:
+    """Yield the active units whose RequiresMountsFor leads to the filesystem. Raises EnforcerError."""
     if not has_systemd(root):
         return
-    if ask is None:
-        with systemd(root, within_s) as asked:
-            found = {name: asked.get(name, "RequiresMountsFor") or () for name in asked.active(UNIT_TYPES)}
-    else:
-        shown = read_shown(ask(_UNITS)).items()
-        active = {name: unit for name, unit in shown if unit.get("ActiveState", "") not in IDLE}
-        found = {name: unit.get("RequiresMountsFor", "").split() for name, unit in active.items()}
-    for name, paths in found.items():
+    with systemd(root, within_s) as asked:
+        required = {name: asked.get(name, "RequiresMountsFor") or () for name in asked.active(UNIT_TYPES)}
+    yield from _needing(spread, mounts, required)
+
+
+def _needing(spread: Spread, mounts: Mounts, required: Mapping[str, Iterable[str]]) -> Iterator[Need]:
+    for name, paths in required.items():
         if any(path.startswith("/") and mounts.where(os.fsencode(path))[0] in spread.filesystems for path in paths):
             yield Need(Manager.SYSTEMD, for_terminal(name))
-
-
-def read_shown(said: bytes) -> dict[str, Mapping[str, str]]:
-    """Read the text of ``systemctl show``: a paragraph for each unit. In lists, it quotes as a shell does."""
-    found: dict[str, Mapping[str, str]] = {}
-    for paragraph in os.fsdecode(said).split("\n\n"):
-        lines = (line.split("=", 1) for line in paragraph.split("\n") if "=" in line)
-        fields = {key: _QUOTED.sub(lambda word: re.sub(r"\\(.)", r"\1", word[1]), value) for key, value in lines}
-        found[fields.get("Id", "")] = fields
-    return found
 
 
 def resources(
@@ -172,3 +152,6 @@ def _volume(root: Path, dev: DevNum) -> tuple[str, str] | None:
     except Unreadable:
         return None
     return names[:2] if names else None
+
+
+keep_released_names(__name__)

@@ -23,6 +23,7 @@ MAY = {
     "": {"old_paths"},
     "old_paths": {"old_names"},
     "old_names": set(),
+    "_released": {"model", "audit", "history", "storage", "uses", "umount"},  # and no part may import it
     "client": set(),
     "linux": set(),
     "model": set(),
@@ -164,6 +165,8 @@ def wrong_imports(file: Path) -> Iterator[str]:
     for module, top in imports(file):
         target, outside = part_imported(module), module.split(".")[0]
         if target in (part, "linux") or (target is None and outside in sys.stdlib_module_names):
+            continue
+        if module == "enforcer.keep_released_names":
             continue
         if target is None and outside not in THIRD_PARTY.get(part, ()):
             yield f"{outside} is not of the standard library"

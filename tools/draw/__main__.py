@@ -21,6 +21,7 @@ from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
 from enforcer.audit import reader, tell
+from enforcer.audit.reading import Reading
 from enforcer.cli.arguments import parser
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
@@ -75,7 +76,7 @@ class Recorded(Client):
 def refusal() -> Picture:
     """A mount is refused."""
     log, picture = DOCS / "refusal.jsonl", Picture(124)
-    refused = next(reader.read(log, wanted=reader.ALL.by_refusal()))
+    refused = next(Reading().oldest_first(log, reader.ALL.by_refusal()))
     prompt = f"root@{refused.node}:~# "
     picture.draw(cell(f"{prompt}mount {refused.source_path} {refused.target}", "bold"))
     picture.draw(cell(tell.line(refused), "bold red"))

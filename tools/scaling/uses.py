@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from enforcer.model.resource import DevNum
-from enforcer.uses.answer import Answer, gather, pids_of
+from enforcer.uses.answer import Answer, find_uses, pids_of
 from enforcer.uses.namespaces import read_all
 from enforcer.uses.subject import Mounts, Subject
 from tools.scaling.curve import Curve, measured
@@ -43,7 +43,7 @@ def make(root: Path, processes: int) -> None:
 def look(root: Path) -> Answer:
     """Who uses /srv there."""
     pids = pids_of(root / "proc")
-    return gather(Subject(frozenset({_DISK})), Mounts(read_all(root / "proc", pids)), pids, root)
+    return find_uses(Subject(frozenset({_DISK})), Mounts(read_all(root / "proc", pids)), pids, root)
 
 
 def curves() -> Iterator[Curve]:

@@ -22,7 +22,7 @@ def run(options: Namespace, output: Output) -> int:
 
     root = Path("/")
     pids, mounts = processes_and_mounts(root)
-    answer = answers.gather(subject(options.subject, mounts, root), mounts, pids, root)
+    answer = answers.find_uses(subject(options.subject, mounts, root), mounts, pids, root)
     if options.json:
         output.json({"schema": 1, **as_json(answer)})
     else:

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 import enforcer
-from enforcer.audit import reader
+from enforcer.audit import log_file
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import Unread, status
 from enforcer.audit.view import Record
@@ -69,7 +69,7 @@ def run(options: Namespace, output: Output) -> int:
     if options.compare is None:
         return _watch(place, options, output, None)
     if options.compare.is_file():
-        next(reader.lines(options.compare), None)  # a log that cannot be read is said now, not after an hour
+        next(log_file.lines(options.compare), None)  # a log that cannot be read is said now, not after an hour
     with tempfile.NamedTemporaryFile("w", prefix="witness-", suffix=".jsonl") as seen:
         code = _watch(place, options, output, Path(seen.name))
         if code != Exit.OK:
@@ -146,12 +146,12 @@ def _compare(place: Path, seen: Path, options: Namespace, output: Output) -> int
 
 
 def _has_rotated(log: Path) -> bool:
-    return log.parent.is_dir() and reader.files(log) != [log]
+    return log.parent.is_dir() and log_file.files(log) != [log]
 
 
 def _unpack(log: Path, seen: Path, into: IO[bytes]) -> list[Unread]:
     """Write each record of a log once, and return what was not read since the watch began."""
-    watched = (x for x in map(Record.parse, reader.lines(seen)) if x and x.kind == "begin")
+    watched = (x for x in map(Record.parse, log_file.lines(seen)) if x and x.kind == "begin")
     begin, reading, since = next(watched, None), Reading(), None
     for batch in reading.batches(log):
         into.writelines(text + b"\n" for text, _ in batch)

@@ -38,6 +38,8 @@ def lines(*, everything: bool = False) -> Iterator[str]:
     root = Path(next(iter(enforcer.__path__)))
     for file in sorted(root.rglob("*.py")):
         path = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix("__init__").rstrip(".")
+        if path.partition(".")[0] == "_released":  # the older lists have these names, under their released paths
+            continue
         module = f"enforcer.{path}".rstrip(".")
         yield module
         if everything:
