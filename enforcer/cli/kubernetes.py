@@ -45,6 +45,10 @@ _ONLY_RECORDS = (
     "then remove [defaults] from its file, and run enforcer policy reload"
 )
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
+_AT_WORK = {  # after "systemctl enable --now enforcerd"; this store has no cut, so it needs no revoker
+    "is-enabled": ("enforcerd", "enforcer-drain"),
+    "is-active": ("enforcerd", "enforcer-drain", "enforcer-keeper"),
+}
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 
 
@@ -204,7 +208,7 @@ def _commands(runner: Runner, *, changed: bool, client: Client) -> tuple[Command
             raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
     if changed or text(mapping(_status(client), "store"), "kind") != StoreKind.KUBERNETES:
         return ("systemctl", "daemon-reload"), *START_OURS
-    idle = any(runner(("systemctl", "-q", verb, name))[0] for name in OURS for verb in ("is-enabled", "is-active"))
+    idle = any(runner(("systemctl", "-q", verb, name))[0] for verb, names in _AT_WORK.items() for name in names)
     return START_OURS[-1:] if idle else ()
 
 

@@ -68,9 +68,8 @@ def _opened(path: str) -> int:
         return os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     except FileNotFoundError as error:
         why = f"without {path} no cut can be promised: {error.strerror}"
-        raise BadConfiguration(
-            why, hint="systemctl disable enforcer-revoker, or a kernel with CONFIG_MAGIC_SYSRQ"
-        ) from None
+        hint = "boot a kernel with CONFIG_MAGIC_SYSRQ; or remove cut from [lost], and disable enforcer-revoker"
+        raise BadConfiguration(why, hint=hint) from None
 
 
 if __name__ == "__main__":

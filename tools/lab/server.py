@@ -104,4 +104,4 @@ def install(node: Debian) -> None:
     wheel = bring_own_wheel(node)
     debian.clone(node)
     node.run(f"{debian.CLONE}/tools/packaging/install.sh {wheel}", 900, check=True, env=MAKE_INSTALL)
-    node.run("systemctl enable enforcer-revoker enforcer-keeper enforcerd enforcer-drain", 120, check=True)
+    node.run("systemctl enable enforcerd", 120, check=True)

@@ -21,7 +21,7 @@ from enforcer.model.escape import for_terminal
 _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
 _NEXT = f"""Nothing was started. Edit /etc/enforcer/enforcer.toml, write a policy, and then:
   enforcer doctor --strict
-  systemctl enable --now enforcer-revoker enforcer-keeper enforcerd enforcer-drain
+  systemctl enable --now enforcerd
 After an upgrade:
   enforcer config check && enforcer policy check &&
   {units.RESTART}"""

@@ -20,7 +20,7 @@ Runner = Callable[[Sequence[str]], tuple[int, str]]  # exit code and output
 OURS = ("enforcer-revoker", "enforcer-keeper", "enforcerd", "enforcer-drain")
 START_OURS: tuple[Command, ...] = (
     ("systemctl", "restart", "enforcer-keeper", "enforcerd"),
-    ("systemctl", "enable", "--now", *OURS),
+    ("systemctl", "enable", "--now", "enforcerd"),
 )
 OPTIONS = "etc/default/sanlock"  # Debian's, which switch the watchdog off
 WITHIN_S = 180.0

@@ -105,7 +105,7 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
         "enable --now wdmd sanlock",
         "restart sanlock",
         "restart enforcer-keeper enforcerd",
-        "enable --now enforcer-revoker enforcer-keeper enforcerd enforcer-drain",
+        "enable --now enforcerd",
     ]
     assert (one.root / OPTIONS).read_text() == DEBIAN.replace('"-w 0"', '"-w 1"')
     made = first_token(disk)

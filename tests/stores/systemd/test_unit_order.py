@@ -50,6 +50,10 @@ OTHERS = {
 }
 
 
+def systemctl(top: Path, *words: str) -> None:
+    subprocess.run(["systemctl", f"--root={top}", *words], capture_output=True, check=True)
+
+
 class Plan:
     """A boot with all our units. ``datasets``: the mount points for which zfs-mount-generator has written a unit."""
 
@@ -59,12 +63,13 @@ class Plan:
             order = "After=zfs-import.target\nWants=zfs-import.target\nBefore=zfs-mount.service local-fs.target"
             name = place[1:].replace("/", "-") or "-"
             units[f"{name}.mount"] = f"[Unit]\n{order}\n[Mount]\nWhere={place}\nWhat=rpool/data\nType=zfs\n"
-        wanted = (DAEMON, "enforcer-revoker.service", "enforcer-drain.service", POOL, "remote-fs.target", *units)
+        wanted = (DAEMON, "enforcer-revoker.service", POOL, "remote-fs.target", *units)
         units["boot.target"] = f"[Unit]\nWants=basic.target {' '.join(wanted)}\n"
         others = {f"{layout.UNITS}/{name}": File(text) for name, text in units.items()}
         Root(top).put({**layout.shipped(Path("/usr")), **drop_ins, **others})
+        systemctl(top, "enable", DAEMON)
         test = ["/usr/lib/systemd/systemd", "--test", "--system", "--unit=boot.target", "--no-pager"]
-        path = {"SYSTEMD_UNIT_PATH": f"{top}{layout.UNITS}:{layout.UNITS}"}
+        path = {"SYSTEMD_UNIT_PATH": f"{top}/etc/systemd/system:{top}{layout.UNITS}:{layout.UNITS}"}
         user = None if os.geteuid() else 65534  # it refuses root
         done = subprocess.run(test, env=path, user=user, capture_output=True, text=True)
         self.has_cycle = "ordering cycle" in done.stderr
@@ -151,6 +156,26 @@ def test_a_boot_without_a_gate_takes_the_kubernetes_label_off_and_does_not_wait_
         f"{paths.state_dir}/{mark.FILE}",
         f"!{CONTROL_SOCKET}",
     }
+
+
+def test_the_one_enabled_unit_brings_the_drain_which_stops_first(top: Path) -> None:
+    plan = Plan(top, EARLY)
+    drain = "enforcer-drain.service"
+    assert not plan.has_cycle and drain in plan.of(DAEMON, "Wants")
+    assert {DAEMON, "enforcer-keeper.service", "basic.target", "remote-fs.target"} <= plan.waits_for(drain)
+    assert {"multi-user.target", "shutdown.target"} <= plan.of(drain, "Before")
+    assert "shutdown.target" in plan.of(drain, "Conflicts")
+    assert not any(plan.of(drain, key) for key in ("PartOf", "BindsTo", "Requisite"))
+
+
+def test_the_drain_can_be_disabled_by_its_name_and_the_one_unit_leaves_no_link(top: Path) -> None:
+    Root(top).put(layout.shipped(Path("/usr")))
+    systemctl(top, "enable", DAEMON)
+    systemctl(top, "disable", "enforcer-drain")
+    assert [each.name for each in (top / "etc/systemd").rglob("*enforcer*")] == [DAEMON]
+    systemctl(top, "enable", DAEMON)
+    systemctl(top, "disable", DAEMON)
+    assert not list((top / "etc/systemd").rglob("*enforcer*"))
 
 
 def test_a_start_of_the_daemon_does_not_end_an_emergency_shell(top: Path) -> None:

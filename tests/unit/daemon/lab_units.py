@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parents[3]
 SHIPPED = ROOT / "tools/shipped/systemd"
 DAEMON, KEEPER, REVOKER = ALL = "enforcerd", "enforcer-keeper", "enforcer-revoker"
 RUN, VAR = Path("/run/small/run"), Path("/run/small/var")
-_KEPT = re.compile(r"\[Unit|\[Service|Default|StartLimit|Type|Notify|Exec|Restart|Timeout|Watchdog|KillMode")
+_KEPT = re.compile(r"\[Unit|\[Service|Default|Ignore|StartLimit|Type|Notify|Exec|Restart|Timeout|Watchdog|KillMode")
 _SETTINGS = f"""
 [node]
 name = "node-1"
@@ -54,7 +54,8 @@ def units(where: Path, more: str = "") -> dict[str, str]:
     path = ":".join(map(str, (ROOT, ROOT / "tests/unit", Path(__file__).parent)))
     (where / "bin/python3").write_text(_PYTHON.format(where=where, path=path, python=sys.executable))
     (where / "bin/python3").chmod(0o755)
-    (where / "start").write_text((SHIPPED / "start").read_text().replace("@PREFIX@", str(where)))
+    start = (SHIPPED / "start").read_text().replace("@PREFIX@", str(where))
+    (where / "start").write_text(start.replace("/etc/enforcer", str(where)))
     (where / "enforcer.toml").write_text(_SETTINGS)
     made = {}
     for name in ALL:
@@ -258,3 +259,25 @@ def room_runs_out(where: Path) -> dict[str, object]:
     restarts = [show(unit, "NRestarts") for unit in ALL]
     systemctl("stop", *ALL)
     return {"said": {unit: said(where, unit) for unit in ALL}, "restarts": restarts}
+
+
+def cut_set_later(where: Path) -> dict[str, object]:
+    """Nobody starts the revoker by its name. The programs are held before they read the settings."""
+    _mount()
+    (where / "hold").touch()
+    systemctl("start", "--no-block", DAEMON)
+    wait_for(lambda: show(KEEPER, "SubState") == "running" and show(DAEMON, "SubState") == "start")
+    without_cut = show(REVOKER, "ActiveState")
+    (where / "enforcer.toml").write_text('[lost]\ncut = "3s"\n')
+    systemctl("restart", KEEPER)
+    wait_for(lambda: show(REVOKER, "SubState") == "running")
+    pids = [show(unit, "MainPID") for unit in (KEEPER, REVOKER)]
+    systemctl("stop", DAEMON)
+    spared = pids == [show(unit, "MainPID") for unit in (KEEPER, REVOKER)]
+    systemctl("stop", REVOKER)
+    systemctl("start", "--no-block", DAEMON)
+    wait_for(lambda: show(REVOKER, "SubState") == "running")
+    (where / "units/other.target").write_text("[Unit]\nAllowIsolate=yes\nDefaultDependencies=no\nWants=scene.service\n")
+    systemctl("isolate", "other.target")
+    wait_for(lambda: show(KEEPER, "ActiveState") == "inactive")
+    return {"without cut": without_cut, "spared": spared, "after isolate": show(REVOKER, "ActiveState")}

@@ -28,6 +28,11 @@ def test_a_start_that_has_made_progress_outlasts_the_limit_of_its_unit(tmp_path:
     assert play("slow_start", tmp_path, "TimeoutStartSec=10") == ["timeout", "running", "0"]
 
 
+def test_a_cut_brings_the_revoker_and_no_stop_of_another_unit_ends_it(tmp_path: Path) -> None:
+    seen = play("cut_set_later", tmp_path, f"[Unit]\nWants={KEEPER}.service")
+    assert seen == {"without cut": "inactive", "spared": True, "after isolate": "active"}
+
+
 def test_a_hung_start_ends(tmp_path: Path) -> None:
     assert play("hung_start", tmp_path, "TimeoutStartSec=3\nTimeoutStopSec=1\nRestart=no") == "timeout"
 

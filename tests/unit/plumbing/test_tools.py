@@ -433,9 +433,7 @@ def test_what_unmounts_at_shutdown_is_stopped_before_what_it_needs() -> None:
     text = (ROOT / "tools/shipped/systemd/enforcer-drain.service").read_text()
     after = {name for line in text.splitlines() if line.startswith("After=") for name in line[6:].split()}
     assert {"enforcerd.service", "enforcer-keeper.service", "network.target"} <= after
-    assert (
-        "DefaultDependencies" not in text and "\nRemainAfterExit=yes\n" in text and "\nRefuseManualStop=yes\n" in text
-    )
+    assert {"Conflicts=shutdown.target", "RemainAfterExit=yes", "RefuseManualStop=yes"} <= set(text.splitlines())
     wait_s = int(text.partition(" drain --wait ")[2].split()[0])
     assert wait_s < int(text.partition("TimeoutStopSec=")[2].split()[0])
 

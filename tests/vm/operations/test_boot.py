@@ -16,7 +16,7 @@ import pytest
 from tools.lab import debian, pace, packaged, server
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.lab import Lab
-from tools.lab.packaged import UNITS, Site
+from tools.lab.packaged import Site
 from tools.lab.vm import Node
 
 NAMES = ("late", "slow", "old", "held")
@@ -93,7 +93,7 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         node.put("/etc/systemd/system/user.service", USER)
         node.put("/etc/fstab", FSTAB)
         made.sh(f"rm {' '.join(server.PATIENT)} && chmod 755 /usr/local/sbin/bring && echo 100 > /etc/step-seconds")
-        made.sh(f"enforcer policy check && systemctl --no-reload enable {UNITS} user.service")
+        made.sh("enforcer policy check && systemctl --no-reload enable enforcerd user.service")
         switch_off(made)
         for lun in luns:
             debugfs(lun, f"ssv volume_name {lun.name}", "sif lost+found links_count 7", "ssv state 2", write=True)

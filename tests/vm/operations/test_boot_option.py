@@ -10,7 +10,7 @@ import pytest
 
 from tools.lab import debian, grub, packaged
 from tools.lab.lab import Lab
-from tools.lab.packaged import UNITS, Site
+from tools.lab.packaged import Site
 
 PROXMOX = "lsm=lockdown,yama,integrity,apparmor"
 FILES = "find /etc/default /boot/grub/grub.cfg -type f | sort | xargs sha256sum"
@@ -65,7 +65,7 @@ def test_the_commands_of_doctor_and_a_reboot_end_with_a_passing_self_test(site: 
     site.node.reboot()
     assert set(site.sh("cat /sys/kernel/security/lsm").split(",")) == {*active.split(","), "bpf"}
     assert site.sh("cat /proc/cmdline").count("lsm=") == 1
-    site.sh(f"enforcer doctor && systemctl enable --now {UNITS} && enforcer selftest")
+    site.sh("enforcer doctor && systemctl enable --now enforcerd && enforcer selftest")
 
 
 def test_a_later_kernel_gets_the_option_too(site: Site) -> None:

@@ -11,7 +11,7 @@ import pytest
 from tools.lab import debian, pace, packaged, server, zfs
 from tools.lab.disk import SharedDisk
 from tools.lab.lab import Lab
-from tools.lab.packaged import UNITS, Site
+from tools.lab.packaged import Site
 from tools.lab.vm import Node
 
 SHARED = packaged.OWN
@@ -40,7 +40,7 @@ zpool create -m /srv/local local /dev/disk/by-id/wwn-{LOCAL:#x}
 zpool create -m /srv/shared -o cachefile=none '{POOL}' /dev/disk/by-id/wwn-{SHARED:#x}
 echo kept > /srv/shared/file
 zpool export '{POOL}'
-systemctl --no-reload enable {UNITS} {UNIT} zfs.target zfs-import.target zfs-import-cache zfs-mount
+systemctl --no-reload enable enforcerd {UNIT} zfs.target zfs-import.target zfs-import-cache zfs-mount
 """
 
 

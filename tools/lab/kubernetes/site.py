@@ -106,9 +106,9 @@ class Site:
         return self.nodes[name].run(f"({command}) 2>&1 || {{ {told}; }}", 900, check=True).out.strip()
 
     def enforce(self) -> None:
-        """Apply the manifest, and set up both nodes. The revoker is stopped: it is idle here, and costs CPU time."""
+        """Apply the manifest, and set up both nodes."""
         self.plane.apply_manifest()
-        set_up = "enforcer setup --kubernetes && systemctl disable --now enforcer-revoker && sync"
+        set_up = "enforcer setup --kubernetes && sync"
         self.on_both(lambda name: self.sh(name, set_up))
 
     def status(self, name: str) -> dict[str, Any]:

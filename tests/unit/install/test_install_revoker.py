@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The units start the revoker for each way to write a cut, and not for the usual settings without one."""
+
+from __future__ import annotations
+
+import subprocess
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from enforcer import settings
+from enforcer.install import layout
+
+
+def starts_revoker(place: Path, text: str | None) -> bool:
+    if text is not None:
+        (place / "enforcer.toml").write_text(text)
+    (place / "systemctl").write_text('#!/bin/sh\necho "$@"\n')
+    (place / "systemctl").chmod(0o755)
+    script = layout.shipped(Path("/usr"))["/usr/lib/enforcer/start"].text.replace("/etc/enforcer", str(place))
+    command = ["sh", "-c", script, "start", "revoker-if-needed"]
+    done = subprocess.run(command, env={"PATH": f"{place}:/usr/bin:/bin"}, capture_output=True, text=True, check=True)
+    assert not done.stderr
+    return "start enforcer-revoker" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[lost]\ncut = "3s"',
+        "[lost]\r\n\tcut='0.5s'\r\n",
+        '[lost]\n"cut" = "3s"',
+        "[lost]\n'cut' = '3s'",
+        '[lost]\ncut = "3s" # cut = "0s"',
+        '[lost]\ncut = """\n3s"""',
+        '[lost]\n"\\u0063ut" = "3s"',
+        'lost.cut = "3s"',
+        'lost = { watchdog = "/dev/#", cut = "3s" }',
+    ],
+)
+def test_a_cut_starts_it(tmp_path: Path, text: str) -> None:
+    assert tomllib.loads(text)["lost"]["cut"] != "0s"
+    assert starts_revoker(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [None, settings.listing(), '[lost]\ncut   = "0s"', '[lost]\n # cut = "3s"', '[node]\nname = "cut"'],
+    ids=["no file", "as installed", "zero", "comment", "value"],
+)
+def test_other_settings_do_not(tmp_path: Path, text: str | None) -> None:
+    assert not starts_revoker(tmp_path, text)
