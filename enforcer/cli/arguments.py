@@ -162,8 +162,13 @@ def _mount(parser: Parser) -> None:
     parser.add_argument("--json", action="store_true", help="one object")
 
 
-def _status(parser: Parser) -> None:
+def _only_json(parser: Parser) -> None:
     parser.add_argument("--json", action="store_true", help="one object")
+
+
+def _status(parser: Parser) -> None:
+    parser.add_argument("--counters", action="store_true", help="also show the counts of requests and records")
+    _only_json(parser)
 
 
 def _drain(parser: Parser) -> None:
@@ -369,7 +374,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "mount": ("have what a rule wants done before a mount, and mount it", "enforcer mount /srv/db", _mount),
     "umount": ("have everybody stopped who is in the way, and unmount it", "enforcer umount /srv/db", _umount),
     "status": (
-        "say whether this node enforces, under which policy, and what troubles it",
+        "say whether this node is protected, and what needs attention",
         "enforcer status --json",
         _status,
     ),
@@ -409,7 +414,11 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     ),
     "config": ("check enforcer.toml without starting anything", "enforcer config check", _config),
     "doctor": ("check the kernel, the settings, the policy and the lease store", "enforcer doctor", _doctor),
-    "selftest": ("try every way to use a scratch device, and see that each is refused", "enforcer selftest", _status),
+    "selftest": (
+        "try every way to use a scratch device, and see that each is refused",
+        "enforcer selftest",
+        _only_json,
+    ),
     "report": ("write one file for a bug report, without passwords or keys", "enforcer report", _report),
     "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
     "setup": (

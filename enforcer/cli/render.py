@@ -44,7 +44,7 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
     return [cell(found.headline, STYLES.get(effect, "bold")), grid, *below]
 
 
-def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
+def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Table | Text]:
     """``status``: one screen, troubles last, where the eye ends."""
     store, kernel, keeper = mapping(data, "store"), mapping(data, "kernel"), mapping(data, "keeper")
     enforcing = data.get("enforcing") is True
@@ -83,14 +83,19 @@ def status_grid(data: Mapping[str, object]) -> list[Table | Text]:
     grid.add_row("kernel", cell(kept, "yellow" if trouble else ""))
     if number(kernel, "unlocked_s"):
         grid.add_row("", cell(f"UNLOCKED for another {number(kernel, 'unlocked_s')} s", "bold yellow"))
+    if kernel.get("pinned") is False:
+        grid.add_row("", cell("not pinned: the gate ends with enforcerd", "yellow"))
     if gap := text(kernel, "protection_gap", 1024):
         grid.add_row("", cell(gap, "yellow"))
     _add_versions(grid, data)
-    counters = mapping(data, "counters")
-    grid.add_row("devices", cell(number(data, "devices")))
+    guarded = mapping(data, "guarded")
+    modes = f": {number(guarded, 'enforce')} in mode enforce, {number(guarded, 'audit')} in mode audit"
+    grid.add_row("devices", cell(f"{number(data, 'devices')}{modes if guarded else ''}"))
     if missing := texts(data, "names_without_disk"):
         grid.add_row("not here", cell(f"disks named in the settings: {', '.join(missing)}"))
-    grid.add_row("counters", cell(", ".join(f"{name} {_plain(value)}" for name, value in counters.items())))
+    if counters:
+        counts = (f"{name} {_plain(value)}" for name, value in mapping(data, "counters").items())
+        grid.add_row("counters", cell(", ".join(counts)))
     kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
     warnings = (
         *texts(data, "warnings"),

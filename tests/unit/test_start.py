@@ -106,7 +106,13 @@ def test_help_of_a_verb_loads_no_verb(verb: str) -> None:
 
 @pytest.mark.parametrize(
     "command",
-    [["who"], ["status"], ["fence", "run", "node-1"], ["fence", "confirm", "node-1", "--boot-id", "b"], ["version"]],
+    [
+        ["who"],
+        ["status", "--json"],
+        ["fence", "run", "node-1"],
+        ["fence", "confirm", "node-1", "--boot-id", "b"],
+        ["version"],
+    ],
     ids=" ".join,
 )
 def test_what_asks_the_daemon_loads_a_socket_and_json(command: list[str]) -> None:

@@ -45,9 +45,17 @@ def of_daemon(me: Holder, policy: CurrentPolicy, devices: Devices, *, audit_only
         "generation": policy.now.generation,
         "policy_digest": policy.now.digest,
         "devices": len(devices.known),
+        "guarded": _guarded(devices),
         "version": __version__,
         "other_versions": _other_versions(devices),
     }
+
+
+def _guarded(devices: Devices) -> dict[str, int]:
+    """Count the guarded devices by their mode. One that is refused only because it cannot be described is left out."""
+    entries = (each.guarding for each in devices.known.values())
+    audit = [entry.audit for entry in entries if entry.guarded and entry.default != "unknown"]
+    return {"enforce": audit.count(False), "audit": audit.count(True)}
 
 
 def _other_versions(devices: Devices) -> list[Section]:

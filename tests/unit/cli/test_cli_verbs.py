@@ -35,6 +35,15 @@ def test_who_status_and_fence_ask_the_daemon(daemon: Daemon, capsys: pytest.Capt
     }  # grouped by meaning  # fmt: skip
 
 
+def test_status_begins_with_its_verdict_and_counts_only_if_asked(daemon: Daemon, capsys) -> None:
+    daemon.replies = {"status": STATUS | {"guarded": {"enforce": 2, "audit": 0}}}
+    assert main(["status", "--socket", str(daemon.path)]) == 0
+    text = printed(capsys)
+    assert text.startswith("Protected: ") and "2 in mode enforce" in text and "permits" not in text
+    assert main(["status", "--counters", "--socket", str(daemon.path)]) == 0
+    assert "permits 37" in printed(capsys)
+
+
 def test_fence_run_says_what_is_free_now_and_that_the_node_is_left_off(
     daemon: Daemon, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -139,3 +139,22 @@ def test_without_names_there_is_nothing_to_read(machine: Machine) -> None:
     assert find_names({}, disks, "n1") is None
     run(DiskNaming(Node(machine).devices, None).run())  # ends at once
     assert not disks.done
+
+
+@pytest.mark.parametrize("mode", ["enforce", "audit"])
+def test_status_counts_the_disk_that_a_rule_guards_by_its_name(
+    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    monkeypatch.setattr(lab_daemon, "SETTINGS", lab_daemon.SETTINGS + '[disks]\ndb = "by-path:pci-1"\n')
+    lab = Lab(tmp_path)
+    (tmp_path / "root").rename(tmp_path / "diskless")
+    (tmp_path / "root").symlink_to(machine.root)
+    rule = f'[[rule]]\nid = "db"\nmode = "{mode}"\non = ["mount"]\nmatch = {{ device = ["given-db"] }}\n'
+    (tmp_path / "policy.d/10-site.toml").write_text(rule)
+
+    async def life() -> object:
+        async with AsyncExitStack() as stack:
+            await lab.start(stack)
+            return (await lab.ask("status"))["guarded"]
+
+    assert run(life()) == {"enforce": 0, "audit": 0, mode: 1}

@@ -99,6 +99,14 @@ def corrected(answer: object, version: Version) -> object:
     return answer
 
 
+def run_as_before(version: Version, command: str) -> dict:
+    """Run a command. The text of ``status`` has gained a first line and one on pins, and its counters an option."""
+    if not command.endswith(" status"):
+        return version.program.run(command)
+    said = version.program.run(f"{command} --counters")
+    return said | {"out": [line for line in said["out"][1:] if "not pinned" not in line]}
+
+
 @each("name", lambda version: version.program.POLICIES)
 def test_a_policy_decides_as_it_did(version: Version, name: str) -> None:
     assert program.decisions(version.program.POLICIES[name]) == version.answers["decisions"][name]
@@ -147,7 +155,7 @@ def test_the_table_shows_the_events_that_it_showed() -> None:
 @each("command", lambda version: (command for command in version.answers["commands"] if command != TABLE))
 def test_a_command_answers_as_it_did(version: Version, command: str) -> None:
     before = corrected(version.answers["commands"][command], version)
-    now = version.program.run(command)
+    now = run_as_before(version, command)
     if "out" in now:
         now["out"] = [line for line in now["out"] if line != TORN.format(version.program.LOG)]
     assert still(now, before) == before
@@ -171,7 +179,7 @@ def test_a_command_understands_the_released_daemon(version: Version, command: st
 
         daemon = threading.Thread(target=answer, daemon=True)
         daemon.start()
-        said = version.program.run(f"--socket {tmp_path}/control.sock {command}")
+        said = run_as_before(version, f"--socket {tmp_path}/control.sock {command}")
         daemon.join(LONG_S)
     assert still(said, before["said"]) == corrected(before["said"], version)
     assert heard == [talk["request"] for talk in before["talk"]]
