@@ -46,6 +46,7 @@ class Conflicts:
         self._mine: dict[ResourceId, DoubleUse] = {}
         self._before: dict[ResourceId, DoubleUse] = {}
         self._told: dict[tuple[str, str, ResourceId], str] = {}  # what was shouted, and is not over
+        self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
         self.known: tuple[DoubleUse, ...] = ()
         self._in_handovers = in_handovers
 
@@ -65,15 +66,17 @@ class Conflicts:
     def begin(self) -> None:
         """A round begins: what is not found again is over."""
         self._before, self._mine = self._mine, {}
+        self._unleased = dict.fromkeys(self._unleased, False)
 
     def unclear(self, device: Device, denied: Denied) -> None:
         """The device is in use here without a lease, and nobody says who has it: a conflict known before goes on."""
         says = _says(device)
         self._mine.update({r: use for r, use in self._before.items() if r in device.resources or use.says == says})
         sentence = f"{says} here, and {denied.reason}"
-        if sentence not in self.warnings:
+        if sentence not in self._unleased:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence)
+        self._unleased[sentence] = True
 
     async def settle(self, held: Collection[ResourceId], now: Telling | None = None) -> None:
         """The round is over: tell the others, hear them, shout, refuse. Raises StoreUnavailable.
@@ -136,8 +139,10 @@ class Conflicts:
 
     def _over(self) -> None:
         still = {(use.node, use.boot_id, use.resource) for use in self.known}
-        for key in self._told.keys() - still:
-            sentence = self._told.pop(key)
+        ended = [self._told.pop(key) for key in self._told.keys() - still]
+        ended += [sentence for sentence, found in self._unleased.items() if not found]
+        for sentence in ended:
+            self._unleased.pop(sentence, None)
             if sentence in self.warnings:
                 self.warnings.remove(sentence)
             log.warning("over: %s", sentence)

@@ -124,6 +124,16 @@ def test_a_second_use_that_only_the_cluster_manager_knows_of_is_told(
     assert f"IN USE WITHOUT A LEASE: {said}" in caplog.text
 
 
+def test_the_warning_of_a_use_without_a_lease_ends_with_that_use(turn: Turn) -> None:
+    turn.view = Pacemaker()
+    turn.start()
+    turn.node.used[SECOND] = MOUNTED
+    run(turn.go(3))
+    turn.node.used.clear()
+    run(turn.go(3))
+    assert turn.kinds == ["conflict", "conflict-over"] and turn.conflicts.warnings == []
+
+
 def test_a_counted_use_is_a_conflict_in_every_round(turn: Turn) -> None:
     turn.node.store.hold(B)
     turn.node.count(SECOND, uses=1)
