@@ -27,14 +27,18 @@ class Snapshot:
         self.during_replay = self.unmounted
         self._target = target.encode()
         self._ro = node.sysfs / "sys/dev/block" / str(SECOND) / "ro"
-        node.disks.first[Does.SETRO, SECOND] = lambda: self._ro.write_text("1\n")
-        node.disks.first[Does.SETRW, SECOND] = lambda: self._ro.write_text("0\n")
+        node.disks.first[Does.SETRO, SECOND] = lambda: self._set_flag(b"1")
+        node.disks.first[Does.SETRW, SECOND] = lambda: self._set_flag(b"0")
         self._ro.write_text("0\n")
         self.flags = LentFlags(node.devices, node.leases.uses, node.leases.readers, node.disks, node.sysfs)
         stage = PodStage(find, node.devices, self.flags, node.disks)
         replays = ReplayStage(node.leases, self.flags, node.disks, self._replay)
         court.pods = PodStages(stage.recognise, stage.share, replays.judge)
         self.mounted()
+
+    def _set_flag(self, flag: bytes) -> None:
+        with self._ro.open("r+b") as file:  # as in sysfs, another thread never finds it empty
+            file.write(flag)
 
     def mounted(self, count: int = 1) -> None:
         """Write the superblock of an ext4 during its mount with this number."""
