@@ -60,6 +60,7 @@ class CoveredUses:
                 continue  # it writes nothing, so without a lease it is no conflict
             uncounted = bool(known.device.in_use)
             if self._leases.covered(known.device):
+                self._conflicts.leased(dev)
                 if uncounted and not uses.permitted(dev):
                     self._leases.mark_uncounted(known.device)
             elif uncounted or (uses.seems_used(dev) and not self._devices.table.of_metadata(known.device)):

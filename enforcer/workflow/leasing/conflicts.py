@@ -19,9 +19,9 @@ from collections.abc import Callable, Collection, Mapping
 
 from enforcer.cluster.board import Board, DoubleUse, TellsUses
 from enforcer.cluster.store import Telling
-from enforcer.model.lease import Denied, Holder
+from enforcer.model.lease import Denied, Holder, Standing
 from enforcer.model.pools import is_pool
-from enforcer.model.resource import Device, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.workflow.disks.lease_entries import HeldDevices
 
 log = logging.getLogger(__name__)
@@ -47,6 +47,7 @@ class Conflicts:
         self._before: dict[ResourceId, DoubleUse] = {}
         self._told: dict[tuple[str, str, ResourceId], str] = {}  # what was shouted, and is not over
         self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
+        self._objections: dict[DevNum, str] = {}  # those of them that a lease does not end
         self.known: tuple[DoubleUse, ...] = ()
         self._in_handovers = in_handovers
 
@@ -77,6 +78,13 @@ class Conflicts:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence)
         self._unleased[sentence] = True
+        if denied.standing is Standing.ELSEWHERE:
+            self._objections[device.dev] = sentence
+
+    def leased(self, dev: DevNum) -> None:
+        """Note a use that has its lease in this round. A warning of the cluster manager's objection stays."""
+        if sentence := self._objections.get(dev):
+            self._unleased[sentence] = True
 
     async def settle(self, held: Collection[ResourceId], now: Telling | None = None) -> None:
         """The round is over: tell the others, hear them, shout, refuse. Raises StoreUnavailable.
@@ -141,6 +149,7 @@ class Conflicts:
         still = {(use.node, use.boot_id, use.resource) for use in self.known}
         ended = [self._told.pop(key) for key in self._told.keys() - still]
         ended += [sentence for sentence, found in self._unleased.items() if not found]
+        self._objections = {dev: sentence for dev, sentence in self._objections.items() if sentence not in ended}
         for sentence in ended:
             self._unleased.pop(sentence, None)
             if sentence in self.warnings:

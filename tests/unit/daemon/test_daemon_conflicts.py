@@ -130,6 +130,7 @@ def test_the_warning_of_a_use_without_a_lease_ends_with_that_use(turn: Turn) -> 
     turn.node.used[SECOND] = MOUNTED
     run(turn.go(3))
     turn.node.used.clear()
+    turn.uncounted.look_again()  # in the daemon, the release looks
     run(turn.go(3))
     assert turn.kinds == ["conflict", "conflict-over"] and turn.conflicts.warnings == []
 
