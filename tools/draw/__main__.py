@@ -41,6 +41,7 @@ SCREENS = {  # name -> columns, command, logs
     "timeline": (80, "audit timeline wwn-0x5000c50015ea71ac", BOTH),
     "ready": (80, "audit ready no-9p", BOTH),
 }
+_LAB_DISKS = ("virtio-checkout.", "virtio-modules.")
 TONES = {"title": "reverse", "heading": "bold", "good": "green", "warning": "yellow", "bad": "bold red"}
 
 
@@ -67,10 +68,13 @@ class Picture(Output):
 
 
 class Recorded(Client):
-    """Answers as the daemon did on the recorded day."""
+    """Answers as the daemon did on the recorded day, without the disks that only the lab's machines have."""
 
     def ask(self, verb: str, fields: Mapping[str, object] | None = None) -> Mapping[str, object]:
-        return dict(json.loads((DAY / "replies.json").read_text())[verb])
+        reply = dict(json.loads((DAY / "replies.json").read_text())[verb])
+        for node in reply.get("nodes", ()):
+            node["luns"] = [lun for lun in node["luns"] if not lun.startswith(_LAB_DISKS)]
+        return reply
 
 
 def refusal() -> Picture:
