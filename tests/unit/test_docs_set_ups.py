@@ -76,7 +76,7 @@ def test_the_times_of_cut_and_watchdog_follow_from_their_settings(heading: str, 
     deadlines = settings_of(heading).deadlines()
     (line,) = (line for line in TAKEOVER.splitlines() if line.startswith(f"| {row}"))
     assert f"| {deadlines.worst_takeover_s(SLACK_S, ROUND_S):.1f} s at most |" in line
-    assert f"for safety: after {deadlines.stop_ns(0) // SECOND_NS} s." in page.part(TAKEOVER, heading)
+    assert f" after {deadlines.stop_ns(0) // SECOND_NS} s: the 30 s of `ttl`" in page.part(TAKEOVER, heading)
 
 
 def test_the_other_times_follow_from_the_defaults() -> None:
