@@ -16,7 +16,6 @@ from enforcer.model.plural import counted
 
 _STYLES = {"Protected": "green", "NOT PROTECTED": "bold red", "AT RISK": "bold red"}
 _CONFLICT = "IN USE ON TWO NODES"
-_BUT = "Protected, but"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +27,7 @@ class Headline:
     more: int = 0  # further troubles
 
     def __str__(self) -> str:
-        colon = "" if self.verdict == _BUT else ":"
+        colon = "" if self.verdict.endswith((", but", ", and")) else ":"
         more = f" (+{self.more} more)" if self.more else ""
         return f"{self.verdict}{colon} {self.clause}{more}"
 
@@ -46,7 +45,7 @@ def of_answer(status: Mapping[str, object]) -> Headline:
         return Headline(harms[0].verdict, harms[0].clause, len(harms) + len(troubles) - 1)
     limit = _limit(status)
     if troubles:
-        return Headline(limit.verdict if limit else _BUT, troubles[0], len(troubles) - 1)
+        return Headline(f"{limit.verdict}, and" if limit else "Protected, but", troubles[0], len(troubles) - 1)
     enforced = number(mapping(status, "guarded"), "enforce")
     return limit or Headline("Protected", f"the gate guards {counted(enforced, 'device')}, and nothing needs attention")
 
@@ -75,9 +74,8 @@ def _holes(status: Mapping[str, object]) -> Iterator[Headline]:
         yield Headline("NOT PROTECTED", "the gate does not enforce")
     elif text(status, "mode") != "enforce":
         yield Headline("NOT PROTECTED", "enforcerd only records (enforcer=audit, --audit-only)")
-    elif guarded and not number(guarded, "enforce"):
-        why = "the policy only records (mode audit)" if number(guarded, "audit") else "no rule guards a disk here"
-        yield Headline("NOT PROTECTED", why)
+    elif number(guarded, "audit") and not number(guarded, "enforce"):
+        yield Headline("NOT PROTECTED", "the policy only records (mode audit)")
 
 
 def _risks(status: Mapping[str, object]) -> Iterator[Headline]:
@@ -104,6 +102,8 @@ def _limit(status: Mapping[str, object]) -> Headline | None:
         return Headline("Unknown", "this older enforcerd does not say what it guards; try enforcer who")
     if audited := number(guarded, "audit"):
         return Headline("Partly protected", f"the policy only records for {counted(audited, 'device')} (mode audit)")
+    if not number(guarded, "enforce"):  # usual where disks come only with their use, but a rule may also be wrong
+        return Headline("Idle", "the gate is in force, but no rule guards a disk that is attached now")
     if text(mapping(status, "store"), "kind") == "sqlite":
         if text(mapping(status, "cluster"), "view") in ("", "none"):
             return Headline("Local only", "other nodes cannot see the leases of the store sqlite")

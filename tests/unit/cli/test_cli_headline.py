@@ -29,7 +29,6 @@ UNSAFE = {
     "NOT PROTECTED: the gate does not enforce": {"enforcing": False},
     "NOT PROTECTED: enforcerd only records": {"mode": "audit"},
     "NOT PROTECTED: the policy only records": {"guarded": {"enforce": 0, "audit": 2}},
-    "NOT PROTECTED: no rule guards": {"guarded": {"enforce": 0, "audit": 0}},
     "AT RISK: this node could not cut": {"lost": {"failed": "sda hangs"}},
     "AT RISK: a disk was found in use": {"warnings": ["sda is mounted here, and nobody answers"]},
     "AT RISK: a path leads": {"wrong_paths": ["sdb"]},
@@ -40,6 +39,7 @@ UNSAFE = {
     "Partly protected: the policy only records for 1000 devices": {"guarded": {"enforce": 1, "audit": 1000}},
     "Partly protected: only the cluster manager": SQLITE | {"cluster": {"view": "pacemaker", "quorum": "held"}},
     "Local only": SQLITE,
+    "Idle: the gate is in force": {"guarded": {"enforce": 0, "audit": 0}},
 }
 SAFE = {
     "Protected: the gate guards 2 devices": {"lost": {"reason": "no cut is configured"}},
@@ -81,6 +81,11 @@ def test_the_worst_trouble_is_named_and_the_others_are_counted() -> None:
     assert line(status) == "NOT PROTECTED: the gate does not enforce (+2 more)"
 
 
+def test_a_trouble_is_not_given_as_the_reason_of_a_limit() -> None:
+    status = WELL | {"guarded": {"enforce": 1, "audit": 1}, "kernel": {"unlocked_s": 5}}
+    assert line(status) == "Partly protected, and the gate is unlocked"
+
+
 def test_each_line_fits_into_80_columns() -> None:
     assert not {said for a, b, c in combinations(STATES.values(), 3) if len(said := line(WELL | a | b | c)) > 80}
 
@@ -88,7 +93,7 @@ def test_each_line_fits_into_80_columns() -> None:
 def test_a_released_daemon_is_never_called_protected() -> None:
     replies = json.loads((Path(__file__).parents[1] / "released/samples/replies.json").read_text())
     status = replies["status"]["talk"][0]["reply"] | {"enforcing": True, "warnings": []}
-    assert line(status).startswith("Unknown: ")
+    assert line(status).startswith("Unknown, and ")
 
 
 @pytest.mark.parametrize(("pins", "begins"), [("", "Gate only: "), ("gone", "NOT PROTECTED: ")])
