@@ -88,9 +88,10 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
     if gap := text(kernel, "protection_gap", 1024):
         grid.add_row("", cell(gap, "yellow"))
     _add_versions(grid, data)
-    guarded = mapping(data, "guarded")
-    modes = f": {number(guarded, 'enforce')} in mode enforce, {number(guarded, 'audit')} in mode audit"
-    grid.add_row("devices", cell(f"{number(data, 'devices')}{modes if guarded else ''}"))
+    grid.add_row("devices", cell(number(data, "devices")))
+    if guarded := mapping(data, "guarded"):  # without the words "mode enforce", for which scripts search
+        modes = f"{number(guarded, 'enforce')} enforced, {number(guarded, 'audit')} only recorded"
+        grid.add_row("guarded", cell(modes))
     if missing := texts(data, "names_without_disk"):
         grid.add_row("not here", cell(f"disks named in the settings: {', '.join(missing)}"))
     if counters:
