@@ -65,6 +65,7 @@ def test_the_report_has_every_part_and_no_secret(site, daemon, tmp_path):
     assert list(parts) == [part["name"] for part in told["parts"]]
     assert __version__ in parts["versions"] and "prerequisite" in parts["doctor"] and "enforcing" in parts["status"]
     assert json.loads(parts["settings"])["settings"]["store"]["command"] == ["/opt/store", LEFT_OUT]
+    assert "counters" in parts["status"]
     assert "san" in parts["policy"] and parts["selftest"].startswith(" (exit status")
     reasons = [json.loads(line)["reason"] for line in parts["records"].strip().splitlines()]
     assert reasons == [f"the agent said: {LEFT_OUT} is wrong", f"/opt/open {LEFT_OUT}", "the last one"]
