@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(900)
 HOME = "usr/lib/mount-enforcer"
 MODULES = f"{HOME}/lib/python3/site-packages"
 VERSION = f"3.{sys.version_info.minor}"
-BASE = "/bin/sh, findutils, grep, systemd, util-linux"
+BASE = "/bin/sh, findutils, grep, sed, systemd, util-linux"
 LIBBPF = "libbpf.so.1()(64bit)"
 
 

@@ -51,3 +51,10 @@ def test_a_cut_starts_it(tmp_path: Path, text: str) -> None:
 )
 def test_other_settings_do_not(tmp_path: Path, text: str | None) -> None:
     assert not starts_revoker(tmp_path, text)
+
+
+def test_the_rpm_requires_the_programs_that_read_the_settings() -> None:
+    """Without one of them the revoker would not start, and nothing would say why. Every Debian has both."""
+    spec = (Path(__file__).parents[3] / "tools/packaging/mount-enforcer.spec").read_text()
+    required = " ".join(line for line in spec.splitlines() if line.startswith("Requires:"))
+    assert {"grep", "sed"} <= set(required.replace(",", " ").split())
