@@ -23,7 +23,11 @@ class Lost:
 
     cut_s: float = field(
         default=0.0,
-        metadata={"help": "Time for the cut of leased devices, 3s say; 0s for no cut", "key": "cut", "kind": "budget"},
+        metadata={
+            "help": "Time in which a node without a session must remove its leased disks, such as 6s; 0s for no cut",
+            "key": "cut",
+            "kind": "budget",
+        },
     )
     hypervisor_pauses: Pauses = field(
         default=Pauses.AUTO,
@@ -44,7 +48,7 @@ class Lost:
     watchdog_timeout_s: float = field(
         default=10.0,
         metadata={
-            "help": "After how long without a sign of life the watchdog resets this machine",
+            "help": "Longest time from the last regular feeding of the watchdog to the reset of this machine",
             "key": "watchdog_timeout",
             "kind": "duration",
         },

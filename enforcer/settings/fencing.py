@@ -86,7 +86,7 @@ class Fencing:
     on_demand: bool = field(
         default=False,
         metadata={
-            "help": "Whether a node that is gone is switched off when somebody here wants what it holds",
+            "help": "Whether this node switches a dead node off when a program here needs one of that node's disks",
             "key": "",
             "kind": "boolean",
         },

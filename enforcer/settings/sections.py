@@ -67,25 +67,38 @@ class Store:
     cluster: str = _setting("default", "Name that the nodes of one cluster have in common", kind="name")
     endpoints: tuple[str, ...] = _setting(
         (),
-        "etcd members or API servers, as https://192.0.2.1:2379; all https, or all http without any secret",
+        "etcd members or API servers, such as https://192.0.2.1:2379; do not mix https and http",
         kind="strings",
     )
     ca: str = _setting("", "PEM file of the authorities that sign the servers' certificates; for https", kind="path")
     cert: str = _setting("", "PEM file of this node's client certificate, if the server wants one", kind="path")
-    key: str = _setting("", "PEM file of its private key, without passphrase; not readable by others", kind="path")
+    key: str = _setting(
+        "",
+        "PEM file of the certificate's private key, without a passphrase; others must not be able to read it",
+        kind="path",
+    )
     server_name: str = _setting(
-        "", "Name in the servers' certificates; that of each endpoint if empty, and it is always checked", kind="name"
+        "", "Name that the servers' certificates must have; if empty, the host of each endpoint", kind="name"
     )
     username: str = _setting("", "User of etcd, if authentication is enabled there; https only", kind="word")
-    password_file: str = _setting("", "File that holds its password and nothing else, of mode 0600", kind="path")
+    password_file: str = _setting("", "File of mode 0600 that holds only the password of that etcd user", kind="path")
     command: tuple[str, ...] = _setting((), "Program of the external store, with its arguments", kind="strings")
-    socket: str = _setting("", "Unix socket of the external store, if it is not started here", kind="path")
+    socket: str = _setting("", "Unix socket of an external store that runs by itself, instead of command", kind="path")
     device: str = _setting("", "Shared disk of the sanlock store, the same on all nodes", kind="path")
-    host_id: int = _setting(0, "This node's number in sanlock's lock space, 1 to 32, its own on each", kind="number")
-    io_timeout_s: float = _setting(10.0, "sanlock's; the same on all nodes", key="io_timeout", kind="duration")
+    host_id: int = _setting(
+        0, "This node's number in sanlock's lock space, from 1 to 32; each node needs a different one", kind="number"
+    )
+    io_timeout_s: float = _setting(
+        10.0,
+        "Time that sanlock allows for one access to its disk; the same on all nodes",
+        key="io_timeout",
+        kind="duration",
+    )
     ttl_s: float = _setting(30.0, "How long this node's session lives without renewal", key="ttl", kind="duration")
     renew_s: float = _setting(5.0, "How often the session is renewed", key="renew", kind="duration")
-    schema: int = _setting(1, "Of the external store's protocol: 1, or 2 for leases of single volumes", kind="number")
+    schema: int = _setting(
+        1, "Version of the external store's protocol: 1, or 2 to give each LVM volume its own lease", kind="number"
+    )
     token_file: str = _setting("", "File with a bearer token for the API server, instead of cert", kind="path")
     exec_file: str = _setting("", "JSON file with the exec plug-in of a kubeconfig, instead of cert", kind="path")
 
@@ -139,8 +152,12 @@ class Lvm:
 class Paths:
     """[paths]"""
 
-    state_dir: str = _setting("/var/lib/enforcer", "What must survive a reboot", kind="path")
-    run_dir: str = _setting("/run/enforcer", "Sockets, locks and the upcall mount", kind="path")
+    state_dir: str = _setting("/var/lib/enforcer", "Directory for the state that must survive a reboot", kind="path")
+    run_dir: str = _setting(
+        "/run/enforcer",
+        "Directory for sockets, locks and the FUSE mount through which the kernel asks the daemon",
+        kind="path",
+    )
     log_dir: str = _setting("/var/log/enforcer", "The audit log", kind="path")
     bpffs: str = _setting("/sys/fs/bpf/enforcer", "Pins of programs, links and maps", kind="path")
     policy_dirs: tuple[str, ...] = _setting(
@@ -156,9 +173,13 @@ class Daemon:
 
     group: str = _setting("enforcer", "Group that may read status and leases from the control socket", kind="name")
     on_conflict: OnConflict = _setting(  # noqa: RUF009, it is a field()
-        OnConflict.ALERT, "What a node does if it uses what is leased to another: alert or cut", kind="conflict"
+        OnConflict.ALERT,
+        "Only alert is accepted: a node raises an alarm if it uses a device that is leased to another",
+        kind="conflict",
     )
-    protect: bool = _setting(True, "Keep slips of root from harming the gate and its processes", kind="boolean")
+    protect: bool = _setting(
+        True, "Whether root is kept from killing the daemons or removing the gate by mistake", kind="boolean"
+    )
 
 
 @dataclass(frozen=True, slots=True)
