@@ -82,6 +82,12 @@ def test_the_picture_is_whole() -> None:
     assert root.tag.endswith("svg") and "EBUSY" in "".join(root.itertext()).replace("\xa0", " ")
 
 
+def test_no_picture_shows_the_disks_that_only_the_lab_has() -> None:
+    pictures = [*ROOT.glob("docs/**/*.svg"), ROOT / "docs/pictures/page.html"]
+    assert ROOT / "docs/pictures/top.svg" in pictures
+    assert [picture.name for picture in pictures if re.search(r"virtio-(checkout|modules)", picture.read_text())] == []
+
+
 def test_manual_pages_are_named_where_they_are_installed() -> None:
     pages = sorted((ROOT / "docs/man").iterdir())
     assert pages and all(re.fullmatch(r"[\w.-]+\.[1-8]", page.name) for page in pages)
