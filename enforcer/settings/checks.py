@@ -114,7 +114,7 @@ def _check_external(store: Store, document: Document) -> None:
 def _check_sanlock(store: Store, document: Document) -> None:
     for key, wrong, what, remedy in (
         ("kind", not store.device, "the sanlock store has no device", 'Set device = "/dev/disk/by-id/..."'),
-        ("host_id", not 1 <= store.host_id <= 32, "the sanlock store needs a host_id", "Set 1 to 32, its own on each"),
+        ("host_id", not 1 <= store.host_id <= 32, "the sanlock store needs a host_id", "Number the nodes from 1 to 32"),
         ("cluster", len(store.cluster) > 48, "sanlock's names have at most 48 characters", "Shorten it"),
         ("io_timeout", store.io_timeout_s not in range(1, 61), "sanlock counts whole seconds, 60 at most", 'Set "10s"'),
     ):
