@@ -136,6 +136,8 @@ async def a_rebuild_keeps_only_what_is_reported(c: Cluster, place: Path) -> None
             await node.store.publish(frozenset(), "p")
         except StoreStopped:
             return True
+        except LeaseLost:  # the stop came between its read and its write, so the next call sees it
+            pass
         return False
 
     with pytest.MonkeyPatch.context() as patch:  # the first rebuild stops the store, and waits for the reports
