@@ -100,7 +100,7 @@ class Verdict:
     final: bool = True  # False: not for the record; a later gate judges the same mount, and records its verdict
     veto: str = ""  # which kind of mark objects, if Source.VETO; which cluster manager, if Source.VIEW
     judged: Judged | None = field(default=None, compare=False)  # None if the policy was not asked
-    commands_only: bool = False  # the open of a reservation tool: no lease, and no use
+    commands_only: bool = False  # the open of a reservation tool, or a probe: no lease, and no use
     told: bool = False  # its caller has just read the same refusal on its terminal
     left_to_kernel: bool = False  # no permit: the kernel decides and records, as it does without a daemon
     reader: bool = False  # a read-only mount of read-only devices

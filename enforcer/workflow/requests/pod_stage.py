@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
+from enforcer.kernel.abi import Op
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.resource import Device, Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY, READ_WRITE_MANY, Workload
@@ -29,6 +30,7 @@ from enforcer.workflow.requests.request import GO_ON, Request
 
 Find = Callable[[Iterable[str]], Awaitable[Workload | None]]
 RAW = Want(Mode.CW, raw=True)
+_KUBELETS = ("kubelet", "kubelite", "k3s")  # how their process names begin
 
 
 class PodStage:
@@ -41,7 +43,7 @@ class PodStage:
         """Write down the workload of a request for a guarded device."""
         device = request.found.device
         known = self._devices.known.get(device.dev) if device else None
-        if known is None or not known.guarding.guarded:
+        if known is None or not known.guarding.guarded or _is_probe(request):
             return GO_ON
         try:
             request.workload = await self._workload(request, known.device)
@@ -59,6 +61,9 @@ class PodStage:
 
     async def share(self, request: Request) -> Verdict | None:
         """Let the request share its disk, if the claim allows that."""
+        if _is_probe(request):
+            permit = request.permit(Source.POLICY, "the kubelet only looks whether this node uses it")
+            return replace(permit, commands_only=True)
         workload, device = request.workload, request.found.device
         if request.claim_late and device is not None and not self._watches(device):
             # The kubelet tries again. An exclusive lease could keep other nodes out for as long as the pod lives.
@@ -104,3 +109,13 @@ class PodStage:
             return []
         raw = (each for each in mounts if each.raw and each.dev in known)
         return [each.path for each in raw if known[each.dev].device.resources == device.resources]
+
+
+def _is_probe(request: Request) -> bool:
+    """True for the read-only exclusive open with which a kubelet ends the teardown of a volume.
+
+    It takes EBUSY for a use on its own node (DeviceOpened in pkg/volume/util/hostutil), and would never finish while
+    another node has the volume. Any program can take the name, but such a file cannot write.
+    """
+    is_read = request.entry.op is Op.FILE_OPEN and request.intent.read_only
+    return is_read and request.caller.comm.startswith(_KUBELETS)

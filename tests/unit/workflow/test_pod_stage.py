@@ -181,6 +181,17 @@ def test_every_other_use_of_a_block_volume_is_exclusive(court, node, kubelet, ca
     assert refuses(court.judge(staged() if case == "a mount" else entry())[1])
 
 
+@pytest.mark.parametrize("mode", list(Mode))
+def test_a_kubelet_can_see_that_its_node_has_let_go_while_another_has_the_volume(court, node, kubelet, mode):
+    node.store.hold(B, mode=mode)
+    reads = AskFlag.READ_ONLY | AskFlag.EXCLUSIVE
+    verdict = court.judge(entry(comm=b"kubelet", flags=reads))[1]
+    assert (verdict.effect, verdict.commands_only, kubelet.modes) == (Effect.PERMIT, True, [])
+    assert refuses(court.judge(entry(comm=b"kubelet", flags=AskFlag.EXCLUSIVE))[1])
+    assert refuses(court.judge(entry(comm=b"mkfs.ext4", flags=reads))[1])
+    assert refuses(court.judge(mount(comm=b"kubelet", flags=AskFlag.READ_ONLY))[1])
+
+
 def test_a_claim_that_is_told_too_late_gets_no_exclusive_lease_instead(court, kubelet):
     kubelet.slow = True
     assert refuses(court.judge(staged())[1])

@@ -25,10 +25,12 @@ from lab_pods import (
 
 from tools.lab import pace
 from tools.lab.kubernetes.site import API_CARD, Site
-from tools.lab.kubernetes.workloads import READ, STAMP, Claim
+from tools.lab.kubernetes.workloads import READ, STAMP, Claim, portal
+from tools.lab.san import fabric
 
 RULE = "/etc/enforcer/policy.d/70-kubernetes.toml"
 DROP_INS = "/etc/systemd/system/enforcerd.service.d"
+ISCSI_MOUNTS = "/var/lib/kubelet/plugins/kubernetes.io/iscsi/iface-default"
 
 
 def check_moved(site: Site, claim: Claim, pod: str) -> None:
@@ -128,8 +130,14 @@ def test_both_nodes_write_to_a_block_volume_that_is_read_write_many(site: Site, 
     assert [site.array.read(claim.volume, 4096 * number, 6).decode() for number in (1, 2)] == [ONE, TWO]
     wait_shown(site, claim, ONE, TWO)
 
-    site.pods.delete(f"on-{ONE}")
-    wait_detached(site, ONE, claim)
+    # As beside a second volume of the target, the kubelet does not log out. So the disk is there for its last open.
+    other = f"{ISCSI_MOUNTS}/{portal(1)}-{fabric.name(fabric.ISCSI)}-lun-255"
+    site.sh(ONE, f"mkdir -p {other}")
+    try:
+        site.pods.delete(f"on-{ONE}")
+        wait_detached(site, ONE, claim)
+    finally:
+        site.sh(ONE, f"rmdir {other}")
     site.wait_writing(TWO, claim)
 
 
