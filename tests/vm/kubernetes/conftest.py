@@ -17,7 +17,7 @@ from tools.lab.kubernetes.programs import NoKubernetes
 from tools.lab.kubernetes.site import Site
 
 pytest.register_assert_rewrite("lab_pods")
-from lab_pods import conflicts, tidy  # noqa: E402
+from lab_pods import conflicts, tidy  # noqa: E402, its asserts are rewritten only if it is imported now
 
 _SHARED = pytest.StashKey[ExitStack]()
 
