@@ -94,6 +94,7 @@ class Entry:
             self.dev,
             0 if self.op is abi.Op.SB_MOUNT else self.arg,  # a restarted mount(2) has a new context
             self.cmd,
+            self.flags & (abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE),  # a reader's permit is none for a writer
             self.fstype,
             self.source,
             self.target,

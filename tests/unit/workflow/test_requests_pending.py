@@ -144,6 +144,21 @@ def test_when_the_daemon_ends_nobody_waits_for_the_rest_of_it() -> None:
     assert kernel.short == [11] and not kernel.requests.waiting()
 
 
+@pytest.mark.parametrize("op", [abi.Op.FILE_OPEN, abi.Op.SB_MOUNT])
+def test_a_writer_does_not_inherit_the_permit_of_its_interrupted_read(op: abi.Op) -> None:
+    async def scenario(kernel: Kernel) -> None:
+        kernel.ask(1, op=op, flags=abi.AskFlag.READ_ONLY)
+        kernel.requests.interrupted(1)
+        kernel.says(PERMIT)
+        await turn(20)
+        kernel.verdict = asyncio.Future()
+        kernel.says(REFUSE)
+        kernel.ask(2, op=op)
+        await turn(20)
+
+    assert [(read, reply.verdict) for read, reply in play(scenario).answers] == [(2, -errno.EBUSY)]
+
+
 def test_one_request_one_answer_one_record() -> None:
     async def scenario(kernel: Kernel) -> None:
         kernel.ask(11, nonce=77, number=3)
