@@ -59,7 +59,9 @@ def wire(base: Base, core: Core) -> Kubernetes:
             await notes.once()
 
     return Kubernetes(
-        stages=PodStages(stage.recognise, stage.share, replays.judge, join=writers.join, load=maps.load),
+        stages=PodStages(
+            stage.recognise, stage.share, replays.judge, join=writers.join, load=maps.load, probe=stage.probe
+        ),
         on_verdict=(events.hear, refused.hear, claims.hear),
         loops=(labelling.run, events.run, refused.run, claims.run, keep_up, writers.run),
     )

@@ -49,6 +49,7 @@ class PodStages:
     replay: Callable[[Stage, Request], Awaitable[Verdict | None]] = _no_replay  # it is given the leasing stages
     join: Stage = _go_on
     load: Stage = _go_on
+    probe: Stage = _go_on
 
 
 class Judge:
@@ -89,6 +90,7 @@ class Judge:
             ("classify", volumes.recognise),  # is it the table of a logical volume?
             ("classify", pods.recognise),  # is it for a pod?
             ("policy", policy.decide),  # what does the policy say?
+            ("policy", pods.probe),  # does a kubelet only look whether its node still uses the disk?
             ("policy", partitions.judge),  # does it put a partition elsewhere than the table on the disk has it?
             ("store", volumes.load),  # is that table what the group says, and is the volume in use?
             ("store", volumes.change),  # is it LVM that changes a group?

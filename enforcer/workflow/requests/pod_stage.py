@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
-from enforcer.kernel.abi import Op
+from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.resource import Device, Mode, UseKind
 from enforcer.model.workload import READ_ONLY_MANY, READ_WRITE_MANY, Workload
@@ -30,6 +30,7 @@ from enforcer.workflow.requests.request import GO_ON, Request
 
 Find = Callable[[Iterable[str]], Awaitable[Workload | None]]
 RAW = Want(Mode.CW, raw=True)
+_EXCLUSIVE_READ = AskFlag.EXCLUSIVE | AskFlag.READ_ONLY
 _KUBELETS = ("kubelet", "kubelite", "k3s")  # how their process names begin
 
 
@@ -59,11 +60,15 @@ class PodStage:
         found = await self._find([request.intent.target, *request.arguments])
         return found and replace(found, block=False)
 
+    async def probe(self, request: Request) -> Verdict | None:
+        """Permit a kubelet's probe without a lease."""
+        if not _is_probe(request):
+            return GO_ON
+        permit = request.permit(Source.POLICY, "the kubelet only looks whether this node uses it")
+        return replace(permit, commands_only=True)
+
     async def share(self, request: Request) -> Verdict | None:
         """Let the request share its disk, if the claim allows that."""
-        if _is_probe(request):
-            permit = request.permit(Source.POLICY, "the kubelet only looks whether this node uses it")
-            return replace(permit, commands_only=True)
         workload, device = request.workload, request.found.device
         if request.claim_late and device is not None and not self._watches(device):
             # The kubelet tries again. An exclusive lease could keep other nodes out for as long as the pod lives.
@@ -115,7 +120,7 @@ def _is_probe(request: Request) -> bool:
     """True for the read-only exclusive open with which a kubelet ends the teardown of a volume.
 
     It takes EBUSY for a use on its own node (DeviceOpened in pkg/volume/util/hostutil), and would never finish while
-    another node has the volume. Any program can take the name, but such a file cannot write.
+    another node has the volume. Any program can take the name, but the file is not open for writing.
     """
-    is_read = request.entry.op is Op.FILE_OPEN and request.intent.read_only
+    is_read = request.entry.op is Op.FILE_OPEN and _EXCLUSIVE_READ in request.entry.flags
     return is_read and request.caller.comm.startswith(_KUBELETS)

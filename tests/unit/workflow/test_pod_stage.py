@@ -43,7 +43,7 @@ class Kubelet:
         self.mounts()
         self.flags = self.new_flags()
         self.stage = PodStage(self.find, node.devices, self.flags, node.disks)
-        court.pods = PodStages(self.stage.recognise, self.stage.share)
+        court.pods = PodStages(self.stage.recognise, self.stage.share, probe=self.stage.probe)
 
     def new_flags(self):
         node = self.node
@@ -188,8 +188,15 @@ def test_a_kubelet_can_see_that_its_node_has_let_go_while_another_has_the_volume
     verdict = court.judge(entry(comm=b"kubelet", flags=reads))[1]
     assert (verdict.effect, verdict.commands_only, kubelet.modes) == (Effect.PERMIT, True, [])
     assert refuses(court.judge(entry(comm=b"kubelet", flags=AskFlag.EXCLUSIVE))[1])
+    assert refuses(court.judge(entry(comm=b"kubelet", flags=AskFlag.READ_ONLY))[1])  # an open for ioctls
     assert refuses(court.judge(entry(comm=b"mkfs.ext4", flags=reads))[1])
     assert refuses(court.judge(mount(comm=b"kubelet", flags=AskFlag.READ_ONLY))[1])
+
+
+def test_a_kubelet_can_see_that_also_for_a_disk_that_gets_no_lease(court, node, kubelet, monkeypatch):
+    monkeypatch.setattr(type(node.devices.table), "double", lambda *_: "two nodes use it")
+    assert refuses(court.judge(entry())[1])
+    assert court.judge(entry(comm=b"kubelet", flags=AskFlag.READ_ONLY | AskFlag.EXCLUSIVE))[1].commands_only
 
 
 def test_a_claim_that_is_told_too_late_gets_no_exclusive_lease_instead(court, kubelet):
