@@ -21,6 +21,9 @@ COMMAND_LINE = (
     "console=ttyS0 quiet panic=-1 oops=panic mitigations=off nokaslr tsc=reliable no_timer_check"
     " cryptomgr.notests random.trust_cpu=on norandmaps"
 )
+# QEMU before 8.0 can leave garbage in the flags after cmpxchg16b. The kernel's allocator uses that instruction all the
+# time, and panics if an interrupt comes just then. So the kernel must not see the feature (141 is X86_FEATURE_CX16).
+_NO_CMPXCHG16B = "clearcpuid=141"
 # Vector instructions that a newer model has are emulated one by one: programs get on a tenth slower with "max".
 CPU = "Westmere,+rdrand"
 
@@ -73,8 +76,10 @@ class Hardware:
         addresses = ",".join(f"eth{index}:{net.address}" for index, net in enumerate(self.networks))
         reached = [guest.partition(":")[0] for net in self.networks for guest, _ in net.forwards]
         arp = ",".join(f"{guest}-{hardware_address(guest)}" for guest in reached)
-        khz = clock.COUNTED_KHZ if "-icount" in self.qemu else clock.tsc_khz()
-        return f"{COMMAND_LINE} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
+        counted = "-icount" in self.qemu  # such a machine must take the instructions that real ones take
+        khz = clock.COUNTED_KHZ if counted else clock.tsc_khz()
+        line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B}"
+        return f"{line} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
 
     def command(self, console: Path) -> list[str]:
         """The command that switches it on; the guest's console goes to a file."""
