@@ -39,7 +39,7 @@ def fill(path: Path, count: int = 5, **options: int) -> None:
     log = AuditLog(path, ORIGIN, **options)
     for number in range(1, count + 1):
         log.submit(record(REFUSED, intent(number)))
-    assert log.close()
+    assert log.close(LONG_S)
 
 
 def checked(path: Path, prev: str | None = None) -> Verification:
@@ -121,7 +121,7 @@ def test_the_chain_goes_on_over_a_rotation(path: Path) -> None:
     wait_for(lambda: log.counters()["written"] == 1)
     path.rename(path.with_name("audit.jsonl.1"))
     log.submit(record(REFUSED, intent(18)))
-    assert log.close()
+    assert log.close(LONG_S)
     old, new = files(path)
     first = checked(old)
     second = checked(new, first.last_digest)
@@ -139,7 +139,7 @@ def test_a_file_that_was_exchanged_under_a_running_log_shows_as_a_break(path: Pa
     path.write_bytes(first)
     log.reopen()
     log.submit(record(REFUSED, intent(3)))
-    assert log.close()
+    assert log.close(LONG_S)
     found = checked(path)
     assert found.first_break is not None and found.first_break.line == 2
 
@@ -179,7 +179,7 @@ def test_a_full_disk_leaves_a_gap_record_and_the_verdicts_path_never_notices(pat
     disk.answer = None
     wait_for(lambda: log.counters()["gaps"] == 1)  # without another record
     log.submit(record(REFUSED, intent(5)))
-    assert log.close()
+    assert log.close(LONG_S)
     seen = list(read(path))
     assert [r.kind for r in seen] == ["mount", "gap", "mount"]
     assert seen[1].lost == 3 and "No space left" in seen[1].why
@@ -195,7 +195,7 @@ def test_a_line_written_in_part_is_damage_that_the_log_admits(path: Path, disk: 
     wait_for(lambda: log.counters()["write_errors"] >= 2)  # the gap record was cut short as well
     disk.answer = None
     log.submit(record(REFUSED, intent(3)))
-    assert log.close()
+    assert log.close(LONG_S)
     found = checked(path)
     assert found.ok and found.lost == 1
     assert [r.kind for r in read(path)] == ["mount", "gap", "mount"]
@@ -217,7 +217,7 @@ def test_a_full_queue_loses_records_and_says_how_many(path: Path, disk: FakeDisk
     lost = log.counters()["lost"]
     assert lost >= 17
     gate.set()
-    assert log.close()
+    assert log.close(LONG_S)
     gaps = [r for r in read(path) if r.kind == "gap"]
     assert sum(gap.lost for gap in gaps) == lost and "queue was full" in gaps[0].why
     assert checked(path).ok
@@ -235,7 +235,7 @@ def test_a_flood_leaves_its_beginning_and_its_end_and_says_what_was_dropped(
         if rotated and number == 15:  # a file was set aside before that
             wait_for(lambda: log.counters()["written"] == 15)
             path.rename(path.with_name("audit.jsonl.1"))
-    assert log.close()
+    assert log.close(LONG_S)
     there = files(path)
     assert sum(file.stat().st_size for file in there) < 3 * 11 * size
     last, kept, lost = None, 0, 0
@@ -255,7 +255,7 @@ def test_a_log_that_cannot_be_opened_raises_nothing_and_catches_up_later(tmp_pat
     wait_for(lambda: log.counters()["lost"] == 1)
     path.parent.mkdir()
     wait_for(lambda: log.counters()["gaps"] == 1)
-    assert log.close()
+    assert log.close(LONG_S)
     assert [r.lost for r in read(path)] == [1]
 
 
@@ -268,7 +268,7 @@ def test_a_symlink_or_a_fifo_in_place_of_the_log_is_not_written_to(tmp_path: Pat
         log = AuditLog(tmp_path / name, ORIGIN)
         log.submit(record(REFUSED))
         wait_for(lambda log=log: log.counters()["lost"] == 1)
-        assert log.close()
+        assert log.close(LONG_S)
     assert target.read_text() == "as it was\n"
 
 
@@ -278,7 +278,7 @@ def test_a_record_that_is_no_json_is_counted_and_the_log_goes_on(path: Path) -> 
     log = AuditLog(path, ORIGIN)
     log.submit(loop)
     log.submit(record(REFUSED))
-    assert log.close()
+    assert log.close(LONG_S)
     assert [r.kind for r in read(path)] == ["gap", "mount"]
 
 
@@ -295,7 +295,7 @@ def test_followers_get_every_record_and_one_that_raises_is_dropped(path: Path) -
     wait_for(lambda: len(got) == 1)
     end()
     log.submit(record(PERMITTED))
-    assert log.close()
+    assert log.close(LONG_S)
     assert len(got) == 1 and got[0]["seq"] == 1
     assert log.counters()["followers_dropped"] == 1
 
@@ -421,7 +421,7 @@ def test_hostile_names_reach_the_log_as_printable_ascii_lines(names: list[str]) 
         log = AuditLog(path, ORIGIN)
         for name in names:
             log.submit(hostile_record(name))
-        assert log.close()
+        assert log.close(LONG_S)
         text = path.read_bytes()
         assert text.count(b"\n") == len(names)
         assert all(0x20 <= byte < 0x7F or byte == 10 for byte in text)

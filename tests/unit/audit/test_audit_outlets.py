@@ -182,7 +182,7 @@ def test_a_refusal_is_one_datagram_with_the_hash_of_its_line(tmp_path: Path, jou
     log.submit(record(PERMITTED))
     log.submit(record(REFUSED))
     got = dict(line.split("=", 1) for line in journald.recv(65536).decode().splitlines())
-    assert log.close()
+    assert log.close(LONG_S)
     assert got["MESSAGE_ID"] == REFUSED_ID and got["PRIORITY"] == "4"
     assert got["MESSAGE"].startswith("/dev/sdb1 is in use on node-1")
     assert (got["ENFORCER_HOLDER"], got["ENFORCER_RULE"]) == ("node-1", "san")
@@ -294,7 +294,7 @@ def test_the_build_id_is_in_the_record_when_it_is_written(tmp_path: Path) -> Non
     log = AuditLog(tmp_path / "log", ORIGIN)
     log.submit(record(REFUSED), pending)
     pending.settle("abcd")
-    assert log.close()
+    assert log.close(LONG_S)
     written = Record.parse((tmp_path / "log").read_bytes())
     assert written is not None and written.caller.build_id == "abcd"
 

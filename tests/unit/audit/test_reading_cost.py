@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from audit_samples import AT, ORIGIN, PERMITTED, REFUSED, intent
-from lab_waiting import wait_for
+from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.following import follow
 from enforcer.audit.log_file import LogFile
@@ -32,7 +32,7 @@ def write(path: Path, count: int) -> Path:
     for number in range(1, count + 1):
         verdict = PERMITTED if number % 7 else REFUSED
         log.submit(build(ORIGIN, intent(number), verdict, at=NOW - timedelta(seconds=10 * (count - number))))
-    assert log.close()
+    assert log.close(LONG_S)
     return path
 
 
@@ -106,7 +106,7 @@ def test_rotated_files_without_anything_wanted_are_not_unpacked(tmp_path: Path) 
             packed = path.with_name(f"audit.jsonl.{4 - week}.gz")
             packed.write_bytes(gzip.compress(path.read_bytes()))
             path.unlink()
-    assert log.close() and len(files(path)) == 5
+    assert log.close(LONG_S) and len(files(path)) == 5
     assert [begin.path for begin in beginnings(path, AT + timedelta(weeks=3, days=1))] == [path]
     assert [begin.path.name for begin in beginnings(path, AT + timedelta(weeks=3))] == ["audit.jsonl.1.gz", path.name]
 
@@ -117,7 +117,7 @@ def test_the_log_of_another_node_before_this_one_is_not_passed_over(tmp_path: Pa
     log = AuditLog(theirs, ORIGIN, capacity=LONG)
     for number in range(1000, 1500):
         log.submit(build(ORIGIN, intent(number), PERMITTED, at=NOW + timedelta(hours=1)))
-    assert log.close()
+    assert log.close(LONG_S)
     joined = tmp_path / "joined"
     joined.write_bytes(theirs.read_bytes() + ours.read_bytes())
     recent = [record.id for record in read(joined, rotated=True, wanted=ALL.by_time(NOW))]

@@ -14,7 +14,7 @@ from audit_samples import ALL as VERDICTS
 from audit_samples import AT, ORIGIN, intent
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_waiting import wait_for
+from lab_waiting import LONG_S, wait_for
 
 from enforcer.audit.reader import ALL, files, find, follow, last, read
 from enforcer.audit.record import build
@@ -35,7 +35,7 @@ class Site:
     def restart(self) -> None:
         """The daemon ends, and another one begins."""
         if self.written:
-            assert self.log.close()
+            assert self.log.close(LONG_S)
         self.log = AuditLog(self.path, ORIGIN)
         self.log.subscribe(self.see)
 
@@ -166,4 +166,4 @@ def test_a_part_of_the_log_is_what_reading_all_and_cutting_gives(
         begun = list(takewhile(lambda record: record is not None, followed))
         followed.close()
         assert begun == latest
-        assert site.log.close()
+        assert site.log.close(LONG_S)
