@@ -38,6 +38,7 @@ _ONLY_WITH = {  # collaborators that the other stores do not need
     "Neighbours.initiators": {StoreKind.ETCD, StoreKind.SANLOCK},
     "PodStages.join": {StoreKind.KUBERNETES},
     "PodStages.load": {StoreKind.KUBERNETES},
+    "PodStages.probe": {StoreKind.KUBERNETES},
     "PodStages.recognise": {StoreKind.KUBERNETES},
     "PodStages.replay": {StoreKind.KUBERNETES},
     "PodStages.share": {StoreKind.KUBERNETES},
