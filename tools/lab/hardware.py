@@ -76,7 +76,8 @@ class Hardware:
         addresses = ",".join(f"eth{index}:{net.address}" for index, net in enumerate(self.networks))
         reached = [guest.partition(":")[0] for net in self.networks for guest, _ in net.forwards]
         arp = ",".join(f"{guest}-{hardware_address(guest)}" for guest in reached)
-        counted = "-icount" in self.qemu  # such a machine must take the instructions that real ones take
+        # A guest that counts instructions keeps cmpxchg16b, so that its counts fit real hardware. It can hit the bug.
+        counted = "-icount" in self.qemu
         khz = clock.COUNTED_KHZ if counted else clock.tsc_khz()
         line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B}"
         return f"{line} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"

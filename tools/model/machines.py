@@ -189,7 +189,7 @@ def _judge_further(world: World, n: int, scenario: Scenario) -> Next:
         return "a further open is refused by the guard", world.having(n, node)
     if stop_ns(node.t0) <= 0 and not goes_on:
         raise Violation(f"{NAMES[n]} begins to write after its deadline")
-    # A node has one use here. A permitted open that is on its way becomes part of it, and its permit is over.
+    # The model tracks one use per node. A permitted open that is on its way joins that use, and its permit ends.
     return "a further open passes the guard", world.having(n, node._replace(use=2, permit=False))
 
 
