@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import chain, islice, takewhile
 from pathlib import Path
 
-from enforcer.audit.log_file import files, is_pipe
+from enforcer.audit.log_file import has_files, is_pipe
 from enforcer.audit.parts import Part, record_in
 from enforcer.audit.reader import new_lines
 from enforcer.audit.reading import Reading
@@ -28,7 +28,7 @@ def follow(reading: Reading, log: Path, wanted: Wanted, past: int | None) -> Ite
         return
     new = new_lines(log)
     early = list(takewhile(bool, new))  # it marks the end first, so that no record falls between past and future
-    if exists(files(log)[0]):
+    if has_files(log):
         if past is None:
             yield from reading.oldest_first(log, wanted)
         else:

@@ -90,6 +90,11 @@ def files(path: Path) -> list[Path]:
     return [Path(file) for file in held_files(path)]
 
 
+def has_files(path: Path) -> bool:
+    """Say whether the log or one of its rotated files is there. Its directory may be missing. Raises EnforcerError."""
+    return exists(path) or (exists(path.parent) and exists(files(path)[0]))
+
+
 def held_files(path: Path) -> list[Path]:
     """The same files as they are at one moment: a rotation while they are read changes nothing."""
     found: list[Path] = []

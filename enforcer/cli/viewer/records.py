@@ -11,7 +11,7 @@ from itertools import islice, takewhile
 from operator import attrgetter
 
 from enforcer.audit import following
-from enforcer.audit.log_file import files, is_pipe
+from enforcer.audit.log_file import has_files, is_pipe
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.cli.output import Output
@@ -87,7 +87,7 @@ def follow(logs: Logs, wanted: Wanted, last: int | None, show: Show) -> None:
     """For ever; a pipe until it ends. Raises EnforcerError."""
     past = 10 if last is None and wanted.since is None else last
     for path in logs.paths:
-        if not exists(path) and not exists(files(path)[0]):
+        if not has_files(path):
             remark(f"there is no audit log at {path} yet; waiting for it. Is enforcerd running? Ctrl-C ends this.")
         elif exists(path) and is_pipe(path) and logs.paths[1:]:
             raise UsageError(f"{path} is a pipe, and can only be followed alone", hint="leave out --follow")

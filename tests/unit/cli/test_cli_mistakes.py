@@ -74,12 +74,15 @@ def test_a_page_is_not_written_over_a_log(tmp_path):
     assert enforcer("audit", "--html", log, "--file", ONE).code == 2 and log.read_bytes() == ONE.read_bytes()
 
 
-def test_who_follows_a_log_that_is_not_there_is_told_so_and_gets_it_when_it_comes(tmp_path):
-    words = [sys.executable, "-m", "enforcer.cli.main", "audit", "-f", "--file", tmp_path / "log"]
+@pytest.mark.parametrize("name", ["log", "no-directory-yet/log"])
+def test_who_follows_a_log_that_is_not_there_is_told_so_and_gets_it_when_it_comes(tmp_path, name):
+    log = tmp_path / name
+    words = [sys.executable, "-m", "enforcer.cli.main", "audit", "-f", "--file", log]
     with subprocess.Popen(words, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:
         try:
             assert "there is no audit log" in child.stdout.readline()
-            (tmp_path / "log").write_bytes(ONE.read_bytes())
+            log.parent.mkdir(exist_ok=True)
+            log.write_bytes(ONE.read_bytes())
             assert any("REFUSE" in line for line in child.stdout)
         finally:
             child.kill()
