@@ -27,15 +27,22 @@ _, status = os.waitpid(child, 0)
 result = [state, os.WTERMSIG(status) if os.WIFSIGNALED(status) else -os.WEXITSTATUS(status), time.monotonic() - began]
 """
 
+# All begin at once, when their input ends. The first waiters keep an emulated CPU busy with the daemon, so one fork
+# after the other would take longer than the rule lets them wait.
 CROWD = """
 import os, signal, time
+start, go = os.pipe()
+ready, tell = os.pipe()
 children = []
 for _ in range(32):
     child = os.fork()
     if not child:
-        os.dup2(os.open("/dev/null", os.O_WRONLY), 1)
-        os.execv("/run/attempt", ["attempt", "mount", dev, "/run/m", "xfs"])
+        os.dup2(start, 0)
+        os.dup2(tell, 1)
+        os.execv("/bin/sh", ["sh", "-c", 'echo; read end; exec /run/attempt mount "$0" /run/m xfs >/dev/null', dev])
     children.append(child)
+    os.read(ready, 1)
+os.close(go)
 states = []
 for _ in range(80):
     states = [open(f"/proc/{c}/stat").read().rpartition(")")[2].split()[0] for c in children]
