@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 from lab_paths import one_plain_disk, works
 from lab_reserved import (
@@ -127,6 +129,7 @@ def test_an_old_key_on_a_dead_path_goes_with_a_takeover(reserved):
     initiator.login(ISCSI, 3)
     initiator.wait_for(san.lun)
     last = max(initiator.disks(san.lun), key=lambda disk: int(one.get(f"/sys/block/{disk[5:]}/diskseq")))
+    by_path = writer(one, last, insist=True)  # the daemon keeps a path that has died out of an evicted node's map
     works(san, one, f"sg_persist -n --out --register-ignore --param-aptpl --param-sark={old:x} {last}")
     san.array.portal(ISCSI, 3, on=False, nodes=(1,))
     assert old in san.reserved(two, san.lun).keys
@@ -136,8 +139,7 @@ def test_an_old_key_on_a_dead_path_goes_with_a_takeover(reserved):
         assert set(san.reserved(two, san.lun).keys) == {int(member["key"], 16)}
         mark = san.array.mark()
     san.array.portal(ISCSI, 3, on=True, nodes=(1,))
-    initiator.logout(ISCSI, 1, 2)
-    initiator.wait_for(san.lun, (3,))
-    failed = running.output().count("failed")
-    pace.until(30, lambda: running.output().count("failed") > failed, "the writer has got no error")
+    conflict = f"failed {errno.EBADE}"
+    pace.until(60, lambda: conflict in by_path.output(), lambda: f"no reservation conflict: {by_path.output()[-200:]}")
+    pace.until(30, lambda: "failed" in running.output(), "the writer on the map has got no error")
     assert san.array.writes(node=one, since=mark) == []
