@@ -91,7 +91,7 @@ def files(path: Path) -> list[Path]:
 
 
 def has_files(path: Path) -> bool:
-    """Say whether the log or one of its rotated files is there. Its directory may be missing. Raises EnforcerError."""
+    """Say whether the log or a rotated file is there. The directory may be missing. Raises EnforcerError, OSError."""
     return exists(path) or (exists(path.parent) and exists(files(path)[0]))
 
 

@@ -323,6 +323,15 @@ def test_following_the_file_survives_rotation(path: Path) -> None:
     assert upcoming(found) == 3
 
 
+def test_following_waits_until_the_directory_comes(tmp_path: Path) -> None:
+    path = tmp_path / "later/audit.jsonl"
+    found = follow(Reading(), path, ALL, 10)
+    assert next(found) is None
+    path.parent.mkdir()
+    fill(path, 1)
+    assert next(found).seq == 1
+
+
 def test_nothing_that_was_written_just_before_a_rotation_is_missed(path: Path) -> None:
     fill(path, 2)
     found = follow(Reading(), path, ALL, 1)
