@@ -76,7 +76,7 @@ class Hardware:
         addresses = ",".join(f"eth{index}:{net.address}" for index, net in enumerate(self.networks))
         reached = [guest.partition(":")[0] for net in self.networks for guest, _ in net.forwards]
         arp = ",".join(f"{guest}-{hardware_address(guest)}" for guest in reached)
-        # A guest that counts instructions keeps cmpxchg16b, so that its counts fit real hardware. It can hit the bug.
+        # A guest that counts instructions keeps cmpxchg16b despite QEMU's bug, so that its counts fit real hardware.
         counted = "-icount" in self.qemu
         khz = clock.COUNTED_KHZ if counted else clock.tsc_khz()
         line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B}"
