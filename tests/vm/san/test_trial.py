@@ -48,7 +48,7 @@ def test_a_trial_tells_what_the_array_can_do_and_leaves_nothing_behind(reserved)
     for volume, kind, lacks in ((san.lun, "WERO", ["refusal"]), (san.namespace, "WE", ["persistence"])):
         told, failed = tried(san, one, volume)
         assert (told["type"], told["shared"], failed) == (kind, True, lacks)
-        volatile = {"reservation_volatile": True} if lacks else {}
+        volatile = {"reservation_volatile": True} if "persistence" in lacks else {}
         assert tomllib.loads(told["setting"]) == {"lost": {"reservation": [volume.lun], **volatile}}
         nothing_left(san, volume, one)
     one_plain_disk(san, one)
