@@ -130,13 +130,13 @@ def test_a_rule_lets_a_snapshot_run_beside_its_origin(cluster, spoils):
 
 
 def test_an_array_of_arrays_has_a_lease_too(cluster):
+    """The upper array follows the lower one at once, as with udev: the daemon has not yet seen that one start."""
     with _made(cluster, 4) as s:
         s.works(s.one, "mdadm -A /dev/md1 $A $B; mdadm -C /dev/md2 -R -l1 -n2 -e1.2 --assume-clean $C $D")
         s.works(s.one, "mdadm -C /dev/md3 -R -l1 -n2 -e1.2 --assume-clean --name top --homehost any /dev/md1 /dev/md2")
         s.works(s.one, "mdadm /dev/md3 --fail /dev/md2; mdadm /dev/md3 --remove /dev/md2; mdadm --stop /dev/md2")
-        pace.until(30, lambda: len(cluster.leases(s.one)) == 4, s.holders)
-        s.works(s.two, "mdadm -A /dev/md2 $C $D")
-        assert "md array top" in s.refused(s.two, "mdadm -A --run /dev/md3 /dev/md2")[0]
+        pace.until(30, lambda: len(cluster.leases(s.one)) == 4, lambda: cluster.leases(s.one))
+        assert "md array top" in s.refused(s.two, "mdadm -A /dev/md2 $C $D; mdadm -A --run /dev/md3 /dev/md2")[0]
         s.works(s.one, "mdadm --stop /dev/md3")
 
 
