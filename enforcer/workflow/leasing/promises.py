@@ -71,6 +71,7 @@ class Promises:
         self._promises: dict[DevNum, str] = {}  # as the file has them
         self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
         self._warned = False
+        self._shortfall = ""  # why the last lease could not promise the cut that is set
         self._told: tuple[object, object] | None = None  # None: unknown what the file says
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
@@ -80,7 +81,17 @@ class Promises:
         if self._reserved(resources):
             return Offer(Guarantee.RESERVATION)
         ready = Ready(revoker_trouble(self._run_dir), self._uncuttable({r.lun for r in resources}))
-        return offer(read_tiers(self._run_dir), ready)
+        tiers = read_tiers(self._run_dir)
+        offered = offer(tiers, ready)
+        if tiers is not None and tiers.cut_s and not tiers.pauses:
+            self._note_shortfall(offered.reason if offered.guarantee is Guarantee.NONE else "")
+        return offered
+
+    def _note_shortfall(self, reason: str) -> None:
+        """Log the reason now: the lease outlasts a short trouble, and the status knows none of a single disk."""
+        if reason and reason != self._shortfall:
+            log.warning("a lease that is granted now promises no cut: %s", reason)
+        self._shortfall = reason
 
     def guarantee(self, resources: frozenset[ResourceId]) -> Guarantee:
         """The promise of :meth:`offer` alone, as a store wants it."""

@@ -306,3 +306,14 @@ def test_a_namespace_is_promised_only_if_nobody_else_needs_its_controllers(
     made = promises.offer(frozenset({mine}))
     assert made.guarantee is (Guarantee.NONE if word else Guarantee.CUT)
     assert word in made.reason
+
+
+def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
+    promises: Promises, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert promises.guarantee(frozenset({A1})) is Guarantee.CUT
+    files.write_beat(tmp_path, Beat(boot_ns(), 1, unable="it has no room"))
+    assert [promises.guarantee(frozenset({A1})) for _ in range(3)] == [Guarantee.NONE] * 3
+    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers())
+    assert promises.guarantee(frozenset({A1})) is Guarantee.NONE
+    assert caplog.messages == ["a lease that is granted now promises no cut: enforcer-revoker cannot cut: it has no room"]

@@ -67,7 +67,10 @@ def test_it_promises_to_cut_itself_off_one_more_disk(story: Story, two: Node, cl
     promise(two, cluster)
     dev = two.device(cluster.twin)
     story.works(two, f"mkfs.ext4 -qF {dev} && mkdir /run/twin && mount {dev} /run/twin && touch /run/twin/f && sync")
-    assert guarantees(cluster) == {"ext4": "none", "xfs": "none", "lun": "none", "twin": "cut"}
+    said = two.run("grep 'promises no cut' /run/enforcerd.log").out
+    if "no sign of life" in said:  # the host has let the whole guest stand still
+        raise pace.TooLate(said)
+    assert guarantees(cluster) == {"ext4": "none", "xfs": "none", "lun": "none", "twin": "cut"}, said
 
 
 @pytest.mark.quick
