@@ -76,7 +76,9 @@ def test_an_unheard_node_keeps_its_luns_until_it_reports(story: Story, cluster: 
 
     two.link(True)
     cluster.ready(two)
-    assert [lease["resource"].rpartition("/")[2] for lease in cluster.leases(one)] == ["p1"]
+    # Until it has read what the others call the LUN, it holds the partition under the LUN's former name too.
+    assert {(lease["holder"]["node"], lease["resource"][-3:]) for lease in cluster.leases(one)} == {("node-2", "/p1")}
+    pace.until(30, lambda: len(cluster.leases(one)) == 1, lambda: cluster.leases(one))
     assert "stranded" not in story.refused(one, ways.MOUNTS[0], story.part(one), "node-2")["reason"]
     story.works(two, WRITE)
     story.untouched(one, since)
