@@ -9,11 +9,12 @@ import pytest
 
 from tools.bench import takeovers
 from tools.lab import pace, ways
-from tools.lab.cluster import Cluster
+from tools.lab.cluster import PATIENCE, Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
 from tools.test.at_end import Keep
 
+RULES = "/run/policy.d/10-san.toml"
 SIGNALLED = """
 import os, signal, time
 child = os.fork()
@@ -113,6 +114,10 @@ def test_a_takeover_after_a_clean_release_takes_less_than_a_second(
 def test_thirty_two_waiters_are_answered_within_two_seconds_of_the_daemons_death(
     held: str, two: Node, cluster: Cluster
 ) -> None:
+    # An emulated CPU can need the usual 12 s to get all of them waiting, and the first would then be refused.
+    two.put(RULES, cluster.policy.replace(PATIENCE, 'wait = "28s"\n').replace('deadline = "15s"', 'deadline = "30s"'))
+    assert "generation" in cluster.ask(two, "policy-reload")
+    two.put(RULES, cluster.policy)  # for the next daemon
     before = cluster.now_ns(two)
     during = pace.Watch()
     states, wchans, ends, seconds = two.py(CROWD, 90, dev=held)
@@ -123,4 +128,5 @@ def test_thirty_two_waiters_are_answered_within_two_seconds_of_the_daemons_death
     assert ends == [1] * 32, "each must be refused with EBUSY"
     assert pace.judged(seconds, 2.0, during)
     records = cluster.new_records(two, before, least=32, timeout_s=20)
-    assert [r["source"] for r in records] == ["fail-mode"] * 32, records
+    others = [(r["reason"], r.get("latency_us")) for r in records if r["source"] != "fail-mode"]
+    assert (len(records), others) == (32, [])
