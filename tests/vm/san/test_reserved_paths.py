@@ -141,5 +141,6 @@ def test_an_old_key_on_a_dead_path_goes_with_a_takeover(reserved):
     san.array.portal(ISCSI, 3, on=True, nodes=(1,))
     conflict = f"failed {errno.EBADE}"
     pace.until(60, lambda: conflict in by_path.output(), lambda: f"no reservation conflict: {by_path.output()[-200:]}")
-    pace.until(30, lambda: "failed" in running.output(), "the writer on the map has got no error")
+    failed = running.output().count("failed")
+    pace.until(30, lambda: running.output().count("failed") > failed, "the writer on the map has got no error")
     assert san.array.writes(node=one, since=mark) == []
