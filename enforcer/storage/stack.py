@@ -90,7 +90,8 @@ def read_layer(root: Path, dev: DevNum) -> Layer:
         return Layer(dev, directory.name, directory, Kind.PARTITION, (whole,), number)
     if exists(f"{directory}/dm"):
         return _dm_layer(dev, directory)
-    below = tuple(lower for _, lower in linked_devices(directory / "slaves"))
+    # An md array goes on without a disk that has vanished, and lists it until somebody removes the member.
+    below = tuple(lower for _, lower in linked_devices(directory / "slaves", some=directory.name.startswith("md")))
     if re.fullmatch(r"drbd\d+", directory.name):
         return Layer(dev, directory.name, directory, Kind.REPLICA, below)
     if below:

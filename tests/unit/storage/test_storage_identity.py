@@ -128,6 +128,15 @@ def test_an_md_array_uses_its_members_and_its_partitions_do_too(san: Machine) ->
     assert taken(at(san, "9:0")) == taken(at(san, "259:0")) == [C, D]
 
 
+def test_an_md_array_goes_on_with_the_members_that_remain(san: Machine) -> None:
+    san.virtual("md0", "9:0", md__level="raid1\n")
+    san.stack("md0", "sdc", "sdd")
+    shutil.rmtree(san.dirs["sdd"])
+    assert (taken(at(san, "9:0")), at(san, "9:0").problem) == ([C], "")
+    shutil.rmtree(san.dirs["sdc"])
+    assert "went away" in at(san, "9:0").problem
+
+
 def test_a_loop_on_a_device_has_that_devices_resources(san: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     san.virtual("loop0", "7:0", loop__backing_file="/dev/sda1\n")
     san.write("dev/sda1", "")
