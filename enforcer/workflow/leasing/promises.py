@@ -29,6 +29,7 @@ from enforcer.lost.files import (
     revoker_trouble,
     write_promise_texts,
 )
+from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.index import Index
 from enforcer.model.lease import Guarantee
@@ -45,6 +46,7 @@ from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
+_QUIET_NS = 60_000_000_000  # between two warnings, because a caller that waits asks four times a second
 
 
 class Promises:
@@ -71,7 +73,7 @@ class Promises:
         self._promises: dict[DevNum, str] = {}  # as the file has them
         self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
         self._warned = False
-        self._shortfall = ""  # why the last lease could not promise the cut that is set
+        self._quiet_until_ns = 0
         self._told: tuple[object, object] | None = None  # None: unknown what the file says
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
@@ -83,15 +85,15 @@ class Promises:
         ready = Ready(revoker_trouble(self._run_dir), self._uncuttable({r.lun for r in resources}))
         tiers = read_tiers(self._run_dir)
         offered = offer(tiers, ready)
-        if tiers is not None and tiers.cut_s and not tiers.pauses:
-            self._note_shortfall(offered.reason if offered.guarantee is Guarantee.NONE else "")
+        if offered.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses:
+            self._log_shortfall(offered.reason)
         return offered
 
-    def _note_shortfall(self, reason: str) -> None:
-        """Log the reason now: the lease outlasts a short trouble, and the status knows none of a single disk."""
-        if reason and reason != self._shortfall:
+    def _log_shortfall(self, reason: str) -> None:
+        """Log why a lease promises no cut. The status shows neither a trouble that is over nor one of a single disk."""
+        if boot_ns() >= self._quiet_until_ns:
             log.warning("a lease that is granted now promises no cut: %s", reason)
-        self._shortfall = reason
+            self._quiet_until_ns = boot_ns() + _QUIET_NS
 
     def guarantee(self, resources: frozenset[ResourceId]) -> Guarantee:
         """The promise of :meth:`offer` alone, as a store wants it."""

@@ -311,9 +311,13 @@ def test_a_namespace_is_promised_only_if_nobody_else_needs_its_controllers(
 def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
     promises: Promises, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert promises.guarantee(frozenset({A1})) is Guarantee.CUT
-    files.write_beat(tmp_path, Beat(boot_ns(), 1, unable="it has no room"))
-    assert [promises.guarantee(frozenset({A1})) for _ in range(3)] == [Guarantee.NONE] * 3
+    lun = frozenset({A1})
+    assert promises.guarantee(lun) is Guarantee.CUT
     write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers())
-    assert promises.guarantee(frozenset({A1})) is Guarantee.NONE
-    assert caplog.messages == ["a lease that is granted now promises no cut: enforcer-revoker cannot cut: it has no room"]
+    assert (promises.guarantee(lun), caplog.messages) == (Guarantee.NONE, [])
+    write_session(tmp_path, SessionFacts(1, 1, 20), tiers=Tiers(cut_s=3.0))
+    for silent_s in (3, 4, 5):
+        files.write_beat(tmp_path, Beat(boot_ns() - silent_s * 10**9, 1))
+        assert promises.guarantee(lun) is Guarantee.NONE
+    (said,) = caplog.messages
+    assert "promises no cut: enforcer-revoker (pid 1) has given no sign of life" in said

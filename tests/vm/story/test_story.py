@@ -68,9 +68,10 @@ def test_it_promises_to_cut_itself_off_one_more_disk(story: Story, two: Node, cl
     dev = two.device(cluster.twin)
     story.works(two, f"mkfs.ext4 -qF {dev} && mkdir /run/twin && mount {dev} /run/twin && touch /run/twin/f && sync")
     said = two.run("grep 'promises no cut' /run/enforcerd.log").out
-    if "no sign of life" in said:  # the host has let the whole guest stand still
-        raise pace.TooLate(said)
-    assert guarantees(cluster) == {"ext4": "none", "xfs": "none", "lun": "none", "twin": "cut"}, said
+    found = guarantees(cluster)
+    if found == dict.fromkeys(("ext4", "xfs", "lun", "twin"), "none") and "no sign of life" in said:
+        raise pace.TooLate(said)  # the host has let the whole guest stand still
+    assert found == {"ext4": "none", "xfs": "none", "lun": "none", "twin": "cut"}, said
 
 
 @pytest.mark.quick
