@@ -54,6 +54,7 @@ enum enf_guard_flag {
 	ENF_GUARD_WRITTEN = 512, /* a writable use goes on; stands in the entry only for a use that nobody has counted */
 	ENF_GUARD_POOL = 1024,  /* md and ZFS may open it: this node has the lease of its pool, or it needs none */
 	ENF_GUARD_LOCAL = 2048, /* UNGUARDED, and no rule needs to see its mounts; never inherited */
+	ENF_GUARD_UNSTARTED = 4096, /* UNGUARDED as an md array that did not run; it may lie on guarded disks by now */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */

@@ -119,6 +119,8 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 	q.reader = f && f->flags & (q.asked ? ENF_FRAME_READER : ENF_FRAME_READ_ONLY);
 	q.unknown_allow = c->unknown_allow;
 	q.pool = zfs_opens(o) || md_opens();
+	if (q.pool && q.guard_flags & ENF_GUARD_UNSTARTED)
+		q.state = ENF_UNKNOWN; /* the lower array has its leases, but nobody has taken that of the pool above it */
 	q.reopen = zfs_opens(o) && zfs_reopens(dev);
 	what = enf_decide(&q);
 	if (what == ENF_WOULD_REFUSE && !(f && q.asked && !(f->flags & (ENF_FRAME_NO_ANSWER | ENF_FRAME_PASSED))))

@@ -59,6 +59,7 @@ class GuardFlag(IntFlag):
     WRITTEN = 512
     POOL = 1024
     LOCAL = 2048
+    UNSTARTED = 4096
 
 
 class ReplyFlag(IntFlag):

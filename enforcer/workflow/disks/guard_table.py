@@ -113,8 +113,8 @@ class GuardTable:
             return ENTRIES[effect]
         guarding = known.guarding
         if not guarding.guarded and not (known.device.system and self._closing(known)):
-            local = _LOCAL if self._is_local(known) else 0
-            return abi.Guard(state=GuardState.UNGUARDED, flags=local, generation=self._policy.now.generation)
+            marks = GuardFlag.UNSTARTED if known.is_unstarted_array else _LOCAL if self._is_local(known) else 0
+            return abi.Guard(state=GuardState.UNGUARDED, flags=marks, generation=self._policy.now.generation)
         flags = (GuardFlag.AUDIT if guarding.audit else GuardFlag(0)) | (
             GuardFlag.DEADLINE if self._deadline else GuardFlag(0)
         )

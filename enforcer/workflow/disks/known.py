@@ -36,6 +36,11 @@ class Known:
         )
 
     @property
+    def is_unstarted_array(self) -> bool:
+        """True for an md array that did not run at the last look. It may have got any disks since."""
+        return self.device.name.startswith("md") and not self.device.size_bytes
+
+    @property
     def may_be_lost(self) -> bool:
         """True if nobody can tell its LUN, so that a lease from before this daemon may be for it."""
         if self.dead:

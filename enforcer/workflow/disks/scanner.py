@@ -100,7 +100,13 @@ class Scanner:
         """Look at these devices anew, in a thread. One that changes meanwhile is left out: an event tells of it."""
         wanted = list(devices)
         for begin in range(0, len(wanted), LOOKS):
-            await self._look(wanted[begin : begin + LOOKS], self._identities.together)
+            some = wanted[begin : begin + LOOKS]
+            found = await self._look(some, self._identities.together)
+            # The first open of a started array changes its sequence number, and no event tells of that
+            # (md_check_events in drivers/md/md.c).
+            missed = filter(None, (self._catalogue.known.get(dev) for dev in some if dev not in found))
+            if arrays := [known.device.dev for known in missed if known.is_unstarted_array]:
+                await self._look(arrays, self._identities.together)
 
     async def find(self, devices: Sequence[DevNum]) -> tuple[Device, ...]:
         """What these devices are now, for somebody who wants to use them.

@@ -158,8 +158,9 @@ class Resolver:
         below: list[Device] = []
         for path, dev in lower:
             known = self._devices.known.get(dev) if dev is not None else None
-            if dev is not None and (known is None or known.device.problem or volume_name(known.device)):
-                # a new disk may not have been read yet, and a volume may just have got another table
+            # A new disk may not have been read yet. An array may just have started, or a volume got another table.
+            outdated = known is None or known.device.problem or known.is_unstarted_array or volume_name(known.device)
+            if dev is not None and outdated:
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
             if known is None or (known.device.problem and not known.device.resources):

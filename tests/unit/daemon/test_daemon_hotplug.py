@@ -14,7 +14,7 @@ from lab_node import MAP, SECOND, B, Node, disk, make_node, run
 from lab_waiting import until
 
 from enforcer.daemon.disks.hotplug import Hotplug
-from enforcer.kernel.abi import GuardState
+from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.resource import Device, DevNum, ResourceId
 
 NEW = DevNum(8, 48)
@@ -163,5 +163,25 @@ def test_after_lost_events_everything_is_looked_at(node: Node) -> None:
             hotplug._hear()
             await until(lambda: NEW in node.devices.known)
             assert SECOND not in node.devices.known and node.entry(SECOND) is None
+
+    run(scenario())
+
+
+def test_an_array_that_is_first_opened_while_it_is_looked_at_does_not_stay_unguarded(node: Node) -> None:
+    """That open changes the array's sequence number without an event."""
+    array = node.add(disk(DevNum(9, 1), "md1")).dev
+    assert (node.state(array), node.entry(array).flags) == (GuardState.UNGUARDED, GuardFlag.UNSTARTED)
+    slow = SlowLook(node, array)
+    identities = node.devices.scanner._identities
+    identities.generation = lambda dev: (str(dev), str(slow.go_on.is_set()))
+    identities.together = lambda devices: [(identities.generation(dev), identities.resolve(dev)) for dev in devices]
+
+    async def scenario() -> None:
+        async with listening(node) as hotplug:
+            comes(node, disk(array, "md1", B, below=(SECOND,), size_bytes=1 << 24))
+            hotplug.look_soon(array)
+            await until(slow.seen.is_set)
+            slow.go_on.set()
+            await until(lambda: node.state(array) is GuardState.FREE)
 
     run(scenario())

@@ -16,7 +16,7 @@ from enforcer.audit.record import Origin, build
 from enforcer.history.replay import JudgedLine, Replaying
 from enforcer.kernel.abi import GuardState
 from enforcer.model.escape import to_json
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import DevNum, ResourceId
 from enforcer.policy.rules import Implicit, Match
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.volumes.old_maps import OldMaps
@@ -44,6 +44,14 @@ def test_a_lun_is_guarded_once_it_is_there_and_a_mount_takes_its_lease(court, no
 def test_a_table_is_refused_on_a_lun_that_another_node_holds(court, node, targets):
     node.store.hold(B)
     court.table = DmTable("secret", "", None, targets)
+    assert refuses(court.judge(TABLE)[1])
+
+
+def test_a_table_on_an_array_that_has_just_started_needs_the_lease_of_its_lun(court, node):
+    array = node.add(disk(DevNum(9, 1), "md1"))
+    node.there[array.dev] = replace(LUN, dev=array.dev, name="md1", below=(SECOND,), start=None)
+    node.store.hold(B)
+    court.table = DmTable("secret", "", None, (DmTarget(0, 10, "linear", b"9:1 0"),))
     assert refuses(court.judge(TABLE)[1])
 
 

@@ -21,6 +21,12 @@ WRITE = "mount /dev/md0 $M; touch $M/$(hostname); sync $M"
 STOP = "umount $M || true; mdadm --stop --scan"
 ALL = ("A", "B", "pool")
 IN_USE = "(md array books)"
+#: Puts back the entry that an array has had before its start. The gate must be unlocked.
+AS_UNSTARTED = f"""PYTHONPATH={CHECKOUT} python3 -c '
+from pathlib import Path
+from enforcer.kernel import abi, tables
+gate = tables.open_pinned(Path("/sys/fs/bpf/enforcer"))
+gate.guard.put(9 << 20 | {{minor}}, abi.Guard(state=abi.GuardState.UNGUARDED, flags=abi.GuardFlag.UNSTARTED))'"""
 
 
 @contextlib.contextmanager
@@ -129,15 +135,30 @@ def test_a_rule_lets_a_snapshot_run_beside_its_origin(cluster, spoils):
         assert s.holders() == dict.fromkeys(ALL, s.one.name) | {"C": s.two.name}
 
 
-def test_an_array_of_arrays_has_a_lease_too(cluster):
-    """The upper array follows the lower one at once, as with udev: the daemon has not yet seen that one start."""
+def test_an_array_of_arrays_has_a_lease_too(cluster, spoils):
+    """The upper array may come before the daemon has seen the lower one start, as with udev."""
     with _made(cluster, 4) as s:
         s.works(s.one, "mdadm -A /dev/md1 $A $B; mdadm -C /dev/md2 -R -l1 -n2 -e1.2 --assume-clean $C $D")
         s.works(s.one, "mdadm -C /dev/md3 -R -l1 -n2 -e1.2 --assume-clean --name top --homehost any /dev/md1 /dev/md2")
         s.works(s.one, "mdadm /dev/md3 --fail /dev/md2; mdadm /dev/md3 --remove /dev/md2; mdadm --stop /dev/md2")
         pace.until(30, lambda: len(cluster.leases(s.one)) == 4, lambda: cluster.leases(s.one))
-        assert "md array top" in s.refused(s.two, "mdadm -A /dev/md2 $C $D; mdadm -A --run /dev/md3 /dev/md2")[0]
+        upper = "mdadm -A --run /dev/md3 /dev/md2"
+        assert "md array top" in s.refused(s.two, f"mdadm -A /dev/md2 $C $D; {upper}")[0]
+
+        s.works(s.two, f"{cluster.cli('unlock')}; {AS_UNSTARTED.format(minor=2)}")
+        by_sysfs = "echo md4 > /sys/module/md_mod/parameters/new_array; cd /sys/block/md4/md"
+        s.refused(s.two, f"{by_sysfs}; echo 1.2 > metadata_version; echo 9:2 > new_dev")
+        assert "md array top" in s.refused(s.two, f"{AS_UNSTARTED.format(minor=2)}; {upper}")[0]
         s.works(s.one, "mdadm --stop /dev/md3")
+
+
+def test_a_local_array_joins_another_before_the_daemon_has_seen_it_start(cluster, spoils):
+    with scene(cluster, 0, 16) as s:
+        s.works(s.one, "modprobe raid1; truncate -s 16M /run/member; losetup /dev/loop7 /run/member")
+        create = "mdadm -C -R -l1 -n2 -e1.2"
+        s.works(s.one, f"{create} /dev/md1 /dev/loop7 missing; {cluster.cli('unlock')}")
+        s.works(s.one, f"{AS_UNSTARTED.format(minor=1)}; {create} /dev/md3 /dev/md1 missing")
+        assert s.holders() == {}
 
 
 def test_a_container_of_ddf_belongs_to_one_node(cluster):
