@@ -73,7 +73,7 @@ class Promises:
         self._promises: dict[DevNum, str] = {}  # as the file has them
         self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
         self._warned = False
-        self._quiet_until_ns = 0
+        self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
         self._told: tuple[object, object] | None = None  # None: unknown what the file says
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
@@ -86,14 +86,14 @@ class Promises:
         tiers = read_tiers(self._run_dir)
         offered = offer(tiers, ready)
         if offered.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses:
-            self._log_shortfall(offered.reason)
+            self._log_shortfall(", ".join(sorted({r.lun for r in resources})), offered.reason)
         return offered
 
-    def _log_shortfall(self, reason: str) -> None:
-        """Log why a lease promises no cut. The status shows neither a trouble that is over nor one of a single disk."""
-        if boot_ns() >= self._quiet_until_ns:
-            log.warning("a lease that is granted now promises no cut: %s", reason)
-            self._quiet_until_ns = boot_ns() + _QUIET_NS
+    def _log_shortfall(self, luns: str, reason: str) -> None:
+        """Log why a lease promises no cut. The status does not show past trouble, or trouble with a single disk."""
+        if boot_ns() >= self._quiet_until_ns.get(luns, 0):
+            log.warning("a lease of %s that is granted now promises no cut: %s", luns, reason)
+            self._quiet_until_ns[luns] = boot_ns() + _QUIET_NS
 
     def guarantee(self, resources: frozenset[ResourceId]) -> Guarantee:
         """The promise of :meth:`offer` alone, as a store wants it."""

@@ -321,3 +321,5 @@ def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
         assert promises.guarantee(lun) is Guarantee.NONE
     (said,) = caplog.messages
     assert "promises no cut: enforcer-revoker (pid 1) has given no sign of life" in said
+    promises.guarantee(frozenset({B}))
+    assert B.lun in caplog.messages[1], "one LUN's warning must not hide another's"
