@@ -120,7 +120,7 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 	q.unknown_allow = c->unknown_allow;
 	q.pool = zfs_opens(o) || md_opens();
 	if (q.pool && q.guard_flags & ENF_GUARD_UNSTARTED)
-		q.state = ENF_UNKNOWN; /* the lower array has its leases, but nobody has taken that of the pool above it */
+		q.state = ENF_UNKNOWN; /* the array may lie on guarded disks by now, and then the pool above it needs a lease */
 	q.reopen = zfs_opens(o) && zfs_reopens(dev);
 	what = enf_decide(&q);
 	if (what == ENF_WOULD_REFUSE && !(f && q.asked && !(f->flags & (ENF_FRAME_NO_ANSWER | ENF_FRAME_PASSED))))

@@ -43,7 +43,8 @@ static __always_inline int judge_pool(struct file *file, unsigned int cmd, unsig
 	if (type == S_IFBLK) {
 		dev = handed_to_md(cmd, arg);
 		g = dev ? bpf_map_lookup_elem(&guard, &dev) : NULL;
-		if (!dev || (g && g->state == ENF_UNGUARDED && !(g->flags & ENF_GUARD_UNSTARTED)))
+		/* An array's entry may be out of date, because no event tells that it has got another disk. */
+		if (!dev || (g && g->state == ENF_UNGUARDED && dev >> 20 != MD_MAJOR && !(g->flags & ENF_GUARD_UNSTARTED)))
 			return 0; /* no guarded disk goes to md */
 	} else if (type != S_IFCHR || file->f_inode->i_rdev >> 20 != MISC_MAJOR || !hands_to_zfs(cmd, arg)) {
 		return 0; /* nor to ZFS, whose minor number is not fixed */

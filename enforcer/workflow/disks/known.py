@@ -38,7 +38,7 @@ class Known:
     @property
     def is_unstarted_array(self) -> bool:
         """True for an md array that did not run at the last look. It may have got any disks since."""
-        return self.device.name.startswith("md") and not self.device.size_bytes
+        return self.device.name.startswith("md") and not (self.device.size_bytes and self.device.below)
 
     @property
     def may_be_lost(self) -> bool:

@@ -24,6 +24,7 @@ from enforcer.workflow.disks.known import Known
 log = logging.getLogger(__name__)
 LOOKS = 20  # devices that a thread looks at before they are judged
 TRIES = 3  # looks at a device that changes meanwhile
+_MD_MAJOR = 9
 Describe = Callable[[Sequence[DevNum]], list[tuple[Generation, Device]]]
 
 
@@ -104,8 +105,7 @@ class Scanner:
             found = await self._look(some, self._identities.together)
             # The first open of a started array changes its sequence number, and no event tells of that
             # (md_check_events in drivers/md/md.c).
-            missed = filter(None, (self._catalogue.known.get(dev) for dev in some if dev not in found))
-            if arrays := [known.device.dev for known in missed if known.is_unstarted_array]:
+            if arrays := [dev for dev in some if dev not in found and dev.major == _MD_MAJOR]:
                 await self._look(arrays, self._identities.together)
 
     async def find(self, devices: Sequence[DevNum]) -> tuple[Device, ...]:

@@ -167,10 +167,18 @@ def test_after_lost_events_everything_is_looked_at(node: Node) -> None:
     run(scenario())
 
 
-def test_an_array_that_is_first_opened_while_it_is_looked_at_does_not_stay_unguarded(node: Node) -> None:
-    """That open changes the array's sequence number without an event."""
-    array = node.add(disk(DevNum(9, 1), "md1")).dev
+@pytest.mark.parametrize("size", [0, 1 << 24], ids=["empty", "started during the look"])
+def test_an_array_without_members_is_marked_as_unstarted(node: Node, size: int) -> None:
+    array = node.add(disk(DevNum(9, 1), "md1", size_bytes=size)).dev
     assert (node.state(array), node.entry(array).flags) == (GuardState.UNGUARDED, GuardFlag.UNSTARTED)
+
+
+@pytest.mark.parametrize("seen_empty", [True, False])
+def test_an_array_that_is_first_opened_while_it_is_looked_at_gets_its_entry(node: Node, seen_empty: bool) -> None:
+    """That open changes the array's sequence number without an event."""
+    array = DevNum(9, 1)
+    if seen_empty:
+        node.add(disk(array, "md1"))
     slow = SlowLook(node, array)
     identities = node.devices.scanner._identities
     identities.generation = lambda dev: (str(dev), str(slow.go_on.is_set()))
@@ -182,6 +190,6 @@ def test_an_array_that_is_first_opened_while_it_is_looked_at_does_not_stay_ungua
             hotplug.look_soon(array)
             await until(slow.seen.is_set)
             slow.go_on.set()
-            await until(lambda: node.state(array) is GuardState.FREE)
+            await until(lambda: node.entry(array) is not None and node.state(array) is GuardState.FREE)
 
     run(scenario())
