@@ -129,6 +129,9 @@ class LunPorts:
 
     async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
         """Send a command that may move the reservation, once, by one of these paths."""
+        paths = [path.dev for path in self.paths() if path.dev in among]
+        if paths and all(map(self._silent, paths)):  # they may only be slower than the path that answered last
+            await first_answer([partial(self._await_answer, path) for path in paths], 0.0, lambda _: False)
         self._moving = next((p.dev for p in self.paths() if p.dev in among and not self._silent(p.dev)), None)
         if self._moving is None:
             raise _no_path()

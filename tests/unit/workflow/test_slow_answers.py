@@ -11,7 +11,7 @@ import errno
 import itertools
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -54,7 +54,7 @@ class Holds:
             self.held = True
             self._goes_on.wait(HANG_S)
 
-    async def during(self, work: Coroutine[Any, Any, Any], seconds: int = SLOW_S) -> Any:
+    async def during(self, work: Awaitable[Any], seconds: int = SLOW_S) -> Any:
         pass_s(0)
         task = asyncio.ensure_future(work)
         await until(lambda: task.done() or self.held)
@@ -144,6 +144,27 @@ async def test_a_slow_path_is_still_heard_if_the_next_one_is_dead(world: World):
     node.links[0].reach = holds.passes
     node.links[1].down = True
     assert await holds.during(_on_the_clock(node.reservations.member("wwn-a").ports.report())) is not None
+
+
+@story
+async def test_the_only_registered_path_is_waited_for_after_another_has_overtaken_it(world: World):
+    node = world.node("node-1", "map")
+    registered, other = node.links
+    holds = Holds(0)
+
+    def slow_once_it_has_its_key() -> None:
+        if world.array.keys:
+            other.down = False
+            holds.passes()
+
+    other.down = True
+    registered.reach = slow_once_it_has_its_key
+    pass_s(0)
+    mounting = asyncio.ensure_future(_on_the_clock(node.mount()))
+    await until(lambda: holds.held)
+    pass_s(LOOK_S)
+    await until(lambda: node.reservations.member("wwn-a").ports.paths()[0] == node.paths[1])
+    assert await holds.during(mounting, 1) == "" and world.holders() == {"node-1": "reservation"}
 
 
 @pytest.mark.parametrize("hung", [0, 1])
