@@ -50,6 +50,8 @@ class Agreement:
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
                 return reworded(request, answer.verdict)
             else:
+                if answer.verdict.blocking:
+                    request.waited_for = reworded(request, answer.verdict).reason
                 if self._wishes is not None:
                     self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)

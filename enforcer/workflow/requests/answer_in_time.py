@@ -65,6 +65,9 @@ class AnswerInTime:
         except Exception:
             log.exception("request %d: no verdict could be reached", request.number)
             verdict = self._unanswered(request, Source.POLICY, "an internal error, see the journal")
+        if request.waited_for and verdict.effect is not Effect.PERMIT and not verdict.blocking:
+            # A waiter's last try has little time. Its failure alone would blame the store or the daemon.
+            verdict = replace(verdict, reason=f"{verdict.reason}; before that, {request.waited_for}")
         self.preparation.after(request, verdict)
         return replace(verdict, store=self._store_name)
 

@@ -12,6 +12,7 @@ import itertools
 import os
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +20,10 @@ import lab_array
 import pytest
 from lab_court import Court, entry, mount, refuses
 from lab_disks import Does
-from lab_node import DISK, ME, PART, SECOND, A, B, turn
+from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, A, B, turn
 from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_reserving import TRANSPORTS, World, story
-from lab_waiting import HANG_S, LONG_S, pass_s, until
+from lab_waiting import HANG_S, LONG_S, in_vain, pass_s, until
 from test_pools import BOOKS, TANK, THIRD, Site
 
 from enforcer.cluster.view import Opinion, Stance, Use
@@ -165,6 +166,26 @@ async def test_the_only_registered_path_is_waited_for_after_another_has_overtake
     pass_s(LOOK_S)
     await until(lambda: node.reservations.member("wwn-a").ports.paths()[0] == node.paths[1])
     assert await holds.during(mounting, 1) == "" and world.holders() == {"node-1": "reservation"}
+
+
+@story
+async def test_a_waiter_whose_last_try_is_slow_learns_who_was_in_its_way(court: Court):
+    store = court.node.store
+    court.rules(replace(SAN, wait_s=30.0), deadline_s=30.0)
+    store.hold(B)
+    acquire = store.acquire
+    tries = itertools.count()
+    hangs = asyncio.Event()
+
+    async def slow_after_the_first(*what: Any, **more: Any) -> Any:
+        if next(tries):
+            hangs.set()
+            await asyncio.Event().wait()
+        return await acquire(*what, **more)
+
+    store.acquire = slow_after_the_first
+    verdict = await in_vain(_verdict(court, entry()), hangs.is_set)
+    assert verdict.effect is Effect.REFUSE and OTHER.node in verdict.reason
 
 
 @pytest.mark.parametrize("hung", [0, 1])
