@@ -127,8 +127,20 @@ class LunPorts:
         persist = (await self.abilities()).can_persist
         return await self.by(path, lambda port: port.rekey(old, new, persist=persist))
 
+    async def first_with_key(self, paths: Collection[DevNum], key: int) -> DevNum:
+        """Find one of these paths that has the key, as long as the caller of a request can wait."""
+        persist = (await self.abilities()).can_persist
+
+        async def ask(path: DevNum) -> DevNum:
+            await self._await_answer(path)
+            if not await self.by(path, lambda port: port.rekey(key, key, persist=persist), wait_s(LOOK_S)):
+                raise _no_path()
+            return path
+
+        return await first_answer([partial(ask, path) for path in paths], 0.0, lambda e: isinstance(e, OSError))
+
     async def move(self, command: Callable[[Port], T], among: Collection[DevNum], within_s: float = MOVE_S) -> T:
-        """Send a command that may move the reservation, once, by one of these paths."""
+        """Send a command that may move the reservation, once, by one of these paths. If all are silent, it waits."""
         paths = [path.dev for path in self.paths() if path.dev in among]
         if paths and all(map(self._silent, paths)):  # they may only be slower than the path that answered last
             await first_answer([partial(self._await_answer, path) for path in paths], 0.0, lambda _: False)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError
-from enforcer.model.request_clock import own_limits, wait_s
+from enforcer.model.request_clock import left_s, own_limits, wait_s
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.roster import Member, Role
@@ -70,8 +70,11 @@ class MapPaths:
         try:
             mapped = await self._mapped(ports)
             unsure = [path for path in ports.paths() if path.dev in mapped - member.registered]
-            found = await asyncio.gather(*(_is_registered(member, entry, path.dev) for path in unsure))
-            unregistered = [path for path, registered in zip(unsure, found, strict=True) if not registered]
+            await asyncio.gather(*(_look_for_key(member, entry, path.dev) for path in unsure))
+            if unsure and mapped.isdisjoint(member.registered) and left_s():  # the paths may only be slow
+                with contextlib.suppress(OSError):
+                    member.registered.add(await ports.first_with_key([path.dev for path in unsure], entry.key))
+            unregistered = [path for path in unsure if path.dev not in member.registered]
             if unregistered and mapped.isdisjoint(member.registered):
                 return "no path of its map is registered"
             for path in unregistered:
@@ -278,9 +281,8 @@ async def _entry(member: Membership) -> Member | None:
     return (await member.read()).member(member.me)
 
 
-async def _is_registered(member: Membership, entry: Member, path: DevNum) -> bool:
-    """A path can change its key to the same one only if it has that."""
+async def _look_for_key(member: Membership, entry: Member, path: DevNum) -> None:
+    """Note the path as registered if it is. A path can change its key to the same one only if it has that."""
     with contextlib.suppress(OSError):
         if await member.ports.rekey(path, entry.key, entry.key):
             member.registered.add(path)
-    return path in member.registered

@@ -22,7 +22,7 @@ from lab_court import Court, entry, mount, refuses
 from lab_disks import Does
 from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, A, B, turn
 from lab_pool_labels import SPARE, ZFS_LIST_AT
-from lab_reserving import TRANSPORTS, World, story
+from lab_reserving import P1, TRANSPORTS, World, story
 from lab_waiting import HANG_S, LONG_S, in_vain, pass_s, until
 from test_pools import BOOKS, TANK, THIRD, Site
 
@@ -166,6 +166,28 @@ async def test_the_only_registered_path_is_waited_for_after_another_has_overtake
     pass_s(LOOK_S)
     await until(lambda: node.reservations.member("wwn-a").ports.paths()[0] == node.paths[1])
     assert await holds.during(mounting, 1) == "" and world.holders() == {"node-1": "reservation"}
+
+
+@pytest.mark.parametrize("hung", [False, True], ids=["it is withheld", "it hangs"])
+@story
+async def test_after_a_restart_a_slow_path_is_asked_for_its_key_until_it_answers(world: World, hung: bool):
+    node = world.node("node-1", "map")
+    slow, other = node.links
+    other.down = not hung
+    assert await node.mount(P1) == ""
+    other.down = False
+    node.start()
+    member = node.reservations.member("wwn-a")
+    await member.change(lambda roster: (roster, None))
+    await member.ports.abilities()
+    holds = Holds(0)
+    slow.reach = holds.passes
+    answers = other.hang()
+    try:
+        assert await holds.during(_on_the_clock(node.reservations.paths.withhold(member))) == ""
+    finally:
+        answers()
+    assert node.table == [node.paths[0].dev]
 
 
 @story
