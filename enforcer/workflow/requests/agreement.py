@@ -45,13 +45,14 @@ class Agreement:
                 return answer
             if answer.at_once:
                 continue
+            refusal = reworded(request, answer.verdict)
+            request.waited_for = refusal.reason
             if goes_soon is not None and boot_ns() < soon_ns(request) and await goes_soon(answer.verdict):
                 await asyncio.sleep(SOON_POLL_S)
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
-                return reworded(request, answer.verdict)
+                request.waited_for = ""
+                return refusal
             else:
-                if answer.verdict.blocking:
-                    request.waited_for = reworded(request, answer.verdict).reason
                 if self._wishes is not None:
                     self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)

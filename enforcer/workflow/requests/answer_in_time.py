@@ -52,6 +52,7 @@ class AnswerInTime:
         """The verdict, at the deadline at the latest. Raises nothing."""
         if request.deadline_ns:  # it has been judged before
             request.forget_found()
+            request.waited_for = ""
         request.deadline_ns = request.entry.asked_ns + int(self._policy.now.defaults.deadline_s * 1e9)
         if request.kind is UseKind.UMOUNT:
             return replace(await self.preparation.clearing.clear(request), store=self._store_name)
@@ -66,8 +67,8 @@ class AnswerInTime:
             log.exception("request %d: no verdict could be reached", request.number)
             verdict = self._unanswered(request, Source.POLICY, "an internal error, see the journal")
         if request.waited_for and verdict.effect is not Effect.PERMIT and not verdict.blocking:
-            # A waiter's last try has little time. Its failure alone would blame the store or the daemon.
-            verdict = replace(verdict, reason=f"{verdict.reason}; before that, {request.waited_for}")
+            # The last try may run out of time. The reason must still name the holder.
+            verdict = replace(verdict, reason=f"{verdict.reason}; the try before was refused: {request.waited_for}")
         self.preparation.after(request, verdict)
         return replace(verdict, store=self._store_name)
 

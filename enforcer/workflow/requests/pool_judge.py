@@ -132,6 +132,7 @@ class PoolJudge:
         finally:
             self._leases.permit_over(part.permit_number)
             request.unfinished |= required and part.unfinished
+            request.waited_for = request.waited_for or part.waited_for
         if verdict.effect is Effect.REFUSE and required:
             return part.found, verdict
         if verdict.effect is not Effect.PERMIT or not repeated:

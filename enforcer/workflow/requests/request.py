@@ -151,7 +151,7 @@ class Request:
     ask_writers: Objection | None = field(default=None, init=False)  # is called once it has a shared lease
     for_process: bool = field(default=False, init=False)  # its permit stays until a stage has seen its process finish
     opinion: Opinion = field(init=False)  # of the cluster manager
-    waited_for: str = field(default="", init=False)  # why a holder refused it, before it was tried again
+    waited_for: str = field(default="", init=False)  # the reason of the last refusal that was worth another try
     holder_fenced: bool = field(default=False, init=False)  # who held the lease was fenced while the request waited
     verdict: Verdict | None = field(default=None, init=False)
     verdict_ns: int = field(default=0, init=False)  # boot clock

@@ -190,11 +190,13 @@ async def test_after_a_restart_a_slow_path_is_asked_for_its_key_until_it_answers
     assert node.table == [node.paths[0].dev]
 
 
+@pytest.mark.parametrize("use", ["member of an array", "import of a pool"])
 @story
-async def test_a_waiter_whose_last_try_is_slow_learns_who_was_in_its_way(court: Court):
-    store = court.node.store
-    court.rules(replace(SAN, wait_s=30.0), deadline_s=30.0)
-    store.hold(B)
+async def test_a_waiter_whose_last_try_is_slow_learns_who_was_in_its_way(site: Site, use: str):
+    store = site.store
+    site.court.rules(replace(SAN, wait_s=30.0), deadline_s=30.0)
+    site.elsewhere(BOOKS)
+    site.elsewhere(TANK)
     acquire = store.acquire
     tries = itertools.count()
     hangs = asyncio.Event()
@@ -206,8 +208,8 @@ async def test_a_waiter_whose_last_try_is_slow_learns_who_was_in_its_way(court: 
         return await acquire(*what, **more)
 
     store.acquire = slow_after_the_first
-    verdict = await in_vain(_verdict(court, entry()), hangs.is_set)
-    assert verdict.effect is Effect.REFUSE and OTHER.node in verdict.reason
+    verdict = await in_vain(USES[use](site), hangs.is_set)
+    assert verdict.effect is Effect.REFUSE and "no answer" in verdict.reason and OTHER.node in verdict.reason
 
 
 @pytest.mark.parametrize("hung", [0, 1])
