@@ -291,6 +291,7 @@ async def test_the_cluster_manager_gets_the_callers_time_and_the_permit_outlasts
         return Opinion(Stance.NO_OBJECTION, "")
 
     court.view.opinion = opinion
+    court.rules(*node.policy.rules, deadline_s=LONG_S)
     assert not refuses(await _verdict(court, mount()))
     with request_clock.running(LONG_S):
         await node.take(node.there[DISK])
@@ -307,9 +308,8 @@ async def test_a_slow_member_of_a_pool_holds_up_no_other(site: Site):
     site.label(BOOKS, DISK)
     node = site.node
     goes_on = node.disks.hang(Does.MARKS, DISK)
-    slow = asyncio.ensure_future(
-        node.leases.acquire(node.there[DISK], 1, {}, budget_s=LONG_S, pools=frozenset({BOOKS}))
-    )
+    taking = node.leases.acquire(node.there[DISK], 1, {}, budget_s=LONG_S, pools=frozenset({BOOKS}))
+    slow = asyncio.ensure_future(_on_the_clock(taking))
     await until(node.looked)
     assert (await site.asks(SECOND)).effect is Effect.PERMIT and not slow.done()
     goes_on.set()
