@@ -274,7 +274,6 @@ def switched_off(lab: Lab, installed: Path, name: str, networks: tuple[Network, 
         networks=networks,
         images={"modules": images.modules(lab.kernel)},
         memory_mib=2048,
-        cpus=2,
         qemu=(*root, "-device", f"virtio-blk-pci,drive=root,serial=root.{name}"),
     )
 

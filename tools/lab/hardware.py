@@ -39,7 +39,7 @@ class Hardware:
     disks: tuple[SharedDisk, ...] = ()
     networks: tuple[Network, ...] = ()
     memory_mib: int = 1024
-    cpus: int = 1
+    cpus: int = 1  # with two emulated CPUs, a kernel that patches its own code crashes now and then
     append: str = ""
     qemu: tuple[str, ...] = ()  # further arguments of QEMU
     accel: str = "tcg,thread=multi"

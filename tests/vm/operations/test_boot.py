@@ -81,7 +81,6 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
     lab = Lab(request.config.getoption("--kernel"), 1, luns)
     try:
         node = debian.switched_off(lab, debian.image("trixie", packaged.DEPENDS), "debian", lab.nodes.pop().networks)
-        node.cpus = 1
         lab.nodes.append(node)
         lab.start()
         server.connect(node)

@@ -55,7 +55,6 @@ def site(request: pytest.FixtureRequest) -> Iterator[Site]:
         except zfs.ZfsError as error:
             pytest.skip(f"ZFS cannot be had: {error}")
         node = debian.switched_off(lab, debian.image("trixie", packaged.DEPENDS), "debian", lab.nodes.pop().networks)
-        node.cpus = 1
         lab.nodes.append(node)
         lab.start()
         server.connect(node)

@@ -134,7 +134,6 @@ def reader(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Reader]:
             for n in (1, 2)
         }
         for node in nodes.values():
-            node.cpus = 1  # with two emulated CPUs, a kernel that patched its own code has crashed at boot
             lab.nodes.append(node)
         lab.start()
         with ThreadPoolExecutor() as both:

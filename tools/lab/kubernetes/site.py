@@ -63,7 +63,6 @@ class Site:
         ((_, relay),) = card.forwards
         card = dataclasses.replace(card, name=API_CARD, forwards=((kubelet.API_SERVER, relay),))
         node = debian.switched_off(self.lab, installed, f"node{number}", (card,))
-        node.cpus = 1  # with two emulated CPUs, a kernel that patched its own code has crashed at boot
         # The archive is a disk, because the agent would take minutes for the kubelet.
         archive = self.lab.workdir / f"{node.name}.tar"
         archive.write_bytes(kubelet.tar(kubelet.files(self.plane, number)))

@@ -76,7 +76,6 @@ class DebianPair:
 
     def _machine(self, number: int, installed: Path) -> Debian:
         node = debian.switched_off(self.lab, installed, f"node{number}", ())
-        node.cpus = 1  # with two emulated CPUs, a kernel that patched its own code has crashed at boot
         node.qemu += ("-device", "i6300esb")
         return node
 
