@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Today's daemon takes the requests that programs sent to 0.2.0, and its replies have all the fields that they know."""
+"""Today's daemon takes the requests that programs sent to a release, and its replies have all fields that they know."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from lab_released_daemon import daemon
-from released_versions import V0_2
+from released_versions import Version, with_commands
 
 MEANING = ("ok", "exit", "event", "schema", "protocol", "verbs")  # programs act on these values
 
@@ -28,11 +28,12 @@ def fields(path: str, value: object) -> Iterator[str]:
         yield f"{path} = {value}"
 
 
-def test_each_verb_answers_with_the_fields_that_it_had(tmp_path: Path) -> None:
+@with_commands
+def test_each_verb_answers_with_the_fields_that_it_had(version: Version, tmp_path: Path) -> None:
     async def scenario() -> list[str]:
         missing = []
         async with daemon(tmp_path) as ask:
-            for talk in (talk for asked in V0_2.replies.values() for talk in asked["talk"]):
+            for talk in (talk for asked in version.replies.values() for talk in asked["talk"]):
                 verb, now = talk["request"]["verb"], await ask(talk["request"])
                 missing += sorted({*fields(verb, talk["lines"])} - {*fields(verb, now)})
         return missing

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Today's store carries on the objects of dd9a9d6e, and works beside a process of that version with either manifest."""
+"""Today's store carries on the objects of released versions, and works beside a process of dd9a9d6e."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from lab_asking import play
 from lab_block_nodes import released_node, released_source
 from lab_cluster import until
 from lab_kubernetes import KubernetesCluster, refused, sweep
-from released_versions import V0_2B, still
+from released_versions import Version, since_0_2b, still
 from test_kubernetes_cleans import RECORD, unmounted
 from test_kubernetes_watch import TTL_S, Time, fenced
 
@@ -18,18 +18,19 @@ from tools.lab.images import CHECKOUT
 from tools.lab.kubernetes.control_plane import MANIFEST
 
 
-def test_a_node_goes_on_with_its_leases_and_another_is_refused(kubernetes: KubernetesCluster) -> None:
-    before = V0_2B.answers["records"]["kubernetes"]
-    for item in V0_2B.load("stores/kubernetes-in-use.json"):
+@since_0_2b
+def test_a_node_goes_on_with_its_leases_and_another_is_refused(version: Version, kubernetes: KubernetesCluster) -> None:
+    before = version.answers["records"]["kubernetes"]
+    for item in version.load("stores/kubernetes-in-use.json"):
         metadata = {key: value for key, value in item["metadata"].items() if key in ("name", "labels", "finalizers")}
         made = kubernetes.admin("POST", f"{item['kind'].lower()}s", item | {"metadata": metadata})
         assert made["spec"] == item["spec"]
 
     async def scenario(cluster: KubernetesCluster) -> None:
         one = await cluster.boot("node-1", session="s2")
-        assert still(await V0_2B.program.records(one.store), before) == before
-        held = [V0_2B.program.lease(lease) for lease in await one.store.adopt()]
-        assert sorted(held) == sorted(V0_2B.leases_of("node-1", "kubernetes"))
+        assert still(await version.program.records(one.store), before) == before
+        held = [version.program.lease(lease) for lease in await one.store.adopt()]
+        assert sorted(held) == sorted(version.leases_of("node-1", "kubernetes"))
         other = await cluster.boot("node-4")
         assert "node-1" in refused(await other.take("wwn-0x5000c500b"))
 

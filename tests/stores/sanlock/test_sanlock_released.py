@@ -13,7 +13,7 @@ from pathlib import Path
 from lab_asking import play
 from lab_cluster import Cluster
 from lab_sanlock import Disk, SanlockHosts
-from released_versions import V0_2, V0_2B, Version, each_version, still
+from released_versions import V0_2, Version, each_version, since_0_2b, still
 
 from enforcer.cluster.sanlock.area import Area
 from enforcer.cluster.sanlock.records import load
@@ -61,11 +61,12 @@ def test_the_records_are_what_they_were(version: Version, tmp_path: Path) -> Non
     assert [f"{lun}: {node} {token}" for lun, (node, token) in records.turns.items()] == before["last grants"]
 
 
-def test_rosters_and_clean_releases_are_what_they_were(tmp_path: Path) -> None:
-    before = V0_2B.answers["records"]["sanlock"]["rosters"]
-    records = load(Area(unpack(V0_2B, tmp_path), "c1").read().body)
-    assert still(V0_2B.program.plain(records.rosters), before) == before != {}
-    assert records.cleans == (V0_2B.program.CLEAN,)
+@since_0_2b
+def test_rosters_and_clean_releases_are_what_they_were(version: Version, tmp_path: Path) -> None:
+    before = version.answers["records"]["sanlock"]["rosters"]
+    records = load(Area(unpack(version, tmp_path), "c1").read().body)
+    assert still(version.program.plain(records.rosters), before) == before != {}
+    assert records.cleans == (version.program.CLEAN,)
 
 
 @each_version

@@ -149,7 +149,7 @@ async def conversation(work: Path, schema: int) -> dict[str, object]:
         peer.wait()
 
 
-async def replies(work: Path) -> dict[str, Any]:
+async def replies(work: Path, asking: tuple[str, ...] = program.ASKING, place: Path = PLACE) -> dict[str, Any]:
     """Each command with the requests that it sends, their replies, and what it prints."""
     work.mkdir()
     boot_id, talk, found = identity.holder("node-1", work / "run").boot_id, [], {}
@@ -168,13 +168,13 @@ async def replies(work: Path) -> dict[str, Any]:
             writer.close()
 
         async with await asyncio.start_unix_server(between, str(work / "between.sock")):
-            for command in program.ASKING:
+            for command in asking:
                 said = await asyncio.to_thread(program.run, f"--socket {work}/between.sock {command}")
                 assert said["exit"] != Exit.NOT_RUNNING, f"{command}: the lab has not answered"
                 found[command], talk = {"talk": talk, "said": said}, []
         for request in REQUESTS:
             await heard(request)
-    shutil.copy(work / "state/seen.json", PLACE / "stores")
+    shutil.copy(work / "state/seen.json", place / "stores")
     return {**found, "": {"talk": talk}}
 
 

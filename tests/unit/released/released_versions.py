@@ -14,6 +14,7 @@ import pytest
 import released_program
 import released_program_0_2
 import released_program_0_2b
+import released_program_0_3
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -55,8 +56,11 @@ class Version:
 V0_1 = Version(released_program)
 V0_2 = Version(released_program_0_2)
 V0_2B = Version(released_program_0_2b)  # the second build that calls itself 0.2.0
-VERSIONS = (V0_1, V0_2, V0_2B)
+V0_3 = Version(released_program_0_3)
+VERSIONS = (V0_1, V0_2, V0_2B, V0_3)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
+since_0_2b = pytest.mark.parametrize("version", [V0_2B, V0_3], ids=str)
+with_commands = pytest.mark.parametrize("version", [V0_2, V0_3], ids=str)  # of V0_2B, only stored data is kept
 
 
 def still(now: object, before: object) -> object:

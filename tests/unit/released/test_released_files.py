@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """What was written for a released version, or by it, means the same to today's.
 
-released_program.py is a program for 0.1.0, and released_program_0_2.py and released_program_0_2b.py are for the two
-builds of 0.2.0. Each version's answers.json has what its program said with that version.
+Each released_program*.py is a program for one version. That version's answers.json has what the program said with it.
 """
 
 from __future__ import annotations
@@ -23,7 +22,17 @@ from typing import Any
 import pytest
 import released_program as program
 from lab_waiting import LONG_S
-from released_versions import SAMPLES, V0_1, V0_2, V0_2B, VERSIONS, Version, each_version, still
+from released_versions import (
+    SAMPLES,
+    V0_1,
+    V0_2,
+    VERSIONS,
+    Version,
+    each_version,
+    since_0_2b,
+    still,
+    with_commands,
+)
 
 from enforcer.audit import reader
 from enforcer.cli import this_node
@@ -54,7 +63,7 @@ CORRECTED = (  # a text of 0.1.0, that of 0.2.0, and why it was changed
     ("policy generation 8, digest", f"policy generation 8, digest {'cd' * 8}", "the digest was not printed"),
     ('action is "pass", expected', 'verdict is "permit", expected', ONE_WORD),
 )
-CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a text of 0.2.0 or both, today's, and why
+CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a released text, today's, and why
     ("no event E-000000-1", "nobody can tell whether there is an event E-000000-1", "it may be on the torn line"),
     ("in time, so on_deadline decided", "in time", "the key has no effect"),
     ("the daemon was dead, so on_daemon", "the daemon was dead or late, so on_daemon", "a late one decides nothing"),
@@ -112,8 +121,9 @@ def test_a_policy_decides_as_it_did(version: Version, name: str) -> None:
     assert program.decisions(version.program.POLICIES[name]) == version.answers["decisions"][name]
 
 
-def test_rules_have_the_steps_and_commands_that_they_had() -> None:
-    assert still(V0_2.program.rules(), V0_2.answers["rules"]) == V0_2.answers["rules"]
+@with_commands
+def test_rules_have_the_steps_and_commands_that_they_had(version: Version) -> None:
+    assert still(version.program.rules(), version.answers["rules"]) == version.answers["rules"]
 
 
 @each("name", lambda version: version.program.SETTINGS)
@@ -201,15 +211,18 @@ def test_the_files_that_0_2_leaves_in_the_run_directory_say_what_they_said(tmp_p
     assert still(V0_2.program.read_run(shutil.copytree(V0_2.place / "run", tmp_path / "run")), before) == before
 
 
-def test_boots_and_the_other_new_files_of_0_2b_say_what_they_said(tmp_path: Path) -> None:
-    before = V0_2B.answers["files"]
-    assert still(V0_2B.program.read_files(shutil.copytree(V0_2B.place / "node", tmp_path / "node")), before) == before
+@since_0_2b
+def test_the_files_that_a_version_added_say_what_they_said(version: Version, tmp_path: Path) -> None:
+    before = version.answers["files"]
+    assert (
+        still(version.program.read_files(shutil.copytree(version.place / "node", tmp_path / "node")), before) == before
+    )
 
 
-@pytest.mark.parametrize("name", ["kubernetes-in-use", "kubernetes-stopped", "kubernetes-rebuilt"])
-def test_the_kubernetes_objects_of_0_2b_say_what_they_said(name: str) -> None:
-    before = V0_2B.answers["records"][name]
-    now = asyncio.run(V0_2B.program.kubernetes_objects(V0_2B.load(f"stores/{name}.json")))
+@each("name", lambda version: (name for name in version.answers["records"] if name.startswith("kubernetes-")))
+def test_the_kubernetes_objects_say_what_they_said(version: Version, name: str) -> None:
+    before = version.answers["records"][name]
+    now = asyncio.run(version.program.kubernetes_objects(version.load(f"stores/{name}.json")))
     assert still(now, before) == before
 
 
@@ -232,25 +245,28 @@ def test_a_command_takes_the_options_that_it_took(version: Version, verb: str) -
     assert set(version.answers["options"][verb]) <= set(program.options(name, tuple(words))[verb])
 
 
-def test_arguments_have_the_values_and_defaults_that_they_had() -> None:
-    today = V0_2.program.arguments()
-    for name, (count, default, required, choices) in V0_2.answers["arguments"].items():
+@with_commands
+def test_arguments_have_the_values_and_defaults_that_they_had(version: Version) -> None:
+    today = version.program.arguments()
+    for name, (count, default, required, choices) in version.answers["arguments"].items():
         count_now, default_now, required_now, choices_now = today[name]
         assert (count_now, default_now) == (count, default) and required_now <= required, name
         assert not choices_now or (choices and set(choices) <= set(choices_now)), name
-    verbs = {name.rpartition(" ")[0] for name in V0_2.answers["arguments"]}
-    new = today.keys() - V0_2.answers["arguments"].keys()
+    verbs = {name.rpartition(" ")[0] for name in version.answers["arguments"]}
+    new = today.keys() - version.answers["arguments"].keys()
     assert [name for name in new if name.rpartition(" ")[0] in verbs and today[name][2]] == [], "these must be optional"
 
 
-def test_exit_codes_have_the_numbers_that_they_had() -> None:
-    assert V0_2.answers["exit codes"].items() <= V0_2.program.exit_codes().items()
+@with_commands
+def test_exit_codes_have_the_numbers_that_they_had(version: Version) -> None:
+    assert version.answers["exit codes"].items() <= version.program.exit_codes().items()
 
 
-def test_the_schema_of_the_output_promises_all_that_it_promised() -> None:
+@with_commands
+def test_the_schema_of_the_output_promises_all_that_it_promised(version: Version) -> None:
     """Other tests hold the commands against today's schema, also those that need a kernel."""
     today = json.loads((SAMPLES.parents[3] / "docs/monitoring/output.schema.json").read_text())["$defs"]
-    before = V0_2.load("output.schema.json")["$defs"]
+    before = version.load("output.schema.json")["$defs"]
     assert [lost for name in before for lost in weakened(name, today.get(name), before[name])] == []
 
 

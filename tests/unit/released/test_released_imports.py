@@ -83,11 +83,12 @@ def test_every_name_of_0_2_is_imported_and_called_as_it_was(package: str) -> Non
         pytest.fail(broken, pytrace=False)
 
 
-def test_every_name_of_0_2b_is_imported_and_called_as_it_was() -> None:
+def test_every_name_of_0_2b_and_0_3_is_imported_and_called_as_it_was() -> None:
     """It runs in a fresh interpreter. In this one, an import by an old path may have put a missing method back."""
     check = "import test_released_imports as this; print(this._broken(sys.stdin.read().splitlines()), end='')"
     here = Path(__file__).resolve().parent
-    names = (here / "released_names_0_2b.txt").read_text()
+    lists = [(here / f"released_names_{version}.txt").read_text() for version in ("0_3", "0_2b")]
+    names = "\n".join(dict.fromkeys("".join(lists).splitlines()))
     program = f"import sys; sys.path.append({str(here)!r}); {check}"
     if broken := subprocess.check_output([sys.executable, "-c", program], input=names, cwd=here.parents[2], text=True):
         pytest.fail(broken, pytrace=False)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Today's daemon can take over the kernel tables of both builds of 0.2.0. Their source is kept for upgrade tests."""
+"""Today's daemon can take over the kernel tables of releases since 0.2.0. Their source is kept for upgrade tests."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 from released_tables import layout, tables
-from released_versions import V0_2, V0_2B, Version, still
+from released_versions import V0_2, V0_2B, V0_3, Version, still
 
 from enforcer.kernel import abi, upgrade
 from tools.packaging import bpf
 
 _COPIED = ("uses", "ledger")  # an upgrade copies the counts from these tables
 THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger"
-_each_build = pytest.mark.parametrize("version", [V0_2, V0_2B], ids=str)
+_each_build = pytest.mark.parametrize("version", [V0_2, V0_2B, V0_3], ids=str)
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def source(version: Version, tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize(("version", "number"), [(V0_2, 11), (V0_2B, 13)], ids=str)
-def test_the_tables_of_0_2_are_understood(version: Version, number: int) -> None:
+@pytest.mark.parametrize(("version", "number"), [(V0_2, 11), (V0_2B, 13), (V0_3, 14)], ids=str)
+def test_the_released_tables_are_understood(version: Version, number: int) -> None:
     before = version.load("tables.json")
     assert upgrade.OLDEST_ABI <= before["abi"] == number <= abi.ABI
     assert set(before["shared"]) <= set(upgrade.SHARED)
@@ -52,26 +52,29 @@ def test_what_both_gates_share_has_the_layout_that_it_had(version: Version) -> N
 def test_the_shared_tables_are_of_the_kind_and_size_that_they_were(tmp_path: Path) -> None:
     bpf.compile_object(tmp_path / "object.o")
     now = tables(tmp_path / "object.o")
-    for before in (V0_2.load("tables.json"), V0_2B.load("tables.json")):
+    for before in (version.load("tables.json") for version in (V0_2, V0_2B, V0_3)):
         for name in (*before["shared"], *_COPIED):
             # A table that is taken over keeps its number of entries, so a new version may want another.
             assert {**now[name], "max_entries": 0} == {**before["tables"][name], "max_entries": 0}, name
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("version", "names"), [(V0_2, "0_2"), (V0_2B, "0_2b")], ids=str)
-def test_the_source_of_0_2_has_every_module_and_its_programs_start(names: str, source: Path) -> None:
+@pytest.mark.parametrize(("version", "names"), [(V0_2, "0_2"), (V0_2B, "0_2b"), (V0_3, "0_3")], ids=str)
+def test_the_released_source_has_every_module_and_its_programs_start(
+    version: Version, names: str, source: Path
+) -> None:
     modules = Path(__file__).with_name(f"released_names_{names}.txt").read_text().splitlines()
     files = {".".join(file.relative_to(source).with_suffix("").parts) for file in source.glob("enforcer/**/*.py")}
+    files = {name for name in files if not name.startswith("enforcer._released")}  # listed under their old paths
     assert {name.removesuffix(".__init__") for name in files} == {line for line in modules if ":" not in line}
     programs = ", ".join(f"enforcer.{name}.main" for name in ("cli", "daemon", "keeper", "revoker"))
     code = f"import {programs}; print(enforcer.__version__, enforcer.__file__)"
     said = subprocess.check_output([sys.executable, "-c", code], cwd=source, text=True)
-    assert said.split() == ["0.2.0", str(source / "enforcer/__init__.py")]
+    assert said.split() == [version.program.VERSION, str(source / "enforcer/__init__.py")]
 
 
 @pytest.mark.thorough
 @_each_build
-def test_the_source_of_0_2_compiles_to_its_tables(version: Version, source: Path) -> None:
+def test_the_released_source_compiles_to_its_tables(version: Version, source: Path) -> None:
     bpf.compile_object(source / "object.o", source)
     assert tables(source / "object.o") == version.load("tables.json")["tables"]

@@ -24,8 +24,8 @@ OPTIONS = {
 }
 # These have no --help: they would begin their work.
 WITHOUT_HELP = (
-    *("draw.__main__", "lab.check", "lab.day", "lab.debian_etcd", "lab.prerequisites"),
-    *("scaling.dead_luns", "scaling.views", "scaling.volumes"),
+    *("draw.__main__", "lab.check", "lab.day", "lab.debian_etcd", "lab.prerequisites", "lab.zfs"),
+    *("scaling.dead_luns", "scaling.kubernetes_fleet", "scaling.views", "scaling.volumes"),
 )
 
 

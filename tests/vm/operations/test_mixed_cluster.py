@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""One node runs the daemons of version 0.2.0, the other today's. Each loses its power with a mount, and boots again.
+"""One node runs the daemons of a release, the other today's. Each loses its power with a mount, and boots again.
 
 Each case goes on where the one before has ended.
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from enforcer import __version__
 from tools.lab import names, pace, variants, ways
 from tools.lab.backups import Backup
 from tools.lab.cluster import CHECKOUT, Cluster
@@ -24,23 +25,28 @@ pytestmark = pytest.mark.disruptive
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> bytes:
-    place: Path = variants.released_0_2(tmp_path_factory.mktemp("old"))
+    return _packed(variants.released_0_2(tmp_path_factory.mktemp("old")))
+
+
+def _packed(place: Path) -> bytes:
     subprocess.run([sys.executable, "-m", "compileall", "-q", place / "enforcer"], check=True)
     return subprocess.check_output(["tar", "-cC", place, "enforcer"])
 
 
-def boot(cluster: Cluster, node: Node, old: bytes = b"") -> None:
-    """After a power cut. With ``old``, its state directory knows no boot, as that version leaves it."""
+def boot(cluster: Cluster, node: Node, old: bytes = b"", version: str = "0.2.0") -> None:
+    """After a power cut. ``old`` is the code of that ``version``. 0.2.0 leaves no boot in its state directory."""
     node.power_off()
     node.start()
     cluster.configure(node)
     ways.bring(node, ways.build(cluster.lab.workdir))
     if old:
         node.put("/run/old.tar", old)
-        use_old = f"sed -i 's,cd {CHECKOUT},cd /run/old,' /run/start-*; rm -f /var/lib/enforcer/boots.json"
+        use_old = f"sed -i 's,cd {CHECKOUT},cd /run/old,' /run/start-*"
+        if version == "0.2.0":
+            use_old += "; rm -f /var/lib/enforcer/boots.json"
         node.run(f"mkdir /run/old; tar -xf /run/old.tar -C /run/old; {use_old}", 120, check=True)
     cluster.ready(node, 240, daemon=cluster.start(node))
-    assert ("unknown verb" in str(cluster.ask(node, "node-list").get("error"))) == bool(old)
+    assert cluster.ask(node, "status")["version"] == (version if old else __version__)
 
 
 def takes_turn(story: Story, node: Node, other: Node) -> None:
@@ -88,3 +94,16 @@ def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
     story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
     boot(cluster, one)
     takes_turn(story, two, one)
+
+
+def test_beside_0_3_a_disk_moves_both_ways(
+    story: Story, cluster: Cluster, one: Node, two: Node, tmp_path: Path
+) -> None:
+    old = _packed(variants.released_0_3(tmp_path))
+    boot(cluster, two, old, "0.3.0")
+    takes_turn(story, one, two)
+    boot(cluster, one)
+    takes_turn(story, two, one)
+    story.works(two, UMOUNT)
+    cluster.wait_free(two, story.part(two))
+    takes_turn(story, one, two)

@@ -121,6 +121,20 @@ def test_an_upgrade_from_0_2_leases_an_older_export_and_gives_mounts_their_waive
     node.run(f"/run/attempt open {writable}", check=True)
 
 
+def test_the_programs_of_0_3_are_taken_over_and_can_take_over_again(
+    cluster: Cluster, node: Node, tmp_path: Path
+) -> None:
+    source = variants.released_0_3(tmp_path)
+    variants.detach(cluster, node)
+    variants.start_released(cluster, node, source)
+    with in_use_and_probed(cluster, node):
+        cluster.stop_daemon(node)
+        cluster.ready(node, 300, daemon=cluster.start_daemon(node))
+    with in_use_and_probed(cluster, node):
+        cluster.stop_daemon(node)
+        variants.start_released(cluster, node, source)
+
+
 SET_ABI = """
 import sys
 sys.path.insert(0, checkout)
