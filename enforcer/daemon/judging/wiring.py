@@ -38,6 +38,7 @@ from enforcer.workflow.requests.reader_stage import ReaderStage
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.reservation_tools import ReservationTools
 from enforcer.workflow.requests.resolver import Resolver
+from enforcer.workflow.requests.whole_pool import WholePool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,10 +65,12 @@ async def wired(
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
     tables, devices, leases = core.tables, core.devices, core.leases
-    agreement = Agreement(consent, LeaseStage(base.me.node, devices, leases, consent, fencings, fences), volumes.wishes)
+    pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)
+    whole = WholePool(core.client, leases, devices.table.pools, pools.readings)
+    lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole)
+    agreement = Agreement(consent, lease, volumes.wishes)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
-    pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)
     judge = Judge(
         resolver,
         PartitionStage(leases, disks),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Wires the watch over md arrays and ZFS pools."""
+"""Wires the watch over pools."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
+from enforcer.workflow.pools.late_members import LateMembers
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.pools.watch import PoolWatch
 
@@ -27,4 +28,5 @@ def wire(base: Base, core: Core) -> Pools:
             watch.use_ended(event.dev)
 
     older = OlderPools(core.devices, core.leases, watch, base.recorder.notice)
-    return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run,))
+    late = LateMembers(core.devices, core.leases, watch.readings)
+    return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run, late.run))

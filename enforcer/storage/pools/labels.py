@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The labels by which md and ZFS know their members.
+"""The labels by which md, ZFS and btrfs know their members.
 
 No checksum is compared: a reader that is less strict than the driver finds a pool too many, never one too few.
 """
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enforcer.model.escape import from_bytes
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum
-from enforcer.storage import sysfs
+from enforcer.storage import superblocks, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import readable
 from enforcer.storage.pools import nvlist
@@ -40,7 +40,7 @@ class Label:
 
 
 def read_label(disks: DiskAccess, dev: DevNum, kind: PoolKind) -> Label:
-    """Read the label of md or of ZFS from a device, past the cache. Not for the loop. Raises OSError."""
+    """Read the label of md, ZFS or btrfs from a device, past the cache. Not for the loop. Raises OSError."""
     try:
         size = (sysfs.read_int(f"{sysfs.link_of(disks.root, dev)}/size") or 0) * 512
     except sysfs.Unreadable as error:
@@ -60,7 +60,10 @@ def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:
             errors.append(error)
             return bytes(length)
 
-    label = _zfs(within, size) if kind is PoolKind.ZFS else Label(frozenset(_arrays(within, size)))
+    if kind is PoolKind.ZFS:
+        label = _zfs(within, size)
+    else:
+        label = Label(frozenset(_btrfs(within) if kind is PoolKind.BTRFS else _arrays(within, size)))
     if errors and label == Label():
         raise errors[0]
     return label
@@ -78,6 +81,12 @@ def _zfs(read: _Read, size: int) -> Label:
         if isinstance(guid, int) and isinstance(name, bytes) and pairs.get(b"txg"):
             return Label(frozenset({zfs_pool(guid, name)}))
     return Label()
+
+
+def _btrfs(read: _Read) -> Iterator[Pool]:
+    own = superblocks.btrfs(read(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
+    if own is not None and own.num_devices > 1:
+        yield Pool(PoolKind.BTRFS, own.fsid.hex())
 
 
 def _arrays(read: _Read, size: int) -> Iterator[Pool]:

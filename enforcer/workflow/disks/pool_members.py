@@ -37,7 +37,7 @@ class PoolMember:
     asker: Asker | None = None
     labelled: frozenset[Pool] | None = None  # what its label said when the driver had it
     path: bytes = b""  # by which an imported pool lists it; then ZFS may open it again at any time
-    over_ns: int = 0  # boot clock since which none of its pools runs
+    over_ns: int = 0  # not used; programs of 0.3.0 may pass it
 
     @property
     def keeps_own_lease(self) -> bool:
@@ -58,6 +58,7 @@ class PoolMembers:
         self._by_lun = Index[str, _Key]()  # also by the resources of their pools
         self.running: dict[PoolKind, frozenset[Pool]] = {}  # at the last look
         self.unseen: set[PoolKind] = set()  # nobody has looked yet what leases from before this daemon are for
+        self.former: dict[ResourceId, set[ResourceId]] = {}  # by stopped pool, the leased disks that have left it
 
     def all(self) -> list[PoolMember]:
         return list(self._members.values())
@@ -69,6 +70,8 @@ class PoolMembers:
         """Enter a leased device. The caller has its entry in the guard's table written."""
         key = _key(member.device)
         self._members[key] = member
+        for pool in member.pools:
+            self.former.pop(pool.resource, None)
         self._by_lun.put(key, (r.lun for r in (*member.device.resources, *(pool.resource for pool in member.pools))))
 
     def drop(self, device: Device) -> None:
@@ -108,12 +111,12 @@ class PoolMembers:
             for member in members
         )
 
+    def runs(self, pool: Pool) -> bool:
+        return pool in self.running.get(pool.kind, ())
+
     def runs_on(self, lease: Lease) -> bool:
         """Tell whether a lease is for a pool that runs here, or for a disk that such a pool lists."""
-        if any(
-            pool.resource == lease.resource and pool in self.running.get(pool.kind, ())
-            for pool in pools_in(lease.facts)
-        ):
+        if any(pool.resource == lease.resource and self.runs(pool) for pool in pools_in(lease.facts)):
             return True
         members = (self._members[key] for key in self._by_lun.of(lease.resource.lun))
         return any(member.path and self._lies_on(member, lease) for member in members)

@@ -30,6 +30,7 @@ from enforcer.storage import caches, claims, paths
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.mount_points import mount_points
 from enforcer.storage.mounts import btrfs_siblings
+from enforcer.storage.pools import btrfs
 from enforcer.storage.stack import read_layer
 from enforcer.storage.sysfs import Unreadable
 from enforcer.storage.usage import Usage
@@ -105,19 +106,28 @@ class GoneDisks:
             if not known.guarding.guarded or not (known.device.resources or inherited):
                 continue
             own = filter(None, (most_specific(ties, resource) for resource in known.device.resources))
-            use = self._whole_use(known.device, {each for one in own for tie in ties[one] for each in tied.of(tie)})
-            tried.update(device.dev for device in use)
             try:
+                use = self._whole_use(known.device, {each for one in own for tie in ties[one] for each in tied.of(tie)})
+                tried.update(device.dev for device in use)
                 done |= await self._write_off(use)
             except (OSError, EnforcerError) as error:
                 log.warning("%s cannot be written off: %s", known.device.name, str(error) or "no answer")
         return done
 
     def _whole_use(self, device: Device, leased: Iterable[ResourceId]) -> list[Device]:
-        """List the device, all that is in use under these leases, and all that stands on one of them."""
+        """List the device, all that is in use under these leases, and all that stands on one of them.
+
+        The leases need not tell all members of a btrfs, so the kernel is asked for those. Raises Unreadable.
+        """
         counted = (dev for resource in leased for dev in self._devices.counted_for(resource))
         used = [device, *(self._known[dev].device for dev in counted if self._devices.uses.in_use(dev))]
-        return [*{each.dev: each for low in used for each in (low, *self._devices.above(low.dev))}.values()]
+        use = {each.dev: each for low in used for each in (low, *self._devices.above(low.dev))}
+        names = {each.name for each in use.values()}
+        for members in btrfs.members(self._disks.root).values():
+            for name, dev in members.items() if names & members.keys() else ():
+                if dev is not None:
+                    use[dev] = self._known[dev].device if dev in self._known else Device(dev, name, (), ())
+        return list(use.values())
 
     async def _write_off(self, use: list[Device]) -> bool:
         began_ns = boot_ns()

@@ -69,6 +69,7 @@ class Holdings(dict[ResourceId, Held]):
         self.changed: set[ResourceId] = set()  # until that is published
         self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
         self.on_restated: Callable[[], None] = lambda: None
+        self.pools: set[ResourceId] = set()  # of all that is held
         self._inside = Index[ResourceId, ResourceId]()  # a resource -> what is held of it
         self._by_pool = Index[ResourceId, ResourceId]()  # the members of each pool
         self._highest: dict[ResourceId, int] = {}  # token ever seen, held or not
@@ -82,6 +83,7 @@ class Holdings(dict[ResourceId, Held]):
         if life.phase is Phase.FREE:
             self.pop(resource, None)
             self._inside.drop(resource)
+            self.pools.discard(resource)
         elif held is not None:
             held.life = life
             if lease is not None:
@@ -96,6 +98,7 @@ class Holdings(dict[ResourceId, Held]):
         elif lease is not None:
             self[resource] = Held(lease, life)
             self._inside.put(resource, resource.wholes())
+            self.pools.update([resource] if is_pool(resource.lun) else [])
         facts = self[resource].lease.facts if resource in self and not is_pool(resource.lun) else {}
         self._by_pool.put(resource, (pool.resource for pool in pools_in(facts)))
         return actions

@@ -174,6 +174,14 @@ class Leases:
         """Tell whether the leases of these pools are live here, and were granted together with the device's."""
         return all(self._held.is_member(resource, pool) for resource in device.resources for pool in pools)
 
+    def of_pools(self) -> list[Lease]:
+        """List the leases of pools."""
+        return [self._held[resource].lease for resource in self._held.pools]
+
+    def members_of(self, pool: Pool) -> tuple[ResourceId, ...]:
+        """List the leases that name a pool."""
+        return self._held.members_of(pool.resource)
+
     def look_soon(self, resources: Iterable[ResourceId]) -> None:
         """Look soon whether these leases can go."""
         self._releases.look_soon(resources)

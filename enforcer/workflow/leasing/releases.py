@@ -23,7 +23,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
-from enforcer.model.pools import PoolKind, is_pool, pools_in
+from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage.disk_access import PROCESSES
@@ -131,13 +131,12 @@ class Releases:
         return held is not None and any(self._uses.of(dev)[0] for dev in devices)
 
     def _for_pool(self, held: Held) -> bool:
-        """True if a pool keeps the lease. Nobody watches btrfs and LVM: they keep theirs while a member is leased."""
-        resource = held.lease.resource
-        if self._held.members_of(resource):
-            pools = (pool for pool in pools_in(held.lease.facts) if pool.resource == resource)
-            if any(pool.kind in (PoolKind.BTRFS, PoolKind.LVM) for pool in pools):
-                return True
-        return self._devices.table.pools.keeps(held.lease)
+        """True if a pool keeps the lease. Its own stays while a disk that belongs to it is leased."""
+        pools = self._devices.table.pools
+        members = self._held.members_of(held.lease.resource)
+        if members and not pools.former.get(held.lease.resource, set()).issuperset(members):
+            return True
+        return pools.keeps(held.lease)
 
     def _is_awaited(self, resource: ResourceId) -> bool:
         held = self._held.get(resource)

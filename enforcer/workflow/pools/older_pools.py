@@ -42,7 +42,7 @@ class OlderPools:
         if members.unseen:
             await self._watch.look()
         clock = asyncio.get_running_loop().time
-        for member in filter(self._is_untied, members.all()):
+        for member in filter(self._is_untied, [*members.all(), *self._watch.sets.members()]):
             began = clock()
             denied = await self._tie(member)
             if denied is not None and denied.standing is Standing.ELSEWHERE:

@@ -7,7 +7,9 @@ from collections.abc import Iterable
 from functools import partial
 
 from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum
+from enforcer.model.request_clock import own_limits
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.side_by_side import all_answers
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.pools.labels import Label, read_label
 from enforcer.storage.pools.zfs import Config
@@ -30,6 +32,21 @@ class PoolReadings:
     async def label(self, dev: DevNum, kind: PoolKind) -> Label:
         return await self._disks.ask(_LABEL, dev, partial(read_label, self._disks, dev, kind))
 
+    async def belongs(self, resource: ResourceId, pool: Pool) -> bool | None:
+        """Tell whether a device in a resource has the pool's label. None if this node cannot tell. Raises nothing."""
+        meeting = (self._devices.known[dev].device for dev in self._devices.meeting(resource))
+        inside = [device for device in meeting if any(resource in r.wholes() for r in device.resources)]
+        paths = {dev for device in inside if device.carrier for dev in device.below}  # their map answers for them
+        answers = await all_answers(self._has_label(each.dev, pool) for each in inside if each.dev not in paths)
+        return any(answers) or (None if None in answers or not answers else False)
+
+    async def _has_label(self, dev: DevNum, pool: Pool) -> bool | None:
+        try:
+            with own_limits():  # a dead disk of another pool must not use up the caller's time
+                return self.is_on(dev) and pool in (await self.label(dev, pool.kind)).pools
+        except OSError:
+            return None
+
     async def imported(self) -> dict[bytes, Config]:
         """The ZFS pools of this node, by name, without their auxiliary disks."""
         return await self._disks.ask(_ZFS, "all", self._imported.all)
@@ -47,6 +64,11 @@ class PoolReadings:
         known = self._devices.known.get(dev)
         rule = self._policy.now.rule(known.guarding.rule) if known is not None and known.guarding.rule else None
         return rule is None or rule.pool_lease
+
+    def is_on_for_set(self, devices: Iterable[DevNum]) -> bool:
+        """False if some of these are guarded, and the rules of all those switch the leases of pools off."""
+        guarded = list(filter(self.is_guarded, devices))
+        return not guarded or any(map(self.is_on, guarded))
 
     def needed(self, dev: DevNum, pools: Iterable[Pool]) -> frozenset[Pool]:
         """These pools, or none if the device's rule switches their leases off."""

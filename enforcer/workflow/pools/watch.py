@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Compares the members that requests have entered with what md and ZFS really run.
+"""Compares the members that requests have entered with what md and ZFS really run, and notes which btrfs is mounted.
 
 That finds a pool that is new, or older than this daemon, and lets the lease of a stopped pool go. No event tells that
 a pool has ended, so the watch looks again and again, and more often just after a change. A look that fails changes
@@ -29,15 +29,14 @@ from enforcer.workflow.disks.pool_members import Asker, PoolMember
 from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.pools.kernel_sets import KernelSets
 from enforcer.workflow.pools.readings import PoolReadings
+from enforcer.workflow.pools.refused_members import RefusedMembers
 from enforcer.workflow.ticks import next_tick, wait_until
 
 log = logging.getLogger(__name__)
 _SOON_S = 0.2
 _ALERT_NS = 3_000_000_000  # for so long after a change, it looks every _SOON_S
-# A pool's lease goes after those of its members. Otherwise the next node would get some disks, and run without the
-# others. But a member whose lease cannot go must not keep the pool from all nodes.
-_LAST_NS = 5_000_000_000
 _LISTING = Patience(4.0)
 _MARKERS = {PoolKind.MD: "proc/mdstat", PoolKind.ZFS: "proc/spl"}  # there while the driver is loaded
 
@@ -62,6 +61,8 @@ class PoolWatch:
         self._members = devices.table.pools
         self._leases = leases
         self.readings = PoolReadings(disks, devices, policy)
+        self.sets = KernelSets(devices, self.readings, disks.root)
+        self.refused = RefusedMembers()
         self._disks = disks
         self._store = store
         self._wake = asyncio.Event()
@@ -69,7 +70,7 @@ class PoolWatch:
         self._turns = {kind: asyncio.Lock() for kind in _MARKERS}
         self._trouble: dict[PoolKind, str] = {}
         self._suspended: Collection[Pool] = ()
-        self._members.unseen.update(_MARKERS)
+        self._members.unseen.update(_MARKERS, [PoolKind.BTRFS])
 
     def alert(self) -> None:
         """Look often for a moment."""
@@ -90,6 +91,8 @@ class PoolWatch:
         known = self._devices.known.get(dev)
         if known is not None and self._members.of(known.device) is not None:
             self.alert()
+        if self._members.running.get(PoolKind.BTRFS):
+            self._look_at_btrfs()
 
     async def run(self) -> None:
         """Look until it is cancelled."""
@@ -99,8 +102,29 @@ class PoolWatch:
             await self.look()
 
     async def look(self) -> None:
-        """Look at both drivers once. Raises nothing."""
+        """Look at all drivers once. Raises nothing."""
+        self._look_at_btrfs()
         await asyncio.gather(*map(self._look_at, _MARKERS))
+
+    def _look_at_btrfs(self) -> None:
+        try:
+            self._note_running(PoolKind.BTRFS, self.sets.btrfs() if self._leases.of_pools() else ())
+        except EnforcerError as error:
+            self._warn(PoolKind.BTRFS, error)
+        else:
+            if self._store.adopted:
+                self._members.unseen.discard(PoolKind.BTRFS)
+
+    def _note_running(self, kind: PoolKind, pools: Collection[Pool]) -> None:
+        ended = self._members.running.get(kind, frozenset()).difference(pools)
+        self._members.running[kind] = frozenset(pools)
+        if ended:
+            self._leases.look_soon(pool.resource for pool in ended)
+
+    def _warn(self, kind: PoolKind, error: Exception) -> None:
+        if self._trouble.get(kind) != str(error):
+            log.warning("the pools of %s cannot be listed, so their leases are kept: %s", kind, error)
+        self._trouble[kind] = str(error)
 
     async def _look_at(self, kind: PoolKind) -> None:
         async with self._turns[kind]:
@@ -115,9 +139,7 @@ class PoolWatch:
             except TimeoutError:
                 return  # an import or an export has ZFS's lock
             except (OSError, ValueError, EnforcerError) as error:
-                if self._trouble.get(kind) != str(error):
-                    log.warning("the pools of %s cannot be listed, so their leases are kept: %s", kind, error)
-                self._trouble[kind] = str(error)
+                self._warn(kind, error)
                 return
             self._trouble.pop(kind, None)
             if adopted:
@@ -186,8 +208,7 @@ class PoolWatch:
 
     def _settle(self, kind: PoolKind, look: _Look, before: list[PoolMember], at_work: Collection[Asker]) -> None:
         """Raises KernelError."""
-        ended = self._members.running.get(kind, frozenset()) - look.pools
-        self._members.running[kind] = frozenset(look.pools)
+        self._note_running(kind, look.pools)
         known = {id(member) for member in before}
         seen = {id(self._members.of(member.device)) for member in look.members}
         for member in before:
@@ -199,7 +220,6 @@ class PoolWatch:
                 self._devices.entries.put_member(found)
             elif id(entered) in known and entered.asker not in at_work:  # a later request knows better
                 self._change(entered, found)
-        self._leases.look_soon(pool.resource for pool in ended)
 
     def _change(self, member: PoolMember, now: PoolMember | None) -> None:
         if now is None:
@@ -215,11 +235,8 @@ def _unseen(member: PoolMember, look: _Look, at_work: Collection[Asker]) -> Pool
     listed = any((pool, member.path) in look.paths for pool in member.labelled or ())
     if member.asker in at_work or member.device.dev in look.unread or listed:
         return member if member.asker in at_work else replace(member, asker=None)
-    left = replace(member, asker=None, labelled=None, path=b"")
-    if still := member.pools & look.pools:
-        return replace(left, pools=still, over_ns=0)
-    over_ns = member.over_ns or boot_ns()
-    return replace(left, over_ns=over_ns) if member.pools and boot_ns() - over_ns < _LAST_NS else None
+    still = member.pools & look.pools
+    return replace(member, pools=still, asker=None, labelled=None, path=b"") if still else None
 
 
 def _is_at_work(asker: Asker) -> bool:

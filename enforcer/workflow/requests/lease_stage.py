@@ -24,6 +24,7 @@ from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.read_only import read_only_way
 from enforcer.workflow.requests.request import GO_ON, NotYet, Request
+from enforcer.workflow.requests.whole_pool import WholePool
 
 STALE_S = 2.0  # if the store takes longer than this, the cluster manager is asked again
 ANSWER_S = 0.5  # of the caller's time is kept for the answer
@@ -41,10 +42,12 @@ class LeaseStage:
         consent: Consent,
         fencings: ManagerFencings,
         fences: Fences | None = None,
+        whole: WholePool | None = None,
     ) -> None:
         """``fences``: to switch off a node that is in the way, if the settings name fence agents."""
         self._node, self._devices, self._leases = node, devices, leases
         self._consent, self._fencings, self._fences = consent, fencings, fences
+        self._whole = whole
 
     async def can_be_leased(self, request: Request) -> Verdict | None:
         """Refuse what has no name in the store, or none that means one disk on all nodes, and what two nodes use."""
@@ -112,7 +115,8 @@ class LeaseStage:
             "volume": volume_name(device),
             **(intent.workload.facts() if intent.workload else {}),
         }
-        try:
+
+        async def acquire() -> Granted | Denied:
             return await self._leases.acquire(
                 device,
                 request.permit_number,
@@ -123,6 +127,9 @@ class LeaseStage:
                 others=tuple(other.dev for other in request.found.others),
                 pools=request.pools,
             )
+
+        try:
+            return await (self._whole.grant(request, device, acquire) if self._whole and request.pools else acquire())
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
 
@@ -148,6 +155,8 @@ class LeaseStage:
         template, intent = request.decision.message, request.intent
         if not template or not denied.blocking or any(b.liveness is not Liveness.LIVE for b in denied.blocking):
             return denied.reason
+        if denied.remedy and request.pools:
+            return denied.reason  # another member is in the way, and the rule's words are about this one
         lease = denied.blocking[0].lease
         said = message.render(
             template,

@@ -39,6 +39,7 @@ _OTHERS_S = 8.0  # slow labels get half of this or of the caller's time; then th
 _NEW_DISKS = (Command.CREATE, Command.ADD, Command.ATTACH)
 _IMPORTS = (Command.IMPORT, Command.TRYIMPORT)
 _LEFT_TO_GUARD = Verdict(Effect.PERMIT, 0, Source.POLICY, "the guard judges each disk", final=False)
+_UNANSWERED = Verdict(Effect.REFUSE, 0, Source.STORE, "no answer in time")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +77,7 @@ class PoolJudge:
         if driver is None:
             return await self._judge.judge(request)
         if request.entry.dev is not None:
-            return await self._member(request, request.entry.dev, driver)
+            return await self._remembered(request, request.entry.dev, driver)
         try:
             disks = await self._handed_to_zfs(request)
         except (OSError, ValueError) as error:
@@ -91,6 +92,18 @@ class PoolJudge:
                 request.found = found
                 return refusal
         return _LEFT_TO_GUARD
+
+    async def _remembered(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
+        """Judge one device, and note whether its caller has got it."""
+        verdict = _UNANSWERED
+        try:
+            verdict = await self._member(request, dev, driver)
+            return verdict
+        finally:
+            if request.found.device is not None and request.caller.comm in TOOLS:
+                thread = request.entry.tid, request.entry.start_ns
+                refusal = verdict if verdict.effect is Effect.REFUSE else None
+                self._watch.refused.note(thread, request.pools, request.found.device, refusal)
 
     async def _member(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
         """Judge one device. Its label may have changed before the grant, so that is read again under the lease."""

@@ -2,7 +2,7 @@
 """The stage that finds the pools whose leases a request needs, beside those of its devices.
 
 md and ZFS take a refused disk for a missing one, so each use of theirs needs the pool's lease. btrfs and LVM RAID lease
-all members that the node sees in one grant. Two nodes can only split them if they see different members.
+all members that the node sees in one grant. They need it too, because two nodes may see different members.
 
 A program that opens a disk raw needs no such lease. The label may be a guest's, and the clones of a guest share it.
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from dataclasses import replace
-from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
@@ -19,15 +18,13 @@ from enforcer.model.intent import Source, Verdict
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, UseKind
-from enforcer.model.volumes import lies_on_volumes
-from enforcer.storage import names, superblocks
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.mountdata import last, parse_options
 from enforcer.storage.pools.labels import Label
+from enforcer.storage.pools.lvm_raid import raid_pool
 from enforcer.workflow.disks.pool_members import PoolMembers
 from enforcer.workflow.pools.readings import PoolReadings
 from enforcer.workflow.pools.watch import PoolWatch
-from enforcer.workflow.requests.lease_mode import SUPERBLOCK
 from enforcer.workflow.requests.mount_options import read_options
 from enforcer.workflow.requests.request import GO_ON, Request
 
@@ -60,7 +57,6 @@ class PoolStage:
         self._readings = watch.readings
         self._members = members
         self._tables = tables
-        self._disks = disks
 
     async def choose(self, request: Request) -> Verdict | None:
         """Write down the pools, or refuse because they cannot be told."""
@@ -71,11 +67,12 @@ class PoolStage:
         try:
             if driver is not None:
                 return await self._of_member(request, device, driver)
-            pool = _raid_volume(request, device) or await self._degraded_btrfs(request, device)
+            if request.kind is UseKind.MOUNT and request.found.fstype == "btrfs":
+                request.pools = await self._of_btrfs(request, device)
         except OSError as error:
             why = error.strerror or str(error) or "no answer"
             return request.refuse(Source.POLICY, f"its label cannot be read, so its pool is unknown: {why}")
-        request.pools = self._readings.needed(device.dev, filter(None, [pool]))
+        request.pools |= self._readings.needed(device.dev, filter(None, [_raid_volume(request, device)]))
         return GO_ON
 
     async def _of_member(self, request: Request, device: Device, driver: PoolKind) -> Verdict | None:
@@ -96,25 +93,32 @@ class PoolStage:
             return request.refuse(
                 Source.STORE, f"the {pool} is suspended here, and has lost its lease", "reboot this node"
             )
+        return self._after_refusal(request, device)
+
+    def _after_refusal(self, request: Request, device: Device) -> Verdict | None:
+        entry = request.entry
+        thread = entry.tid, entry.start_ns
+        for pool in sorted(request.pools):
+            first = self._watch.refused.against(thread, pool, device, for_driver=entry.op is abi.Op.POOL)
+            if first is not None and not self._members.runs(pool):
+                why = f"this command was refused another member of the {pool}: {first.reason}"
+                return replace(request.refuse(Source.STORE, why, first.remedy), blocking=first.blocking)
         return GO_ON
 
-    async def _degraded_btrfs(self, request: Request, device: Device) -> Pool | None:
-        if request.kind is not UseKind.MOUNT or request.found.fstype != "btrfs":
-            return None
-        if last(parse_options(read_options(request.entry, self._tables) or b""), b"degraded") is None:
-            return None
-        read = partial(superblocks.read_device, self._disks, device.dev, superblocks.BTRFS_AT, superblocks.BTRFS_SIZE)
-        own = superblocks.btrfs(await self._disks.ask(SUPERBLOCK, device.dev, read))
-        return Pool(PoolKind.BTRFS, own.fsid.hex()) if own is not None and own.num_devices > 1 else None
+    async def _of_btrfs(self, request: Request, device: Device) -> frozenset[Pool]:
+        """Raises OSError, Unreadable."""
+        devices = [device.dev, *(other.dev for other in request.found.others)]
+        degraded = last(parse_options(read_options(request.entry, self._tables) or b""), b"degraded") is not None
+        if not (len(devices) > 1 or degraded) or not self._readings.is_on_for_set(devices):
+            return frozenset()
+        if any(device.dev in members for members in self._watch.sets.btrfs().values()):
+            return frozenset()  # another subvolume is no new writer, and the rounds see to the lease
+        return (await self._readings.label(device.dev, PoolKind.BTRFS)).pools
 
 
 def _raid_volume(request: Request, below: Device) -> Pool | None:
-    """LVM activates RAID without a missing disk by default. A copy of the group has the same volume, in a new group."""
+    """LVM activates RAID without a missing disk by default."""
     table = request.found.named
-    volume = names.lvm_uuid(table.uuid) if table is not None else None
-    if table is None or volume is None or all(target.type != "raid" for target in table.targets):
+    if table is None or all(target.type != "raid" for target in table.targets):
         return None
-    group, name, _ = names.lvm_names(table.name) or ("", "", "")
-    if not lies_on_volumes(below):  # the group is leased whole, and its disks would collect a pool for each volume
-        return Pool(PoolKind.LVM, volume.vg.ljust(48, "0"), group)
-    return Pool(PoolKind.LVM, volume.vg[:16] + volume.lv, f"{group}/{name}")
+    return raid_pool(table.name, table.uuid, below)

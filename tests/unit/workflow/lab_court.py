@@ -54,6 +54,7 @@ class Court:
     volumes: Callable[[Agreement], VolumeStages] = lambda _: VolumeStages()
     pods: PodStages | None = None
     pools: Stage | None = None
+    whole: Any = None
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
@@ -85,7 +86,8 @@ class Court:
         node = self.node
         consent = Consent(self.view, node.leases)
         fencings = ManagerFencings(self.view, node.store, ME.node)
-        agreement = Agreement(consent, LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences))
+        lease = LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences, self.whole)
+        agreement = Agreement(consent, lease)
         volumes = self.volumes(agreement)
         return Judge(
             Resolver(node.devices, node.leases, node.tables, node.disks),

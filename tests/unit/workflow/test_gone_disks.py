@@ -198,6 +198,22 @@ def test_a_btrfs_on_a_map_is_a_filesystem_although_it_has_a_number_of_its_own(ho
     run(scenario())
 
 
+def test_a_btrfs_keeps_the_lease_of_a_lost_member_that_had_a_grant_of_its_own(host):
+    async def scenario():
+        host.disk("sdb", "b")
+        host.look()
+        (members := host.root / "sys/fs/btrfs/uuid/devices").mkdir(parents=True)
+        for name in ("sda", "sdb"):
+            await host.use(host.device(name), name)
+            (members / name).symlink_to(host.dirs[name])
+        host.delete("sdb")
+        assert await host.held() == 2
+        host.delete("sda")
+        assert await host.held() == 0
+
+    run(scenario())
+
+
 def test_a_suspended_map_waits_for_its_next_disk_and_gets_it(host):
     async def scenario():
         await in_use(host, crypt)

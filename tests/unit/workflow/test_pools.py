@@ -3,111 +3,25 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
-from lab_court import entry, refuses
-from lab_disks import SIZE, Does
-from lab_node import DISK, ME, OTHER, SAN, SECOND, A, B, disk
-from lab_pool_labels import SPARE, ZFS_LIST_AT, md_label, zfs_label
+from lab_court import refuses
+from lab_disks import Does
+from lab_node import DISK, ME, SAN, SECOND, A, B, disk
+from lab_pool_labels import SPARE, ZFS_LIST_AT
+from lab_pool_site import ADD_NEW_DISK, BOOKS, MIRROR, TANK, THIRD, C, Site
 from lab_reserving import story
 
 from enforcer.kernel import abi
-from enforcer.kernel.abi import AskFlag, GuardFlag, Op
+from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.intent import Effect
 from enforcer.model.pools import Pool, PoolKind
-from enforcer.model.resource import DevNum, ResourceId
-from enforcer.storage import mounts
+from enforcer.model.resource import DevNum
 from enforcer.storage.pools import md
 from enforcer.storage.pools.zfs import Command, Config
 from enforcer.workflow.leasing.shutdown import give_back
-from enforcer.workflow.pools import watch
-from enforcer.workflow.pools.older_pools import OlderPools
-from enforcer.workflow.requests import pool_judge
-from enforcer.workflow.requests.pool_judge import PoolJudge
-from enforcer.workflow.requests.pool_stage import PoolStage
 from enforcer.workflow.reservations import pool_evictions
-
-BOOKS = Pool(PoolKind.MD, "07" * 16, "books")
-TANK = Pool(PoolKind.ZFS, "7", "tank")
-THIRD = DevNum(8, 64)
-C = ResourceId("wwn-c")
-ADD_NEW_DISK = 0x40140921
-PATHS = {b"/dev/a": DISK, b"/dev/b": SECOND, b"/dev/c": THIRD}
-MIRROR = Config(TANK, (b"/dev/a", b"/dev/b"))
-
-
-class Site:
-    """A node whose md and ZFS run what the test says."""
-
-    def __init__(self, court, monkeypatch):
-        self.court, self.node, self.store = court, court.node, court.node.store
-        self.in_md, self.imported, self.suspended, self.tool_runs = {}, {}, False, True
-        self.recorded, self.conflicts, self.config = [], [], Config()
-        court.paths |= PATHS
-        self.node.add(disk(THIRD, "sde", C))
-        for dev in PATHS.values():
-            (self.node.sysfs / f"sys/dev/block/{dev}/size").write_text(str(SIZE // 512))
-        (self.node.sysfs / "proc/spl").mkdir(parents=True)
-        (self.node.sysfs / "proc/mdstat").touch()
-        self.node.disks.zfs = SimpleNamespace(
-            all=lambda: self.imported, whole=lambda name: self.imported[name], is_suspended=lambda _: self.suspended
-        )
-        monkeypatch.setattr(md, "members", lambda _: self.in_md)
-        monkeypatch.setattr(mounts, "node", lambda _, path: [PATHS[path]] if path in PATHS else [])
-        monkeypatch.setattr(pool_judge, "read_command", lambda *_: (b"tank", self.config))
-        for module in (watch, pool_judge):  # a thread may have another name than its process
-            monkeypatch.setattr(module, "running", lambda _: "leader" if self.tool_runs else None)
-        monkeypatch.setattr(watch, "boot_ns", self.node.now)
-        self.start()
-
-    def start(self):
-        node = self.node
-        self.watch = watch.PoolWatch(node.devices, node.leases, node.disks, node.current, SimpleNamespace(adopted=True))
-        self.court.pools = PoolStage(self.watch, node.devices.table.pools, node.tables, node.disks).choose
-        self.older = OlderPools(node.devices, node.leases, self.watch, lambda *_: None)
-
-    def label(self, pool, *devices):
-        at, label = (4096, md_label(bytes.fromhex(pool.id))) if pool.kind is PoolKind.MD else (ZFS_LIST_AT, None)
-        for dev in devices:
-            self.node.disks.write(dev, at, label or zfs_label(int(pool.id)))
-
-    async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
-        node, self.tool_runs = self.node, True
-
-        def record(request, verdict):
-            self.recorded.append((request.found.dev, verdict.effect))
-
-        judge = PoolJudge(self.court.stages(), node.devices, node.leases, self.watch, node.disks, record)
-        verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more), judge))[1]
-        node.leases.permit_over(5)
-        return verdict
-
-    async def zfs(self, command, config=MIRROR):
-        self.config = config
-        return await self.asks(None, "zpool", Op.POOL, cmd=command)
-
-    async def settles(self):
-        """The tool has ended. Returns what is held after some looks."""
-        self.tool_runs = False
-        for _ in range(3):
-            await self.watch.look()
-            await self.older.cover(SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources)))
-            await self.node.leases.release_unused()
-        return set(self.store.ours())
-
-    def admitted(self):
-        return {dev for dev in PATHS.values() if self.node.entry(dev).flags & GuardFlag.POOL}
-
-    def runs(self, *devices):
-        self.in_md = dict.fromkeys(devices)
-        for dev in PATHS.values():
-            self.node.count(dev, int(dev in devices))
-
-    def elsewhere(self, pool):
-        self.store.hold(pool.resource, OTHER, facts={str(pool.resource): pool.name})
 
 
 @pytest.fixture
@@ -186,11 +100,12 @@ async def test_an_array_keeps_its_lease_while_it_runs_and_gives_it_back_last(s):
 
 
 @story
-async def test_a_former_member_with_another_use_does_not_keep_the_array(s):
+async def test_a_wiped_member_with_another_use_does_not_keep_the_array(s):
     s.label(BOOKS, SECOND)
     await s.asks(SECOND)
     s.node.count(SECOND, 1)
     await s.settles()
+    s.wipe(SECOND)
     s.node.pass_s(6)
     assert await s.settles() == {B}
     assert s.admitted() == set()

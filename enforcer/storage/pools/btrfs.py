@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The mounted btrfs filesystems that have several devices, as the kernel lists them (fs/btrfs/sysfs.c)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.resource import DevNum
+from enforcer.storage import sysfs
+
+
+def members(root: Path) -> dict[Pool, dict[str, DevNum | None]]:
+    """List the open members of each by name. One whose disk has vanished has no number. Raises Unreadable.
+
+    ``devinfo`` also counts the members that were missing at the mount. No read waits for a disk or for the filesystem.
+    """
+    found = {}
+    for fsid in sysfs.children(f"{root}/sys/fs/btrfs"):
+        directory = f"{root}/sys/fs/btrfs/{fsid}"
+        names = sysfs.children(f"{directory}/devices")
+        if len(names) > 1 or len(sysfs.children(f"{directory}/devinfo")) > 1:
+            pool = Pool(PoolKind.BTRFS, fsid.replace("-", ""))
+            found[pool] = {name: sysfs.read_dev(f"{directory}/devices/{name}") for name in names}
+    return found

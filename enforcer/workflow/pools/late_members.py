@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the leased disks that have left a stopped pool.
+
+The lease of a pool goes after those of its members, however late these are. Otherwise the next node would start without
+them, perhaps on an outdated half. Only a disk whose label no longer names the pool lets it go earlier.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
+from enforcer.model.pools import Pool, PoolKind, pools_in
+from enforcer.model.resource import ResourceId
+from enforcer.model.side_by_side import all_answers
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.pools.readings import PoolReadings
+from enforcer.workflow.ticks import tick
+
+log = logging.getLogger(__name__)
+_PAUSE_NS = 5_000_000_000  # also before the first read, which would disturb the commands that take a stack apart
+
+
+class LateMembers:
+    """Writes ``PoolMembers.former``. All methods run on the daemon's loop."""
+
+    def __init__(self, devices: Devices, leases: Leases, readings: PoolReadings) -> None:
+        self._devices = devices
+        self._members = devices.table.pools
+        self._leases = leases
+        self._readings = readings
+        self._due_ns: dict[Pool, int] = {}
+        self._warned: set[Pool] = set()
+
+    async def run(self) -> None:
+        """Look until it is cancelled. The watch does not do it, because a dead disk must not delay that."""
+        while True:
+            await tick(ROUND_S)
+            await self.look(boot_ns())
+
+    async def look(self, now_ns: int) -> None:
+        """Read the labels that are due. Raises nothing."""
+        stopped = [
+            pool
+            for lease in self._leases.of_pools()
+            for pool in pools_in(lease.facts)
+            if pool.resource == lease.resource and not self._members.keeps(lease)
+        ]
+        self._due_ns = {pool: self._due_ns.get(pool, now_ns + _PAUSE_NS) for pool in stopped}
+        self._warned.intersection_update(stopped)
+        for resource in self._members.former.keys() - {pool.resource for pool in stopped}:
+            del self._members.former[resource]
+        if stopped:
+            await all_answers(self._look_at(pool, now_ns) for pool in stopped)
+
+    async def _look_at(self, pool: Pool, now_ns: int) -> None:
+        leased = self._leases.members_of(pool)
+        former = self._members.former.setdefault(pool.resource, set())
+        former.update(filter(self._is_exempt, leased))
+        if pool.kind is not PoolKind.LVM and self._due_ns.get(pool, now_ns) < now_ns:  # a leg of LVM has no label
+            self._due_ns[pool] = now_ns + _PAUSE_NS
+            answers = await all_answers(self._readings.belongs(resource, pool) for resource in leased)
+            former.update(resource for resource, belongs in zip(leased, answers, strict=True) if belongs is False)
+            if (late := set(leased) - former) and pool not in self._warned:
+                self._warned.add(pool)
+                log.warning("the %s has stopped, but keeps its lease while %s is leased here", pool, min(late))
+
+    def _is_exempt(self, resource: ResourceId) -> bool:
+        return not self._readings.is_on_for_set(self._devices.counted_for(resource))

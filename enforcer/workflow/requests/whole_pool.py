@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Gives md and ZFS no member of a pool while another node holds one. They would start without that disk.
+
+The lease of the pool does not show all such disks. A program may have opened one after the pool had stopped, and 0.3.0
+gives the pool back before a late member. btrfs and LVM need no such check, because they get all members in one grant.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+
+from enforcer.cluster.claims import may_take_over, refusal
+from enforcer.model.lease import Denied, Granted, HeldLease, Liveness
+from enforcer.model.pools import Pool, PoolKind, is_pool
+from enforcer.model.resource import Device, ResourceId
+from enforcer.model.side_by_side import all_answers
+from enforcer.workflow.disks.pool_members import PoolMembers
+from enforcer.workflow.leasing.adoption import is_disk
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.pools.readings import PoolReadings
+from enforcer.workflow.requests.request import Request
+
+_ONE_BY_ONE = (PoolKind.MD, PoolKind.ZFS)
+
+
+class WholePool:
+    """Stands around the grant of a member."""
+
+    def __init__(self, client: LeaseClient, leases: Leases, members: PoolMembers, readings: PoolReadings) -> None:
+        self._client = client
+        self._leases = leases
+        self._members = members
+        self._readings = readings
+        self._doubted: set[Pool] = set()  # their leases may be here, although no check has passed
+
+    async def grant(
+        self, request: Request, device: Device, acquire: Callable[[], Awaitable[Granted | Denied]]
+    ) -> Granted | Denied:
+        """Call ``acquire``, unless another node has a member. Raises StoreUnavailable.
+
+        The check comes first, so that nobody is evicted for a pool that is refused afterwards. If another node has the
+        pool, the store decides, and the check follows a grant.
+        """
+        starting = [pool for pool in request.pools if pool.kind in _ONE_BY_ONE and not self._members.runs(pool)]
+        self._doubted.update(pool for pool in starting if self._leases.of(pool.resource) is None)
+        later = []
+        for pool in sorted(self._doubted.intersection(starting)):
+            if await self._of_others(pool.resource.lun):
+                later.append(pool)
+            elif denied := await self._check(pool, device):
+                return denied
+        outcome = await acquire()
+        for pool in later if isinstance(outcome, Granted) else ():
+            if denied := await self._check(pool, device):
+                self._leases.permit_over(request.permit_number)
+                return denied
+        return outcome
+
+    async def _of_others(self, lun: str | None = None) -> list[HeldLease]:
+        """List the leases that a request can neither take over, nor free by an eviction."""
+        theirs = (held for held in await self._client.store.leases(lun) if not self._client.is_mine(held))
+        return [held for held in theirs if not may_take_over(held) and held.liveness is not Liveness.PREEMPTIBLE]
+
+    async def _check(self, pool: Pool, device: Device) -> Denied | None:
+        theirs = [held for held in await self._of_others() if _is_another_disk(held.lease.resource, device)]
+        answers = await all_answers(self._blocks(held, pool) for held in theirs)
+        blocking = tuple(held for held, blocks in zip(theirs, answers, strict=True) if blocks)
+        if not blocking:
+            self._doubted.discard(pool)
+            return None
+        self._doubted.add(pool)
+        denied = refusal(blocking)
+        first = blocking[0].lease
+        remedy = denied.remedy or f"end the use of {first.resource} on {first.holder.node}"
+        return replace(
+            denied,
+            reason=f"{device.name} is in the {pool}, whose member {first.resource} is {denied.reason}",
+            remedy=f"{remedy}; if that disk has left: wipefs -a; if it is a snapshot: pool_lease = false in its rule",
+        )
+
+    async def _blocks(self, held: HeldLease, pool: Pool) -> bool:
+        """The label decides. If this node cannot read it, the lease tells what its holder has read."""
+        lease = held.lease
+        belongs = await self._readings.belongs(lease.resource, pool)
+        return str(pool.resource) in lease.facts if belongs is None else belongs
+
+
+def _is_another_disk(resource: ResourceId, device: Device) -> bool:
+    return is_disk(resource) and not is_pool(resource.lun) and not any(map(resource.meets, device.resources))

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A node with three disks, for the tests of pools."""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+
+from lab_court import entry
+from lab_disks import SIZE
+from lab_node import DISK, ME, OTHER, SECOND, disk
+from lab_pool_labels import ZFS_LIST_AT, md_label, zfs_label
+
+from enforcer.kernel.abi import GuardFlag, Op
+from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.storage import mounts
+from enforcer.storage.pools import md
+from enforcer.storage.pools.zfs import Config
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.pools import watch
+from enforcer.workflow.pools.late_members import LateMembers
+from enforcer.workflow.pools.older_pools import OlderPools
+from enforcer.workflow.requests import pool_judge
+from enforcer.workflow.requests.pool_judge import PoolJudge
+from enforcer.workflow.requests.pool_stage import PoolStage
+from enforcer.workflow.requests.whole_pool import WholePool
+
+BOOKS = Pool(PoolKind.MD, "07" * 16, "books")
+TANK = Pool(PoolKind.ZFS, "7", "tank")
+THIRD = DevNum(8, 64)
+C = ResourceId("wwn-c")
+ADD_NEW_DISK = 0x40140921
+PATHS = {b"/dev/a": DISK, b"/dev/b": SECOND, b"/dev/c": THIRD}
+MIRROR = Config(TANK, (b"/dev/a", b"/dev/b"))
+
+
+class Site:
+    """A node whose md and ZFS run what the test says."""
+
+    def __init__(self, court, monkeypatch):
+        self.court, self.node, self.store = court, court.node, court.node.store
+        self.in_md, self.imported, self.suspended, self.tool_runs = {}, {}, False, True
+        self.recorded, self.conflicts, self.config = [], [], Config()
+        court.paths |= PATHS
+        self.node.add(disk(THIRD, "sde", C))
+        for dev in PATHS.values():
+            (self.node.sysfs / f"sys/dev/block/{dev}/size").write_text(str(SIZE // 512))
+        (self.node.sysfs / "proc/spl").mkdir(parents=True)
+        (self.node.sysfs / "proc/mdstat").touch()
+        self.node.disks.zfs = SimpleNamespace(
+            all=lambda: self.imported, whole=lambda name: self.imported[name], is_suspended=lambda _: self.suspended
+        )
+        monkeypatch.setattr(md, "members", lambda _: self.in_md)
+        monkeypatch.setattr(mounts, "node", lambda _, path: [PATHS[path]] if path in PATHS else [])
+        monkeypatch.setattr(pool_judge, "read_command", lambda *_: (b"tank", self.config))
+        for module in (watch, pool_judge):  # a thread may have another name than its process
+            monkeypatch.setattr(module, "running", lambda _: "leader" if self.tool_runs else None)
+        monkeypatch.setattr(watch, "boot_ns", self.node.now)
+        self.start()
+
+    def start(self):
+        node = self.node
+        self.watch = watch.PoolWatch(node.devices, node.leases, node.disks, node.current, SimpleNamespace(adopted=True))
+        self.court.pools = PoolStage(self.watch, node.devices.table.pools, node.tables, node.disks).choose
+        client = LeaseClient(self.store, ME, lambda: None)
+        self.court.whole = WholePool(client, node.leases, node.devices.table.pools, self.watch.readings)
+        self.late = LateMembers(node.devices, node.leases, self.watch.readings)
+        self.older = OlderPools(node.devices, node.leases, self.watch, lambda *_: None)
+
+    def label(self, pool, *devices):
+        at, label = (4096, md_label(bytes.fromhex(pool.id))) if pool.kind is PoolKind.MD else (ZFS_LIST_AT, None)
+        for dev in devices:
+            self.node.disks.write(dev, at, label or zfs_label(int(pool.id)))
+
+    def wipe(self, dev):
+        self.node.disks.write(dev, 0, bytes(128 << 10))
+
+    async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
+        node, self.tool_runs = self.node, True
+
+        def record(request, verdict):
+            self.recorded.append((request.found.dev, verdict.effect))
+
+        judge = PoolJudge(self.court.stages(), node.devices, node.leases, self.watch, node.disks, record)
+        verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more), judge))[1]
+        node.leases.permit_over(5)
+        return verdict
+
+    async def zfs(self, command, config=MIRROR):
+        self.config = config
+        return await self.asks(None, "zpool", Op.POOL, cmd=command)
+
+    async def settles(self):
+        """The tool has ended. Returns what is held after some looks."""
+        self.tool_runs = False
+        for _ in range(3):
+            await self.watch.look()
+            await self.late.look(self.node.now())
+            await self.older.cover(SimpleNamespace(found=lambda device, _: self.conflicts.append(device.resources)))
+            await self.node.leases.release_unused()
+        return set(self.store.ours())
+
+    def admitted(self):
+        return {dev for dev in PATHS.values() if self.node.entry(dev).flags & GuardFlag.POOL}
+
+    def runs(self, *devices):
+        self.in_md = dict.fromkeys(devices)
+        for dev in PATHS.values():
+            self.node.count(dev, int(dev in devices))
+
+    def elsewhere(self, pool):
+        self.store.hold(pool.resource, OTHER, facts={str(pool.resource): pool.name})

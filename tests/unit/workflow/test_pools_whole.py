@@ -1,0 +1,245 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""No node gets a part of a pool while another node has the rest."""
+
+from __future__ import annotations
+
+import shutil
+import struct
+from dataclasses import replace
+
+import pytest
+from lab_court import mount, refuses
+from lab_disks import Does
+from lab_node import DISK, ME, OTHER, SAN, SECOND, A, B, disk
+from lab_pool_site import ADD_NEW_DISK, BOOKS, TANK, THIRD, C, Site
+from lab_reserving import story
+
+from enforcer.cluster.claims import Witness
+from enforcer.kernel.abi import Op
+from enforcer.model.intent import Effect
+from enforcer.model.lease import Liveness
+from enforcer.model.pools import Pool, PoolKind
+from enforcer.model.resource import DevNum, Mode, ResourceId
+from enforcer.storage.companions import Companions
+from enforcer.workflow.leasing.sharing import Want
+
+NAMED = {str(BOOKS.resource): "books"}
+TREES = Pool(PoolKind.BTRFS, "05" * 16)
+
+
+@pytest.fixture
+def s(court, monkeypatch):
+    return Site(court, monkeypatch)
+
+
+async def restart(s):
+    s.node.build()
+    s.start()
+    await s.node.leases.adopt()
+
+
+@pytest.mark.parametrize("trouble", ["none", "restart", "unreadable"])
+@story
+async def test_a_stopped_array_keeps_its_lease_however_late_a_member_is(s, trouble):
+    s.label(BOOKS, SECOND)
+    await s.asks(SECOND)
+    s.node.count(SECOND, 1)
+    if trouble == "restart":
+        await restart(s)
+    if trouble == "unreadable":
+        s.node.disks.fail(Does.READ, SECOND)
+    for _ in range(3):
+        assert await s.settles() == {B, BOOKS.resource}
+        s.node.pass_s(3600)
+    s.node.count(SECOND, 0)
+    assert await s.settles() == set()
+
+
+@pytest.mark.parametrize(("pool", "tool"), [(BOOKS, "mdadm"), (TANK, "zpool")])
+@pytest.mark.parametrize("named", [True, False])
+@story
+async def test_no_member_is_granted_while_another_node_has_one_that_is_not_wiped(s, pool, tool, named):
+    s.label(pool, DISK, SECOND)
+    s.store.hold(A, facts={str(pool.resource): pool.name} if named else {})
+    verdict = await s.asks(SECOND, tool)
+    assert refuses(verdict) and f"sdb is in the {pool}, whose member wwn-a is in use on node-2" in verdict.reason
+    assert "acquire" not in s.store.calls
+    s.wipe(DISK)
+    assert (await s.asks(SECOND, tool)).effect is Effect.PERMIT
+
+
+@pytest.mark.parametrize("held", [A, ResourceId("wwn-far")])
+@pytest.mark.parametrize("facts", [NAMED, {}])
+@story
+async def test_a_disk_that_cannot_be_read_here_is_a_member_if_its_lease_says_so(s, held, facts):
+    s.label(BOOKS, SECOND)
+    s.node.disks.fail(Does.READ, DISK)
+    s.store.hold(held, facts=facts)
+    assert refuses(await s.asks(SECOND)) == bool(facts)
+
+
+@pytest.mark.parametrize("liveness", Liveness)
+@story
+async def test_a_member_whose_lease_may_be_taken_over_blocks_nothing(s, liveness, monkeypatch):
+    s.label(BOOKS, DISK, SECOND)
+    s.store.hold(A, facts=NAMED)
+    monkeypatch.setattr(Witness, "liveness", lambda _, holder: liveness if holder == OTHER else Liveness.LIVE)
+    assert refuses(await s.asks(SECOND)) == (liveness in (Liveness.LIVE, Liveness.STRANDED))
+
+
+@story
+async def test_a_snapshot_that_its_rule_exempts_blocks_nothing(s):
+    s.court.rules(replace(SAN, id="copy", match=replace(SAN.match, device=("wwn-c",)), pool_lease=False), SAN)
+    s.label(BOOKS, SECOND, THIRD)
+    s.store.hold(C)
+    assert (await s.asks(SECOND)).effect is Effect.PERMIT
+
+
+@story
+async def test_a_pool_that_is_given_back_during_the_request_is_checked_too(s):
+    s.label(BOOKS, DISK, SECOND)
+    s.store.hold(A, facts=NAMED)
+    s.elsewhere(BOOKS)
+
+    async def give_back(call):
+        if call == "acquire":
+            s.store.records.pop((BOOKS.resource, OTHER.node), None)
+
+    s.store.during = give_back
+    assert refuses(await s.asks(SECOND))
+    assert refuses(await s.asks(SECOND)), "the lease of the pool is here now, and proves nothing"
+    assert s.admitted() == set() and await s.settles() == set()
+
+
+@story
+async def test_a_caller_that_may_wait_gets_the_pool_after_the_late_member(s):
+    s.court.rules(replace(SAN, wait_s=15))
+    s.label(BOOKS, DISK, SECOND)
+    s.store.hold(A)
+
+    async def give_back(_call):
+        if s.store.calls.count("leases") == 3:
+            s.store.records.pop((A, OTHER.node), None)
+
+    s.store.during = give_back
+    assert (await s.asks(SECOND)).effect is Effect.PERMIT
+    assert (A, OTHER.node) not in s.store.records
+
+
+@pytest.mark.parametrize("opened_before", [False, True])
+@story
+async def test_a_command_that_was_refused_a_member_gets_no_other_although_all_are_free_now(s, opened_before):
+    s.label(BOOKS, DISK, SECOND)
+    if opened_before:
+        await s.asks(SECOND)
+    s.store.hold(A)
+    assert refuses(await s.asks(DISK))
+    del s.store.records[A, OTHER.node]
+    assert "was refused another member" in (await s.asks(SECOND)).reason
+    assert refuses(await s.asks(SECOND, op=Op.POOL, cmd=ADD_NEW_DISK))
+    assert (await s.asks(SECOND, start_ns=2)).effect is Effect.PERMIT, "the next command begins anew"
+    await s.asks(DISK)
+    assert (await s.asks(SECOND, op=Op.POOL, cmd=ADD_NEW_DISK)).effect is Effect.PERMIT
+
+
+@story
+async def test_an_array_that_runs_takes_a_disk_while_another_node_has_a_removed_member(s):
+    s.label(BOOKS, DISK, SECOND, THIRD)
+    await s.asks(SECOND)
+    s.runs(SECOND)
+    await s.settles()
+    s.store.hold(A)
+    assert refuses(await s.asks(DISK))
+    assert (await s.asks(THIRD)).effect is Effect.PERMIT
+
+
+def make_btrfs(s, *devices):
+    block = bytes(32) + bytes.fromhex(TREES.id) + struct.pack("<QQ8s64xQ", 65536, 0, b"_BHRfS_M", len(devices))
+    for dev in devices:
+        s.node.disks.write(dev, 65536, block)
+    s.court.beside = Companions(devices[1:])
+
+
+def kernel_has_btrfs(s, *devices, missing=0):
+    place = s.node.sysfs / "sys/fs/btrfs" / TREES.id
+    shutil.rmtree(place, ignore_errors=True)
+    for number in range(len(devices) + missing):
+        (place / f"devinfo/{number + 1}").mkdir(parents=True)
+    for dev in devices:
+        (member := place / "devices" / s.node.there[dev].name).mkdir(parents=True)
+        (member / "dev").write_text(f"{dev}\n")
+    for dev in (SECOND, THIRD):
+        s.node.count(dev, int(dev in devices))
+
+
+async def mounts(s):
+    verdict = (await s.court.judging(mount(SECOND, fstype=b"btrfs")))[1]
+    s.node.leases.permit_over(5)
+    return verdict
+
+
+@pytest.mark.parametrize(("devices", "leases"), [((SECOND,), {B}), ((SECOND, THIRD), {B, C, TREES.resource})])
+@story
+async def test_a_btrfs_has_the_lease_of_the_whole_if_it_has_several_devices(s, devices, leases):
+    make_btrfs(s, *devices)
+    await mounts(s)
+    assert set(s.store.ours()) == leases
+    kernel_has_btrfs(s, *devices)
+    assert await s.settles() == leases
+    kernel_has_btrfs(s)
+    assert await s.settles() == set()
+
+
+@pytest.mark.parametrize(("devices", "missing"), [((SECOND, THIRD), 0), ((SECOND,), 1)])
+@story
+async def test_a_btrfs_whose_grants_do_not_tell_its_members_gets_that_lease_and_keeps_it(s, devices, missing):
+    for dev in devices:
+        await s.node.hold(s.node.there[dev])
+    kernel_has_btrfs(s, *devices, missing=missing)
+    assert TREES.resource in await s.settles()
+    token = s.store.ours()[TREES.resource]
+    await restart(s)
+    for _ in range(2):
+        s.node.pass_s(60)
+        await s.settles()
+    assert s.store.ours()[TREES.resource] == token
+
+
+@story
+async def test_a_copy_of_a_btrfs_is_refused_until_its_rule_exempts_it(s):
+    make_btrfs(s, SECOND, THIRD)
+    s.elsewhere(TREES)
+    verdict = await mounts(s)
+    assert refuses(verdict) and "pool_lease = false" in verdict.remedy
+    s.court.rules(replace(SAN, pool_lease=False))
+    assert (await mounts(s)).effect is Effect.PERMIT
+    kernel_has_btrfs(s, SECOND, THIRD)
+    assert await s.settles() == {B, C} and s.conflicts == []
+
+
+@story
+async def test_a_copy_that_is_mounted_already_goes_on_and_is_told(s):
+    make_btrfs(s, SECOND, THIRD)
+    await s.node.hold(disk(SECOND, "sdb, sde", B, C))
+    kernel_has_btrfs(s, SECOND, THIRD)
+    s.elsewhere(TREES)
+    assert await s.settles() == {B, C} and set(s.conflicts) == {(TREES.resource,)}
+    assert (await mounts(s)).effect is Effect.PERMIT
+
+
+@story
+async def test_readers_of_a_btrfs_stay_readers(s):
+    await s.node.leases.acquire(disk(SECOND, "sdb, sde", B, C), 1, {}, budget_s=60, want=Want(Mode.PR))
+    kernel_has_btrfs(s, SECOND, THIRD)
+    assert await s.settles() == {B, C} and s.store.records[B, ME.node].mode is Mode.PR
+
+
+@story
+async def test_a_raid_volume_from_before_the_daemon_gets_the_lease_of_the_whole(s):
+    leg = s.node.add(replace(disk(DevNum(253, 1), "dm-1", B, size_bytes=512), aliases=("wwn-b", "lv:vg/data_rimage_0")))
+    (raid := s.node.sysfs / f"sys/dev/block/{leg.dev}/holders/dm-4/dm").mkdir(parents=True)
+    (raid / "name").write_text("vg-data\n")
+    (raid / "uuid").write_text(f"LVM-{'g' * 32}{'v' * 32}\n")
+    await s.node.hold(leg)
+    s.node.count(leg.dev, 1)
+    assert await s.settles() == {B, Pool(PoolKind.LVM, "g" * 32 + "0" * 16).resource}
