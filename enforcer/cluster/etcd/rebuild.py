@@ -58,6 +58,7 @@ class _Records:
     reports: Mapping[str, KeyValue]
     heard: Mapping[str, Mapping[str, object]]  # the reports for this epoch's stop
     fences: frozenset[str]  # their keys
+    written_at: Mapping[str, int]  # the revision of each lease, by its key
 
 
 class EtcdRebuild:
@@ -112,7 +113,8 @@ class EtcdRebuild:
             )
             for lease in changes.put
         ]
-        steps += [([], delete(self._key(lease))) for lease in changes.drop]
+        # Carried out late, a deletion must miss the lease that this node has been granted since.
+        steps += [([if_modified_at(key, now.written_at[key])], delete(key)) for key in map(self._key, changes.drop)]
         if stopped:
             steps += filter(None, (self._seen_again(now, node, luns) for node, luns in report.sees.items()))
             for node in sorted({*now.seen, *report.sees} - {me.node, *now.heard}):
@@ -223,6 +225,7 @@ class EtcdRebuild:
                 reports,
                 {node: each for node, each in said.items() if each.get("stop") == epoch.id},
                 frozenset(pair.key for pair in records.below[layout.fences]),
+                {pair.key: pair.mod_revision for pair in records.below[layout.resources]},
             )
 
         return etcd, read

@@ -23,8 +23,8 @@ them.
 
 **Late writes.** A request without an answer may still be carried out long after. So what was released without
 an answer, or found without having been granted to or adopted by this process, is never simply kept: it is put
-anew, which changes the revision that a late deletion compares. A late put cannot take from anybody, but it
-can leave a record that nobody here uses; ``leases`` shows it.
+anew, which changes the revision that a late deletion compares (``_sure_tokens.py``). A late put cannot take from
+anybody, but it can leave a record that nobody here uses; ``leases`` shows it.
 
 **What is read.** Whether a lease can be taken is decided by what was read for it in that moment
 (``lun_records.py``). What is asked about the whole cluster goes by a copy in memory, which each question brings up to
@@ -43,6 +43,7 @@ import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
+from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.claims import (
     Ruling,
     by_resource,
@@ -140,7 +141,7 @@ class EtcdStore:
         self._snapshots = Snapshots(self._etcd, self._layout, self._copy, ttl_s=ttl_s, node=holder.node)
         self._session, self._guarantee, self._preempts = session, guarantee, preempts
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
-        self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
+        self._sure = SureTokens()
         self._same = client if isinstance(client, SameCluster) and client.grants else None
         self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
 
@@ -207,7 +208,7 @@ class EtcdStore:
                 ruling = judge(claims, self.holder, now.held)
             if ruling.blocking:
                 return refusal(ruling.blocking)
-            if token := ruling.permit(self._sure):
+            if token := ruling.permit(self._sure.tokens):
                 return self._granted(ruling, token, tuple(ruling.mine[r] for r in ruling.wanted))
             if self._joining is not None and not self._joining.joined and not all(claim.in_use for claim in claims):
                 await self._joining.wait(self._look_and_speak)
@@ -215,8 +216,8 @@ class EtcdStore:
             unchanged = [if_unwritten_since(subtree, now.revision) for subtree in subtrees]
             clean_before, ended = cleans.taken(self._layout, now.cleans, ruling.claims.values())
             since, answer, base = utc_now(), None, self._etcd.base
-            for resource in ruling.mine:  # carried out late, this write could take sectors out of a lease
-                self._sure.pop(resource, None)
+            for lease in ruling.mine.values():  # carried out late, this write could take sectors out of a lease
+                self._sure.doubt(lease.resource, lease.token)
             compares = [*unchanged, *me, *self._still_gone(ruling, now)]
             ops = [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended]
             try:
@@ -244,7 +245,7 @@ class EtcdStore:
     def _granted(self, ruling: Ruling, token: int, leases: tuple[Lease, ...]) -> Granted:
         fresh = ruling.fresh(self._told)
         self._told.update((lease.resource, token) for lease in leases)
-        self._sure.update((lease.resource, token) for lease in leases)
+        self._sure.confirm(leases)
         return Granted(token, leases, fresh)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
@@ -272,13 +273,14 @@ class EtcdStore:
         for resource in resources:
             if self._told.get(resource) == token:
                 del self._told[resource]
-            self._sure.pop(resource, None)
+            self._sure.doubt(resource, token)
         asked: set[str] = set()  # keys whose deletion was sent: if they are gone now, that was us
         revision = token - self._etcd.base
         if granted_here and revision > 0 and 0 < len(resources) <= BATCH:  # that of their records: no need to look
             keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
             try:
                 if await self._delete(dict.fromkeys(keys, revision), end, also):
+                    self._sure.ended(resources, token)
                     return
             except StoreUnavailable:
                 asked.update(keys)
@@ -295,6 +297,7 @@ class EtcdStore:
             except StoreUnavailable:
                 if clock() >= end:
                     raise
+        self._sure.ended(resources, token)
         lost = [
             str(r) for r in sorted(resources) if r in ours or self._layout.resource(r, self.holder.node) not in asked
         ]
@@ -418,7 +421,7 @@ class EtcdStore:
             ours = [s for s in now.stored if self._same_boot(s.lease.holder)]
             others = [s for s in ours if s.lease.holder != self.holder or s.key not in done][:BATCH]
             if not others:
-                self._sure = {s.lease.resource: s.lease.token for s in ours}
+                self._sure.confirm(s.lease for s in ours)
                 return tuple(sorted((s.lease for s in ours), key=lambda lease: lease.resource))
             ops = [put(s.key, write_lease(replace(s.lease, holder=self.holder), self._etcd.base)) for s in others]
             if await self._write_again([*me, *(if_modified_at(s.key, s.mod_revision) for s in others)], ops):

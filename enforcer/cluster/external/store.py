@@ -8,7 +8,7 @@ silent. Whatever does not fit, comes late or does not come is UNKNOWN, with a se
 
 **Compare and set.** A request may be carried out long after its sender gave up. So ``authorise`` says which tokens
 we hold on the set's resources, and a peer that finds others changes nothing and names them; ``gone`` and ``refused``
-name a token. A grant that comes late, or is not believed, is given back by ``refused``, but for what we held before.
+name a token. A grant that comes late, or is not believed, is given back by ``refused``, unless a use may stand on it.
 What was released without an answer, or found without having been granted to or adopted by this process, is never
 simply kept: it is asked for under a new token.
 
@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.cluster import terms
+from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, refusal
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
@@ -71,7 +72,7 @@ class ExternalStore:
         hello = {"cluster": cluster, "holder": protocol.holder_body(holder)}
         self._peer = Peer(hello, command=command, path=path, schema=schema)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
-        self._sure: dict[ResourceId, int] = {}  # tokens of records that no late request of ours can touch
+        self._sure = SureTokens()
         self._mounted: dict[ResourceId, int] = {}  # what the peer was told to be in use
         self._tasks: set[asyncio.Task[None]] = set()
         self._retired = RetiredNodes(state_dir / "external-retired.json")
@@ -109,7 +110,7 @@ class ExternalStore:
     async def _acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], budget_s: float) -> Granted | Denied:
         self._believe()
         by_name_only = self._peer.schema < protocol.WITH_TERMS
-        wanted = by_resource(Claim(claim.resource, claim.mode) if by_name_only else claim for claim in claims)
+        wanted = by_resource(replace(claim, extents=(), handover=None) if by_name_only else claim for claim in claims)
         end = asyncio.get_running_loop().time() + budget_s
         if self._namesakes:  # the peer goes by the name, and would take them over
             unproven = (held for held in (await self._who()).leases if held.namesake)
@@ -118,7 +119,7 @@ class ExternalStore:
         if await self._peer.wants("prepare", budget_s=budget_s):
             body = {"resources": protocol.names(wanted), "facts": dict(facts)}
             self._read(await self._call("prepare", body, end), done=protocol.read_done)
-        holding = {r: self._sure[r] for r in wanted if r in self._sure}
+        holding = {r: self._sure.tokens[r] for r in wanted if r in self._sure.tokens}
         keep = holding.keys() == wanted.keys() and len(set(holding.values())) == 1
         keep = keep and not any(claim.extents for claim in wanted.values())  # a late request could take sectors away
         for _ in range(MOST_CHANGES):
@@ -138,15 +139,16 @@ class ExternalStore:
             "keep": keep,
             "facts": dict(facts),
         }
-        new = wanted.keys() - holding.keys()
+        new = {resource for resource, claim in wanted.items() if resource not in holding and not claim.in_use}
         floor = self._tokens.known
 
         def too_late(late: Body) -> None:
             if late.get("answer") == "granted" and late.get("kept") is not True:
                 self._give_back(new, late.get("token"))
 
-        raw = await self._call("authorise", body, end, too_late)
+        raw: Body = {}
         try:
+            raw = await self._call("authorise", body, end, too_late)
             kind, answer = self._read(
                 raw, granted=protocol.read_grant, blocked=protocol.read_leases, changed=protocol.read_leases
             )
@@ -160,6 +162,9 @@ class ExternalStore:
                 await self._set_back(aged)
             await self._tokens.raise_to({lun: token for lun, (_, token) in answer.last.items()})
         except BaseException:  # also if the caller's time ended meanwhile
+            for resource, token in holding.items():
+                if wanted[resource].extents or wanted[resource].handover:  # only these terms can weaken a lease
+                    self._sure.doubt(resource, token)
             too_late(raw)
             raise
         return self._granted(answer)
@@ -179,7 +184,7 @@ class ExternalStore:
             dead_reader = gone.lease.mode is Mode.PR and gone.liveness is not Liveness.LIVE
             if not dead_reader and self._doubted(gone).liveness not in (Liveness.FENCED, Liveness.REBOOTED):
                 return f"a grant over the lease of {gone.lease.holder.node}, which is {gone.liveness}"
-        if grant.kept and not (keep and all(self._sure.get(r) == grant.token for r in wanted)):
+        if grant.kept and not (keep and all(self._sure.tokens.get(r) == grant.token for r in wanted)):
             return "it kept what was to be granted anew"
         if grant.last.keys() != {resource.lun for resource in wanted}:
             return "a grant that does not say who was granted its LUNs last"
@@ -199,7 +204,7 @@ class ExternalStore:
         leases = tuple(held.lease for held in grant.leases)
         fresh = not grant.kept or any(self._told.get(lease.resource) != grant.token for lease in leases)
         self._told.update((lease.resource, grant.token) for lease in leases)
-        self._sure.update((lease.resource, grant.token) for lease in leases)
+        self._sure.confirm(leases)
         return Granted(grant.token, leases, fresh)
 
     def _refused(self, wanted: Wanted, blocking: Sequence[HeldLease]) -> Denied:
@@ -214,16 +219,22 @@ class ExternalStore:
             for known in (self._told, self._mounted):
                 if known.get(resource) == token:
                     del known[resource]
-            self._sure.pop(resource, None)
+            self._sure.doubt(resource, token)
         answer = await self._call("gone", {"resources": protocol.names(resources), "token": token})
         _, released = self._read(answer, released=protocol.read_released)
+        self._sure.ended(resources, token)
         if lost := sorted(resources - released):
             raise LeaseLost(f"not held under token {token} any more: {', '.join(map(str, lost))}")
 
     def _give_back(self, resources: frozenset[ResourceId] | set[ResourceId], token: object) -> None:
         """Tell the peer, without waiting, that a grant is not used: it came too late, or is not believed."""
-        if resources and type(token) is int and 0 < token <= protocol.MOST_TOKEN:
-            body = {"resources": protocol.names(resources), "token": token}
+        if type(token) is not int or not 0 < token <= protocol.MOST_TOKEN:
+            return
+        # An adoption may have handed the lease out before this answer came.
+        if unused := {resource for resource in resources if not self._sure.knows(resource, token)}:
+            for resource in unused:
+                self._sure.doubt(resource, token)
+            body = {"resources": protocol.names(unused), "token": token}
             task = asyncio.get_running_loop().create_task(self._tell("refused", body))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -236,7 +247,8 @@ class ExternalStore:
 
     async def in_use(self, resources: frozenset[ResourceId]) -> None:
         """``mounted``: the kernel counts a use of these. Told once for each token, to a peer that wants to hear it."""
-        news = {r: self._sure[r] for r in resources if r in self._sure and self._mounted.get(r) != self._sure[r]}
+        sure = self._sure.tokens
+        news = {r: sure[r] for r in resources if r in sure and self._mounted.get(r) != sure[r]}
         if news and await self._peer.wants("mounted", budget_s=CALL_S):
             for token in sorted(set(news.values())):
                 of_token = {r: t for r, t in news.items() if t == token}
@@ -316,7 +328,7 @@ class ExternalStore:
         _, found = self._read(await self._call("adopt", {}), leases=protocol.read_leases)
         if any(held.lease.holder != self.holder for held in found):
             raise self._nonsense("it adopts for somebody else")
-        self._sure = {held.lease.resource: held.lease.token for held in found}
+        self._sure.confirm(held.lease for held in found)
         return tuple(held.lease for held in found)
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:

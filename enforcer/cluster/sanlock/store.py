@@ -34,6 +34,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
@@ -91,7 +92,7 @@ class SanlockStore:
         self._daemon = SanlockDaemon(socket)
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
-        self._sure: dict[ResourceId, int] = {}  # tokens of records that no late write of ours can touch
+        self._sure = SureTokens()
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -149,8 +150,10 @@ class SanlockStore:
             if ruling.blocking:
                 return refusal(ruling.blocking), now.records
             fresh = ruling.fresh(self._told)
-            if token := ruling.permit(self._sure):
+            if token := ruling.permit(self._sure.tokens):
                 return Granted(token, tuple(ruling.mine[r] for r in ruling.wanted), fresh), now.records
+            for lease in ruling.mine.values():  # a write that has failed may still reach the disk
+                self._sure.doubt(lease.resource, lease.token)
             new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), trim_facts(facts))
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
             kept = tuple(lease for lease in now.records.leases if lease not in gone)
@@ -166,8 +169,8 @@ class SanlockStore:
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         if isinstance(answer, Granted):
-            for known in (self._told, self._sure):
-                known.update((lease.resource, answer.token) for lease in answer.leases)
+            self._told.update((lease.resource, answer.token) for lease in answer.leases)
+            self._sure.confirm(answer.leases)
         return answer
 
     def _promised(self, claims: frozenset[Claim], mine: Collection[Lease]) -> Guarantee:
@@ -196,7 +199,7 @@ class SanlockStore:
         for resource in resources:
             if self._told.get(resource) == token:
                 del self._told[resource]
-            self._sure.pop(resource, None)
+            self._sure.doubt(resource, token)
 
         def work(now: Moment) -> tuple[list[str], Records]:
             ours = {lease.resource: lease for lease in now.records.leases if self._same_boot(lease.holder)}
@@ -205,7 +208,9 @@ class SanlockStore:
             after = replace(now.records, leases=kept, cleans=now.records.cleans + (clean if mine else ()))
             return [str(r) for r in sorted(resources) if r not in mine], after
 
-        if lost := await self._change(work, CALL_S):
+        lost = await self._change(work, CALL_S)
+        self._sure.ended(resources, token)
+        if lost:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
 
     # -- reading ---------------------------------------------------------------------------------------------------
@@ -278,8 +283,9 @@ class SanlockStore:
             mine = sorted((x for x in after if x.holder == self.holder), key=lambda lease: lease.resource)
             return tuple(mine), replace(now.records, leases=after)
 
-        mine = await self._change(work, CALL_S)
-        self._sure = {lease.resource: lease.token for lease in mine}
+        # The higher sequence voids a write of the daemon before that is still on its way to the disk.
+        mine = await self._answer(lambda end: self._step(work, end, always_writes=True), CALL_S)
+        self._sure.confirm(mine)
         return mine
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
@@ -324,7 +330,7 @@ class SanlockStore:
         except BadConfiguration as error:  # what was well when we began
             raise StoreUnavailable(str(error), hint=error.hint) from None
 
-    async def _step(self, work: Callable[[Moment], tuple[T, Records]], end: float) -> T:
+    async def _step(self, work: Callable[[Moment], tuple[T, Records]], end: float, *, always_writes: bool = False) -> T:
         """``work`` under the lease: its answer, and the records that are to be from then on."""
         async with self._turn:
             hold = await self._hold(end)
@@ -340,7 +346,7 @@ class SanlockStore:
                 present = {**now.witness.present, self.holder.node: self.holder}
                 witness = replace(now.witness, present=present, fenced=here.fenced.keys())
                 answer, after = work(replace(now, records=here, witness=witness))
-                if after != now.records or not image.whole:
+                if always_writes or after != now.records or not image.whole:
                     await self._in_thread(lambda: self._area.write(lease, token, after.dump(), end_s=end))
                     await self._tokens.raise_to({"": token})
                 return answer

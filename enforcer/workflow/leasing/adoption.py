@@ -35,7 +35,7 @@ def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[str]:
     holdings = ledger.held
     leases = [lease for lease in told if not holdings.outdated(lease)]
     new = [lease for lease in leases if lease.resource not in holdings]  # somebody may have asked meanwhile
-    for lease in leases:
+    for lease in new:  # the others may have got stricter terms, which are still on their way to the store
         holdings.happened(lease.resource, lifecycle.Adopted(lease.token, idle=True), lease)
     ledger.publish()
     for held in (holdings[lease.resource] for lease in leases):

@@ -12,6 +12,7 @@ from pathlib import Path
 import lab_asking
 import pytest
 from lab_cluster import until
+from lab_late import kept_back
 
 from enforcer.cluster.etcd import joining, rebuild, same_cluster
 from enforcer.cluster.etcd.api import Etcd, delete_prefix
@@ -239,5 +240,21 @@ def test_a_node_stops_a_restored_etcd_even_if_it_cannot_write_that_down(server: 
         with file_lock.held(server.workdir / NAMES[1] / same_cluster.LOCK, 60):
             assert "went back in time" in await holder.round()
             assert "the lease store is stopped" in (await refusal(away, "a")).reason
+
+    asyncio.run(scenario())
+
+
+def test_a_report_that_arrives_late_takes_no_lease_that_was_granted_since(server: EtcdServer) -> None:
+    async def scenario() -> None:
+        away, *others = nodes = [Node.of(server, name) for name in NAMES]
+        await join(*nodes)
+        await others[0].store.rebuilder().rebuild(force=True)
+        for node in others:
+            await node.round()
+        deliver = await kept_back(away, away.round())
+        await join(*nodes)
+        granted = await away.must_take("a")
+        await deliver()
+        assert tuple(each.lease for each in await away.store.leases("a")) == granted.leases
 
     asyncio.run(scenario())

@@ -6,11 +6,14 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from lab_cluster import Node, external
 from lab_external import LineProxy, behind_a_proxy, held, soon
+from lab_late import kept_back
 from lab_script import ME, must_not_know
 
-from enforcer.model.lease import Granted, Holder
+from enforcer.model.lease import Claim, Granted, Holder
+from enforcer.model.resource import ResourceId
 
 
 def test_a_slow_answer_holds_up_nobody_else(tmp_path: Path) -> None:
@@ -92,5 +95,21 @@ def test_a_set_that_is_granted_late_leaves_what_was_held_before(tmp_path: Path) 
         assert await soon(b_is_free)
         assert (await held(two)).get("a", ("nobody", 0))[0] == "node-1", "perhaps it is in use"
         await two.must_take("b")
+
+    behind_a_proxy(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("use", ["began before", "begins after an adoption"])
+def test_a_grant_whose_answer_is_late_is_not_taken_from_a_use(tmp_path: Path, use: str) -> None:
+    async def scenario(one: Node, two: Node, _proxy: LineProxy) -> None:
+        claim = Claim(ResourceId("a"), in_use=use == "began before")
+        deliver = await kept_back(one, one.store.acquire(frozenset({claim}), {}, budget_s=60))
+        answer = await deliver()
+        if not claim.in_use:
+            await one.store.adopt()
+            await one.must_take("a")
+        deliver.keywords["on_late"](answer)
+        await one.store.close()  # it waits for what it gives back
+        assert "a" in await held(two)
 
     behind_a_proxy(tmp_path, scenario)

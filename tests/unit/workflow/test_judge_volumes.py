@@ -16,7 +16,7 @@ from lab_waiting import until
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import UsageError
 from enforcer.model.intent import Effect
-from enforcer.model.lease import Handover, NodeRecord
+from enforcer.model.lease import Claim, Handover, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, inside
 from enforcer.policy.rules import Match, RuleMode
@@ -187,5 +187,18 @@ def test_a_disk_whose_maps_are_gone_does_not_cover_the_next_use_of_a_volume(vg):
         node.pass_s(60)
         await node.leases.release_unused()
         assert node.store.ours().keys() == {resource("x")}
+
+    run(scenario())
+
+
+def test_an_adoption_gives_no_sectors_back_to_a_lease_whose_shrinking_may_still_arrive(vg):
+    async def scenario():
+        node = vg.node
+        await vg.use(X)
+        node.store.out_of_reach = True
+        assert await node.leases.restate([resource("x")], lambda _: Claim(resource("x"), extents=((100, 5),)))
+        node.store.out_of_reach = False
+        await node.leases.adopt()
+        assert not node.leases.covered(volume(X, 100, 10))
 
     run(scenario())
