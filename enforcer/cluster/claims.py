@@ -27,6 +27,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
 from enforcer.model import extents
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
@@ -255,6 +256,11 @@ def by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:
 def under_token(ours: Mapping[ResourceId, Lease], resources: Iterable[ResourceId], token: int) -> list[ResourceId]:
     """What a release may delete: of ``ours``, what bears the very token that it names, in name order."""
     return [r for r in sorted(resources) if r in ours and ours[r].token == token]
+
+
+def stays_clean(record: CleanRelease, leases: Iterable[Lease]) -> bool:
+    """Tell whether none of these leases lets its holder write to the record's filesystem."""
+    return not any(x.mode is not Mode.PR and record.is_touched_by(x.resource, x.extents) for x in leases)
 
 
 def refusal(blocking: tuple[HeldLease, ...]) -> Denied:

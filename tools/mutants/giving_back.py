@@ -24,4 +24,12 @@ MUTANTS = (
         "always_writes=False",
         f"{_LATE}::test_a_release_of_the_daemon_before_takes_nothing_that_was_adopted",
     ),
+    Mutant(
+        "overtaken-grant",
+        "No record of a clean release survives a grant that was slow.",
+        "enforcer/cluster/etcd/store.py",
+        "unchanged += cleans.unchanged(",
+        "cleans.unchanged(",
+        "tests/stores/conformance/test_clean_records.py::test_a_slow_grant_gets_and_ends_the_record_of_its_own_moment",
+    ),
 )

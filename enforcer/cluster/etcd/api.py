@@ -129,13 +129,13 @@ def if_written_since(key: str, revision: int) -> Json:
 
 def if_unwritten_since(prefix: str, revision: int) -> Json:
     """Nothing was put below ``prefix`` after ``revision``. True of an empty range; deletions go unnoticed."""
-    return {
-        "key": _b64(prefix),
-        "range_end": _b64(_prefix_end(prefix)),
-        "target": "MOD",
-        "result": "LESS",
-        "mod_revision": str(revision + 1),
-    }
+    return if_range_unwritten_since(prefix, _prefix_end(prefix), revision)
+
+
+def if_range_unwritten_since(first: str, end: str, revision: int) -> Json:
+    """The same for the keys from ``first`` up to, but without, ``end``. An empty ``end`` means one key."""
+    keys = {"key": _b64(first), "range_end": _b64(end)} if end else {"key": _b64(first)}
+    return {**keys, "target": "MOD", "result": "LESS", "mod_revision": str(revision + 1)}
 
 
 def take_last_pages(answer: Json, ops: Sequence[Json]) -> list[Page]:

@@ -11,9 +11,18 @@ import contextlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from enforcer.cluster.etcd.api import KeyValue, delete, delete_prefix, get, get_prefix
+from enforcer.cluster.etcd.api import (
+    KeyValue,
+    delete,
+    delete_prefix,
+    get,
+    get_prefix,
+    if_range_unwritten_since,
+    if_unwritten_since,
+    put,
+)
 from enforcer.cluster.etcd.client import Json
-from enforcer.cluster.etcd.records import Layout, read_value
+from enforcer.cluster.etcd.records import Layout, read_value, write_value
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
@@ -62,3 +71,27 @@ def taken(layout: Layout, found: Iterable[OnLun], claims: Collection[Claim]) -> 
         else:
             ops += [delete(layout.clean(x.resource)) for x in touched]
     return ours, ops
+
+
+def unchanged(layout: Layout, found: Collection[OnLun], revision: int, *, one_by_one: bool) -> list[Json]:
+    """Compare that a grant still knows these LUNs' records. A holder that came and went shows only in ``turn/``."""
+    if not one_by_one:
+        return [if_unwritten_since(kind, revision) for kind in (layout.turns, layout.cleans)]
+    turns = [if_range_unwritten_since(layout.turn(each.lun), "", revision) for each in found]
+    return [*turns, *(if_unwritten_since(layout.cleans_of(each.lun), revision) for each in found)]
+
+
+def written(layout: Layout, record: CleanRelease, node: str, revision: int) -> tuple[list[Json], list[Json]]:
+    """Make the compares and the write for a record. No lease around it or in it may be newer than ``revision``.
+
+    A node that keeps the whole disk mounts its partition again without a grant, so nothing would end the record.
+    """
+    resource = record.resource
+    ranges = [(layout.resource(whole, node), "") for whole in resource.wholes()[:-1]]
+    place = layout.resource(resource, "").removesuffix("/")
+    if resource.path:
+        ranges.append((place + "%2F", place + "%2G"))  # a quoted slash begins the name of each part
+    else:
+        ranges += [(place, place + "/"), (place + "0", place + "\x7f")]  # all but the leases of the whole
+    compares = [if_range_unwritten_since(first, end, revision) for first, end in ranges]
+    return compares, [put(layout.clean(resource), write_value(record.written()))]

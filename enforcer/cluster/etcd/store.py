@@ -4,7 +4,8 @@
 **Acquire.** One read-only transaction gives, at one revision R, the subtree of every LUN of the set, and the sessions
 and fencing facts of this node and of whoever holds a lease there. ``claims.judge`` says what is in the way. Then one
 transaction writes all records of the set and deletes what is taken over, if (a) nothing was put into any of the
-subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced.
+subtrees after R, (b) our session's node record is still the one that we know, (c) nobody confirmed this boot fenced,
+(d) the LUNs have had no grant and no clean release after R (``cleans.py``).
 Deletions after R go unnoticed by (a), which is well: they only free, and what was ours and got deleted by a taker goes
 along with the taker's put. Whoever loses the race reads again. A permit for what we hold already is the linearizable
 snapshot itself. A set of any size is one transaction: a large one compares the tree of all LUNs, and its writes are
@@ -52,6 +53,7 @@ from enforcer.cluster.claims import (
     fence_command,
     judge,
     refusal,
+    stays_clean,
     under_token,
     weakest,
 )
@@ -83,7 +85,6 @@ from enforcer.cluster.etcd.records import (
     write_fence,
     write_lease,
     write_seen,
-    write_value,
 )
 from enforcer.cluster.etcd.rosters import EtcdRosters
 from enforcer.cluster.etcd.same_cluster import SameCluster
@@ -109,6 +110,7 @@ from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import ResourceId
 
 BATCH = 50  # records per transaction; etcd's default limit is 128 operations and 128 compares
+_FEW_LUNS = 20  # each takes three compares, and nested writes leave room for 78
 CALL_S = 3.0  # budget of calls that bring none of their own
 
 
@@ -214,7 +216,10 @@ class EtcdStore:
                 await self._joining.wait(self._look_and_speak)
                 continue
             unchanged = [if_unwritten_since(subtree, now.revision) for subtree in subtrees]
+            unchanged += cleans.unchanged(self._layout, now.cleans, now.revision, one_by_one=len(luns) <= _FEW_LUNS)
             clean_before, ended = cleans.taken(self._layout, now.cleans, ruling.claims.values())
+            # An older version can leave a record beside a writer's lease.
+            clean_before = [x for x in clean_before if stays_clean(x, (s.lease for s in now.stored))]
             since, answer, base = utc_now(), None, self._etcd.base
             for lease in ruling.mine.values():  # carried out late, this write could take sectors out of a lease
                 self._sure.doubt(lease.resource, lease.token)
@@ -249,12 +254,11 @@ class EtcdStore:
         return Granted(token, leases, fresh)
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
-        await self._release(resources, token, [])
+        await self._release(resources, token, None)
 
     async def release_clean(self, record: CleanRelease, token: int) -> None:
         """See KeepsCleanReleases."""
-        written = put(self._layout.clean(record.resource), write_value(record.written()))
-        await self._release(frozenset({record.resource}), token, [written])
+        await self._release(frozenset({record.resource}), token, record)
 
     async def clear_clean(self, resources: Collection[ResourceId]) -> bool:
         """See KeepsCleanReleases."""
@@ -265,8 +269,8 @@ class EtcdStore:
             await self._write_again([], [*map(delete, keys)])
         raise AssertionError("count() does not end")
 
-    async def _release(self, resources: frozenset[ResourceId], token: int, also: Sequence[Json]) -> None:
-        """``also``: is written with the deletion."""
+    async def _release(self, resources: frozenset[ResourceId], token: int, clean: CleanRelease | None) -> None:
+        """Delete the leases. ``clean`` is written in the same step, unless another lease lets somebody write there."""
         clock = asyncio.get_running_loop().time
         end = clock() + wait_s(CALL_S)
         granted_here = all(self._told.get(resource) == token for resource in resources)
@@ -279,7 +283,7 @@ class EtcdStore:
         if granted_here and revision > 0 and 0 < len(resources) <= BATCH:  # that of their records: no need to look
             keys = [self._layout.resource(resource, self.holder.node) for resource in resources]
             try:
-                if await self._delete(dict.fromkeys(keys, revision), end, also):
+                if await self._delete(dict.fromkeys(keys, revision), end, clean, 0):
                     self._sure.ended(resources, token)
                     return
             except StoreUnavailable:
@@ -292,8 +296,10 @@ class EtcdStore:
             if not mine:
                 break
             asked.update(stored.key for stored in mine[:BATCH])
+            if clean and not stays_clean(clean, (s.lease for s in now.stored if s is not mine[0])):
+                clean = None
             try:
-                await self._delete({stored.key: stored.mod_revision for stored in mine[:BATCH]}, end, also)
+                await self._delete({s.key: s.mod_revision for s in mine[:BATCH]}, end, clean, now.revision)
             except StoreUnavailable:
                 if clock() >= end:
                     raise
@@ -304,11 +310,15 @@ class EtcdStore:
         if lost:
             raise LeaseLost(f"not held under token {token} any more: {', '.join(lost)}")
 
-    async def _delete(self, records: Mapping[str, int], end: float, also: Sequence[Json]) -> bool:
-        """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable."""
+    async def _delete(self, records: Mapping[str, int], end: float, clean: CleanRelease | None, read_at: int) -> bool:
+        """Delete these keys, if each still has its revision. ``end``: on the loop's clock. Raises StoreUnavailable.
+
+        ``read_at``: the revision up to which the other leases are known to allow ``clean``; 0 if none was read.
+        """
+        alone, also = cleans.written(self._layout, clean, self.holder.node, read_at) if clean else ([], [])
         self._snapshots.copies.deleted(records.keys())
         answer = await self._etcd.write(
-            [if_modified_at(key, revision) for key, revision in records.items()],
+            [*(if_modified_at(key, revision) for key, revision in records.items()), *alone],
             [*map(delete, records), *also],
             budget_s=max(0.0, end - asyncio.get_running_loop().time()),
         )

@@ -36,7 +36,7 @@ from typing import Any, TypeVar
 
 from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.attendance import Attendance
-from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, under_token
+from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, stays_clean, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
@@ -205,7 +205,8 @@ class SanlockStore:
             ours = {lease.resource: lease for lease in now.records.leases if self._same_boot(lease.holder)}
             mine = under_token(ours, resources, token)
             kept = tuple(x for x in now.records.leases if x.resource not in mine or not self._same_boot(x.holder))
-            after = replace(now.records, leases=kept, cleans=now.records.cleans + (clean if mine else ()))
+            new = tuple(record for record in clean if mine and stays_clean(record, kept))
+            after = replace(now.records, leases=kept, cleans=now.records.cleans + new)
             return [str(r) for r in sorted(resources) if r not in mine], after
 
         lost = await self._change(work, CALL_S)

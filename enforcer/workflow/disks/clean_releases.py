@@ -35,7 +35,7 @@ class CleanReleases:
         self._before: dict[ResourceId, CleanRelease] = {}  # of leases under which nothing was permitted yet
         self._mounted: set[ResourceId] = set()
         self._read_only: set[ResourceId] = set()  # whose record a reader keeps
-        self._unanswered: set[ResourceId] = set()  # whose release was sent
+        self._unanswered: dict[ResourceId, int] = {}  # the token of each release that was sent
 
     def granted(self, outcome: Granted) -> None:
         """Keep the records that came with a grant."""
@@ -75,9 +75,11 @@ class CleanReleases:
         ``unused``: the kernel has let nothing pass under it. ``wait_for`` is given the call of the store.
         """
         resource = lease.resource
+        if self._unanswered.get(resource, lease.token) != lease.token:
+            self._forget(resource)  # a late grant was picked up, and another node may have come and gone before it
         keeps = self._store if isinstance(self._store, KeepsCleanReleases) else None
         record = keeps and (self._before.get(resource) if unused or lease.mode is Mode.PR else await self._now(lease))
-        self._unanswered.add(resource)
+        self._unanswered[resource] = lease.token
         try:
             if keeps and record:
                 await wait_for(keeps.release_clean(record, lease.token))
@@ -92,7 +94,7 @@ class CleanReleases:
         self._before.pop(resource, None)
         self._mounted.discard(resource)
         self._read_only.discard(resource)
-        self._unanswered.discard(resource)
+        self._unanswered.pop(resource, None)
 
     async def clear(self, resources: Collection[ResourceId]) -> bool:
         """Delete the records of these resources. False if there was none. Raises StoreUnavailable."""
