@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The lease of a mounted disk vanishes from a real etcd, and the rounds of whole daemons notice."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from lab_asking import play
+
+from enforcer import settings
+from enforcer.cluster.etcd import joining
+from enforcer.cluster.etcd.api import Etcd, delete_prefix
+from enforcer.cluster.etcd.client import EtcdClient
+from enforcer.cluster.etcd.records import Layout
+from enforcer.cluster.etcd.session import EtcdSession
+from enforcer.cluster.identity import holder, write_session
+from enforcer.daemon.assembly import Start, put_together
+from enforcer.daemon.rounds.reconcile import Reconciler
+from enforcer.daemon.tasks import Tasks
+from enforcer.kernel import abi
+from tools.scaling import daemon, machine
+from tools.scaling.first_uses import AskingGate
+
+(DISK,) = machine.numbers(1)
+ROUNDS = 2  # the first one may have seen a use that just ends
+
+
+@dataclass
+class Daemon:
+    """Its kernel is made up. It has a round only when the test says."""
+
+    gate: AskingGate
+    rounds: Reconciler
+    where: Path
+
+    @classmethod
+    async def start(cls, cluster, where, stack):
+        machine.make(where / "root", 1, mounted=0)
+        (where / "policy.d").mkdir()
+        (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
+        store = f'[store]\nkind = "etcd"\ncluster = "{cluster.cluster}"\nendpoints = ["{cluster.where}"]\nttl = "600s"'
+        (where / "enforcer.toml").write_text(daemon.SETTINGS.replace("node-1", where.name).format(where=where) + store)
+        client = EtcdClient([cluster.where], per_try_s=30)
+        stack.push_async_callback(client.close)
+        session = EtcdSession(client, cluster.cluster, holder(where.name, where / "run"), ttl_s=600)
+        write_session(where / "run", await session.open())
+        gate = AskingGate()
+        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=session.deadline_ns))
+        disks = machine.BlankDisks(root=where / "root")
+        start = Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
+        found = asyncio.get_running_loop().create_future()
+
+        async def stand_still(reconciler):
+            found.set_result(reconciler)
+            await asyncio.Event().wait()
+
+        with mock.patch.object(Reconciler, "run", stand_still):
+            await put_together(start, gate.in_force(), Tasks(), stack)
+            return cls(gate, await found, where)
+
+    def has_raised_the_alarm(self):
+        return "IN USE ON TWO NODES" in (self.where / "log/audit.jsonl").read_text()
+
+
+@pytest.mark.parametrize("taken", [False, True])
+def test_two_rounds_get_the_lease_back_or_raise_the_alarm_on_both_nodes(etcd_cluster, tmp_path, monkeypatch, taken):
+    monkeypatch.setattr(joining, "ROUND_S", 0.0)
+    monkeypatch.setattr("enforcer.daemon.reporting.recorder.Journal", lambda: None)
+    etcd_cluster.cluster = os.urandom(8).hex()
+
+    async def scenario(c):
+        async with contextlib.AsyncExitStack() as stack:
+            one, two = both = [await Daemon.start(c, tmp_path / name, stack) for name in ("node-1", "node-2")]
+            for each in both * 2:  # they join
+                await each.rounds.once()
+            assert await one.gate.mount(DISK) == 0
+            observer = await c.boot("observer")
+            await Etcd(observer.client).write([], [delete_prefix(Layout(c.cluster).resources)], budget_s=30)
+            if taken:
+                assert await two.gate.mount(DISK) == 0
+            for each in both * ROUNDS:
+                await each.rounds.once()
+            holders = [held.lease.holder.node for held in await observer.store.leases(machine.name(0))]
+            assert holders == ["node-2" if taken else "node-1"]
+            assert bool(await one.gate.mount(DISK)) == taken
+            assert await two.gate.mount(DISK)
+        assert [each.has_raised_the_alarm() for each in both] == [taken, taken]
+
+    play(etcd_cluster, scenario)
