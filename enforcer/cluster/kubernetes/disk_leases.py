@@ -77,16 +77,22 @@ class DiskLeases:
             raise
 
     async def change(
-        self, lun: str, change: Callable[[Sequence[Lease]], Sequence[Lease]], clean: Json | None = None
+        self,
+        lun: str,
+        change: Callable[[Sequence[Lease]], Sequence[Lease]],
+        clean: Json | None = None,
+        *,
+        anew: bool = False,
     ) -> None:
         """Write what ``change`` makes of the leases, and read again until that has won.
 
         ``clean``: the entry of a clean release. It is written only together with a change.
+        ``anew``: write unchanged leases too, because that makes late writes fail.
         """
         while True:
             found = await self.get(lun)
             before = found.leases if found else ()
-            if (after := tuple(change(before))) == before:
+            if (after := tuple(change(before))) == before and not (anew and before):
                 return
             if found is None:
                 await self.ensure(lun)

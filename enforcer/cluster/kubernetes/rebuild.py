@@ -63,7 +63,7 @@ class KubernetesRebuild:
             parts.sure.clear()
             await parts.own.drop(partial(rebuilding.speaks_for, me))
             for lun in luns:
-                await parts.disk_leases.change(lun, partial(self._as_reported, lun, uses, state))
+                await parts.disk_leases.change(lun, partial(self._as_reported, lun, uses, state), anew=True)
             known = parts.disk_leases.known
             await parts.own.copy({lun: known[lun].leases for lun in luns if lun in known})
             ours = (x for lun in luns if lun in known for x in known[lun].leases if parts.own.is_mine(x))

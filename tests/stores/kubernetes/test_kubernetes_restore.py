@@ -10,6 +10,7 @@ import re
 import pytest
 from lab_asking import play
 from lab_kubernetes import KubernetesCluster, refused, sweep, until_gone
+from lab_late import kept_back
 
 from enforcer.cluster.kubernetes import rebuild
 from enforcer.cluster.kubernetes import session as kubernetes_session
@@ -185,3 +186,18 @@ def test_a_node_that_joins_another_cluster_does_not_stop_that(kubernetes, own_cl
         await (await c.boot("node-1", boot="boot-2")).must_take("a")
 
     play(own_cluster, scenario)
+
+
+def test_a_release_from_before_a_rebuild_takes_no_lease_that_was_granted_since(kubernetes):
+    async def scenario(c):
+        one = await c.boot("node-1")
+        held = await one.must_take("a")
+        deliver = await kept_back(one, one.give(held.token, "a"))
+        await one.store._parts.stops.stop("a test")
+        await report(one, held)
+        await one.store.rebuilder().rebuild(force=False)
+        again = await one.must_take("a")
+        await deliver()
+        assert c.admin("GET", "diskleases/a")["spec"].get("holders", {}).keys() == {"node-1"}, again
+
+    play(kubernetes, scenario)
