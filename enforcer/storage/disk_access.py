@@ -137,6 +137,10 @@ class DiskAccess:
         """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""
         return gate_questions.is_live(self.root, dev)
 
+    def is_open(self, dev: DevNum) -> bool | None:
+        """Tell whether the kernel counts an opener of the device, also a reader. None if it does not answer."""
+        return gate_questions.has_openers(self.root, dev)
+
     # -- in a thread -------------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager

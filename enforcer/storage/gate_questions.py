@@ -49,6 +49,12 @@ def is_open(root: Path, dev: DevNum) -> bool:
     return _ask(root, dev, _IS_OPEN) == errno.EBUSY
 
 
+def has_openers(root: Path, dev: DevNum) -> bool | None:
+    """As :func:`is_open`, but None without an answer, or if the device is gone. Never raises."""
+    answer = {errno.EBUSY: True, errno.ENOENT: False}.get(_ask(root, dev, _IS_OPEN))
+    return answer if answer or os.access(link_of(root, dev), os.F_OK) else None
+
+
 def _ask(root: Path, dev: DevNum, question: int) -> int:
     """The errno of the ioctl. A device that is gone gives ENOENT, which also stands for no."""
     try:

@@ -68,6 +68,7 @@ class Reconciler:
         """One round. Raises nothing."""
         try:
             await self._devices.look_at(await asyncio.to_thread(self._devices.find_system))
+            self._uncounted.look_for_hidden()
             if self._uncounted.wanted:
                 await self._uncounted.find()
             await self._leases.readers.keep_read_only()

@@ -12,6 +12,7 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.lvm.commands import is_command
 from enforcer.storage.usage import MOUNTED_AT, Usage
 from enforcer.workflow.disks.catalogue import Catalogue
+from enforcer.workflow.disks.older_opens import OlderOpens
 
 
 class DeviceUses:
@@ -22,7 +23,8 @@ class DeviceUses:
         self._tables = tables
         self._identities = identities
         self._adopted: dict[DevNum, str] = {}
-        self.unseen = False  # a look at all processes does not end, so any device may be in use, uncounted
+        self.unseen = False  # no look at all processes has ended, so each doubted device may be in use
+        self.older = OlderOpens(catalogue)
 
     def note(self, dev: DevNum, sentence: str) -> None:
         """Remember an uncounted use, or that it ended (""). The caller judges the device again."""
@@ -48,8 +50,15 @@ class DeviceUses:
 
     def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """True if one of them was in use, uncounted, when the whole machine was last looked at, or may have been."""
+        devices = list(devices)
+        if self.unseen and (not self.older.begun or any(map(self.older.may_be_used, devices))):
+            return True
+        return self.any_noted(devices)
+
+    def any_noted(self, devices: Iterable[DevNum]) -> bool:
+        """Tell whether an uncounted use of one of them is known."""
         known = self._catalogue.known
-        return self.unseen or any(dev in known and known[dev].device.in_use for dev in devices)
+        return any(dev in known and known[dev].device.in_use for dev in devices)
 
     def lost(self) -> list[DevNum]:
         """Devices whose LUN nobody can tell, and which may be what a lease from before this daemon is for.

@@ -23,7 +23,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.index import Index
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.lease import Lease
-from enforcer.model.pools import PoolKind, pools_in
+from enforcer.model.pools import PoolKind, is_pool, pools_in
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims, paths
@@ -243,7 +243,7 @@ class Vacancy:
     def lost(self) -> Kept | None:
         """Find such a map. Any lease of the daemon before this one may be for it."""
         for dev in self._devices.lost():
-            if self._uses.busy(dev) or self._devices.used_uncounted([dev]):
+            if self._uses.busy(dev) or self._devices.used_uncounted([dev]) or self._devices.uses.older.may_be_used(dev):
                 return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
         return None
 
@@ -251,15 +251,29 @@ class Vacancy:
         known = self._devices.known.get(dev)
         return known.device.name if known is not None else str(dev)
 
+    def needs_look(self, resource: ResourceId) -> bool:
+        """Tell whether a use of a resource may go on although its counts are zero."""
+        devices = self._devices.counted_for(resource)
+        if self._devices.unseen and not is_pool(resource.lun):
+            if not devices:
+                return True  # they are gone, so the kernel cannot be asked
+            # An older use of the whole disk has no lease yet, and its reservation could not end.
+            devices += [lower for dev in devices for lower in self._devices.known[dev].device.below]
+        return self._devices.used_uncounted(devices) or any(map(self._devices.uses.older.may_be_used, devices))
+
     async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """Tell whether a new look at the whole machine shows a use of one of them. That may take minutes."""
         found: Seen = await self._disks.looks.fresh()
-        self._devices.unseen = False
+        doubted = self._devices.uses.older.doubted
+        self._devices.unseen &= self._devices.uses.older.begun  # that ends when the uses of all devices are noted
         used = False
         for dev in devices:
             sentence = await asyncio.to_thread(self._devices.use_of, dev, found[dev]) if dev in found else ""
             used |= bool(sentence)
-            if not sentence or self._devices.uses.noted(dev):  # a remount changes the sentence
+            if not sentence:
+                doubted.discard(dev)
+            hidden = dev in doubted and not self._uses.busy(dev)  # by counted files, until now
+            if not sentence or hidden or self._devices.uses.noted(dev):  # a remount changes the sentence
                 self._devices.note_use(dev, sentence)
         return used or await self.gone.may_still_write(found)
 

@@ -218,7 +218,7 @@ class Releases:
             elif held.readopted and (lost := self._vacancy.lost()):
                 _keep(held, lost)
             return False
-        held.uncounted = held.uncounted or self._devices.used_uncounted(self._devices.counted_for(resource))
+        held.uncounted = held.uncounted or self._vacancy.needs_look(resource)
         return not held.uncounted or await self._counted_again(resource, held)
 
     async def _try(self, resource: ResourceId, held: Held | None, place: Place | None) -> None:
@@ -233,7 +233,7 @@ class Releases:
                 return
             devices = self._devices.counted_for(resource)
             if not held.uncounted:
-                held.uncounted = self._devices.used_uncounted(devices) or await self._part_strays(resource, held)
+                held.uncounted = self._vacancy.needs_look(resource) or await self._part_strays(resource, held)
             if held.uncounted:
                 return
             left_over = self._uses.in_flight(devices)
@@ -264,7 +264,7 @@ class Releases:
         try:
             if left_over and await self._unopened(held, left_over, place):  # once more: nothing new passes now
                 self._uses.write_off(left_over)
-            sure = self.idle(resource, held) and not self._devices.used_uncounted(devices)
+            sure = self.idle(resource, held) and not self._vacancy.needs_look(resource)
             sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
             waits_on = partial(self._waits_on, held) if place else None
             if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, not held.refused, waits_on)):

@@ -26,6 +26,9 @@ class UncountedUses:
         self._look: asyncio.Task[Mapping[DevNum, Usage]] | None = None
         self._looked = False
         self._closed: dict[DevNum, int] = {}  # files of each device, before the look began
+        self._doubted: set[DevNum] = set()  # before the look began
+        self._older = devices.uses.older
+        self._older.begin(disks.is_open)
         self.wanted = True
         # Found for the first time, by a look during which a counted file was closed. The look may have seen that file.
         self.unconfirmed: frozenset[DevNum] = frozenset()
@@ -34,6 +37,16 @@ class UncountedUses:
         """There may be such uses that nobody has looked for, or one of them may have ended."""
         self.wanted = True
 
+    def look_for_hidden(self) -> None:
+        """Want a look if the counted files have gone that may have hidden an older use. A release looks by itself."""
+        self.wanted |= not self._looked
+        for dev in self._older.doubted - self._devices.uses.all_noted() if self._looked else ():
+            known = self._devices.known.get(dev)
+            if known is None:
+                self._older.doubted.discard(dev)
+            elif known.may_be_lost or (known.guarding.guarded and not self._devices.table.covering(known.device)):
+                self.wanted |= not self._counts.busy(dev) and self._older.may_be_used(dev)
+
     async def find(self) -> None:
         """Look now, for at most ``LOOK_S``. What a longer look finds is noted by the first call after its end.
 
@@ -41,22 +54,24 @@ class UncountedUses:
         On a node with many open files, each may take a minute.
         """
         self.wanted, late = False, self._look is not None
+        self._devices.unseen = not self._looked
         if self._look is None:
             self._look = asyncio.create_task(self._scan(tuple(self._devices.known)))
         await asyncio.wait({self._look}, timeout=0 if late else LOOK_S)
-        self._looked |= self._look.done()
-        self._devices.unseen = not self._looked
         if not self._look.done():
             self.wanted = True
             if not (late or self._looked):
-                log.warning("a look at all processes takes longer than %g s; no lease is given back meanwhile", LOOK_S)
+                log.warning("a look at all processes takes longer than %g s; open disks keep their leases", LOOK_S)
             return
         look, self._look = self._look, None
         new = await self._note(look.result())
+        self._looked = True
+        self._devices.unseen = False
         self.unconfirmed = frozenset(dev for dev in new if self._counts.closed(dev) != self._closed.get(dev, 0))
         self.wanted |= bool(self.unconfirmed or (new and late))  # what was found late may be over by now
 
     async def _scan(self, devices: tuple[DevNum, ...]) -> Mapping[DevNum, Usage]:
+        self._doubted = {dev async for dev in in_portions(self._older.doubted) if self._older.may_be_used(dev)}
         self._closed = await asyncio.to_thread(lambda: {dev: self._counts.closed(dev) for dev in devices})
         return await self._disks.looks.fresh()
 
@@ -71,6 +86,7 @@ class UncountedUses:
         async for dev in in_portions(uncounted):
             if dev in self._devices.known or self._disks.exists(dev):  # a mount may outlast its disk
                 self._devices.note_use(dev, uncounted[dev])
+        self._older.doubted -= {dev for dev in self._doubted if not sentences.get(dev)}
         return {dev for dev in uncounted if self._devices.uses.noted(dev) and dev not in before}
 
     def _is_older(self, dev: DevNum, used: Usage) -> bool:

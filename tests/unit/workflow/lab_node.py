@@ -209,6 +209,10 @@ class NodeDisks(LabDisks):
             self.node.count_openers(dev)
         super().does(what, dev)
 
+    def is_open(self, dev: DevNum) -> bool | None:
+        counts = self.node.tables.ledger.get(dev.to_kernel()) or abi.Ledger()
+        return bool(self.node.openers.get(dev) or dev in self.node.used or counts.uses > counts.unpermitted)
+
     def uses(self) -> dict[DevNum, Usage]:
         self.node.scans += 1
         return dict(self.node.used)

@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The devices that may still have a use from before the counting.
+
+A look cannot tell such a use from a counted one beside it. So every device is doubted at the daemon's start, until it
+is *cleared*: the kernel counts no opener, or a look finds no use. Once is enough, because each later use is counted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from enforcer.model.resource import DevNum
+from enforcer.workflow.disks.catalogue import Catalogue
+
+
+class OlderOpens:
+    """No method opens a disk, so all can run on the daemon's loop."""
+
+    def __init__(self, catalogue: Catalogue) -> None:
+        self._catalogue = catalogue
+        self._is_open: Callable[[DevNum], bool | None] = lambda _: None
+        self.begun = False
+        self.doubted: set[DevNum] = set()
+
+    def begin(self, is_open: Callable[[DevNum], bool | None]) -> None:
+        """Doubt all devices. ``is_open`` asks the kernel, and gives None without an answer."""
+        self._is_open = is_open
+        self.begun = True
+        self.doubted = set(self._catalogue.known)
+
+    def may_be_used(self, dev: DevNum) -> bool:
+        """Tell whether a device is still doubted. The kernel is asked first."""
+        if dev in self.doubted and self._is_open(dev) is False:
+            self.doubted.discard(dev)
+        return dev in self.doubted
+
+    def any_open(self, devices: Iterable[DevNum]) -> bool:
+        """Tell whether the kernel shows a doubted device as open for its own sake."""
+        return any(self.may_be_used(dev) and self.is_open_for_itself(dev) for dev in devices)
+
+    def is_open_for_itself(self, dev: DevNum) -> bool:
+        """Tell whether a device is open, and neither a map nor an open device above it explains that."""
+        if not self._is_open(dev):
+            return False
+        return not any(each.name.startswith("dm-") or self._is_open(each.dev) for each in self._catalogue.above(dev))
