@@ -340,7 +340,16 @@ class Reservations:
             return True
         member = self.member(lun)
         lost = self._devices.lost() if member.deposed or not member.known or not member.ports.paths() else []
-        return any(map(self._used, lost)) or self._devices.used_uncounted([*lost, *(each.dev for each in devices)])
+        if any(map(self._used, lost)):
+            return True
+        numbers = [*lost, *(each.dev for each in devices)]
+        if not self._devices.used_uncounted(numbers):
+            return False
+        if not member.known or member.role not in (None, Role.IDLE):
+            return True
+        # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
+        # not written under a key here, so the kernel's own count of openers is enough.
+        return self._devices.uses.any_noted(numbers) or self._devices.uses.older.any_open(numbers)
 
     def _names(self, lun: str) -> set[str]:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
