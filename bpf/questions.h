@@ -10,6 +10,7 @@
 #define IS_CLAIMED 0xec01 /* _IO(0xec, 1); sysfs has no ioctls of its own */
 #define IS_LIVE 0xec02
 #define IS_OPEN 0xec03
+#define WRITE_OFF 0xec04 /* no question: user space cannot change one count of an element, and leave the others */
 #define YES (-EBUSY)
 #define NO (-ENOENT)
 #define BY_MAPPER (-EEXIST)
@@ -40,13 +41,20 @@ static __always_inline int claim_of(struct block_device *bdev)
 static __always_inline int answer_question(struct file *file, unsigned int cmd, __u32 dev)
 {
 	struct block_device *bdev;
+	struct enf_ledger *l;
 	struct enf_guard *g;
 
-	if (cmd < IS_CLAIMED || cmd > IS_OPEN || BPF_CORE_READ(file, f_inode, i_sb, s_magic) != SYSFS_MAGIC || !is_self())
+	if (cmd < IS_CLAIMED || cmd > WRITE_OFF || BPF_CORE_READ(file, f_inode, i_sb, s_magic) != SYSFS_MAGIC || !is_self())
 		return 0; /* somebody else's ioctl */
 	if (cmd == IS_LIVE) {
 		g = bpf_map_lookup_elem(&guard, &dev);
 		return g && live(g, dev) ? YES : NO;
+	}
+	if (cmd == WRITE_OFF) {
+		l = bpf_map_lookup_elem(&ledger, &dev);
+		if (l)
+			l->inflight = 0;
+		return YES; /* any directory will do, because the device may be gone */
 	}
 	bdev = device_of_directory(BPF_CORE_READ(file, f_inode));
 	if (BPF_CORE_READ(bdev, bd_dev) != dev)

@@ -173,8 +173,8 @@ static __always_inline void add_inflight(__u32 dev, __s64 n)
 {
 	struct enf_ledger *l = ledger_of(dev);
 
-	if (l)
-		__sync_fetch_and_add(&l->inflight, n);
+	if (l && __sync_fetch_and_add(&l->inflight, n) + n < 0)
+		__sync_fetch_and_add(&l->inflight, -n); /* it was written off meanwhile, and must not hide the next open */
 }
 
 /* Where the next mark goes.  Opens and mounts do not nest this deep: if all places are taken, the marks are left over

@@ -141,6 +141,10 @@ class DiskAccess:
         """Tell whether the kernel counts an opener of the device, also a reader. None if it does not answer."""
         return gate_questions.has_openers(self.root, dev)
 
+    def write_off(self, dev: DevNum) -> None:
+        """Have the kernel forget the opens of a device that it counts as under way."""
+        gate_questions.write_off(self.root, dev)
+
     # -- in a thread -------------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager

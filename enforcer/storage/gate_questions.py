@@ -22,6 +22,7 @@ log = logging.getLogger(__name__)
 _IS_CLAIMED = 0xEC01
 _IS_LIVE = 0xEC02
 _IS_OPEN = 0xEC03
+_WRITE_OFF = 0xEC04
 _EXPECTED = (errno.EBUSY, errno.EEXIST, errno.ENOENT, errno.ENODEV, errno.ENOTTY)  # the last: no gate answers
 
 
@@ -55,10 +56,15 @@ def has_openers(root: Path, dev: DevNum) -> bool | None:
     return answer if answer or os.access(link_of(root, dev), os.F_OK) else None
 
 
-def _ask(root: Path, dev: DevNum, question: int) -> int:
+def write_off(root: Path, dev: DevNum) -> None:
+    """Have the kernel forget the opens of a device that it counts as under way. Never raises."""
+    _ask(root, dev, _WRITE_OFF, f"{root}/sys/dev/block")
+
+
+def _ask(root: Path, dev: DevNum, question: int, place: str = "") -> int:
     """The errno of the ioctl. A device that is gone gives ENOENT, which also stands for no."""
     try:
-        directory = os.open(link_of(root, dev), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        directory = os.open(place or link_of(root, dev), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.ioctl(directory, question, ctypes.c_int(dev.to_kernel()).value)
         finally:

@@ -42,6 +42,17 @@ class CoveredUses:
         for sentence in await self._leases.adopt():
             self._notice("adopt", sentence, {})
 
+    def write_off(self) -> None:
+        """Forget the left-over counts of guarded devices without a lease, for which no release does that.
+
+        They are from before a rule or an upgrade, and would starve the watchdog in an outage. While the store answers,
+        :meth:`cover` finds them.
+        """
+        for dev in self._leases.uses.counted():
+            known = self._devices.known.get(dev)
+            if known is not None and known.guarding.guarded and not self._devices.table.covering(known.device):
+                self._leases.uses.write_off_closed(dev)
+
     async def cover(self, unconfirmed: Container[DevNum] = ()) -> bool:
         """Look once at every device that may be in use. False if one stays in use without a lease.
 
@@ -65,6 +76,7 @@ class CoveredUses:
                     self._leases.mark_uncounted(known.device)
             elif uncounted or (uses.seems_used(dev) and not self._devices.table.of_metadata(known.device)):
                 suspects.add(dev)
+                uses.write_off_closed(dev)
                 if not uncounted and (dev not in self._suspects or not await uses.used(dev)):
                     continue  # perhaps it just ends: looked at again in the next round
                 if uncounted and dev in unconfirmed:

@@ -71,6 +71,8 @@ class Reconciler:
             self._uncounted.look_for_hidden()
             if self._uncounted.wanted:
                 await self._uncounted.find()
+            if self._state.trouble:
+                self._covered.write_off()
             await self._leases.readers.keep_read_only()
             await self._leases.partitions.learn()
             if self._devices.seen_unknown():

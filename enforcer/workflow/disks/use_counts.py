@@ -8,8 +8,9 @@ open is judged, and a refused one stays for a moment. So there are two questions
 - Is the device in use? :meth:`Uses.used` leaves out who waits and who was refused. Only this is told to people.
 
 **Opens inside the kernel** are counted in flight by the guard, and a tracing program turns that into a file. If it was
-skipped, the count stays up. Then the kernel's own count of openers decides, which knows even an export without a
-holder: our look must be the only one.
+skipped, or the kernel has only checked a permission, the count stays up. Then the kernel's own count of openers
+decides, which knows even an export without a holder: our look must be the only one. The count is written off in the
+kernel's table, because the keeper, the ways out and the next daemon read it there.
 """
 
 from __future__ import annotations
@@ -39,11 +40,10 @@ _REOPEN_NS = (REOPEN_MS + 100) * 1_000_000
 
 
 class Uses:
-    """Reads the ledger; remembers which counts were found to be left over."""
+    """Reads the ledger, and writes off the counts that are left over."""
 
     def __init__(self, tables: Tables, disks: DiskAccess) -> None:
         self._tables, self._disks = tables, disks
-        self._written_off: dict[DevNum, int] = {}  # opens in flight whose end was skipped
 
     @property
     def readers(self) -> Table[Reader]:
@@ -131,7 +131,7 @@ class Uses:
         counts = [(dev, *self.of(dev)) for dev in devices]
         if any(uses for _, uses, _ in counts) or any(self._tables.opening(dev) for dev, _, _ in counts):
             return []
-        return [dev for dev, _, inflight in counts if inflight > self._written_off.get(dev, 0)]
+        return [dev for dev, _, inflight in counts if inflight > 0]
 
     async def unopened(self, devices: Iterable[DevNum], waits_on: WaitsOn | None = None) -> bool:
         """True if the kernel itself counts no opener of any of these devices. A doubt is none."""
@@ -144,14 +144,19 @@ class Uses:
         return True
 
     def write_off(self, devices: Iterable[DevNum]) -> None:
-        """The counts in flight of these devices are left over: the table said CLOSING, and nobody has them open."""
+        """Forget the counts in flight. Nobody must have these devices open, and their leases must not be live."""
         for dev in devices:
             _, inflight = self.of(dev)
             log.info("%s: %d opens were counted whose end was not seen; nobody has it open", dev, inflight)
-            self._written_off[dev] = inflight
+            self._disks.write_off(dev)
+
+    def write_off_closed(self, dev: DevNum) -> None:
+        """Do the same for a device without a lease, if nobody has it open or is opening it. It opens no disk."""
+        if self._opened_by_kernel(dev) and self.in_flight([dev]) and self._disks.is_open(dev) is False:
+            self.write_off([dev])
 
     def _opened_by_kernel(self, dev: DevNum) -> bool:
-        return self.of(dev)[1] > self._written_off.get(dev, 0)
+        return self.of(dev)[1] > 0
 
     def _may_be_opened_again(self, dev: DevNum, moment_ns: int) -> bool:
         closed = self._tables.closes.get(dev.to_kernel())

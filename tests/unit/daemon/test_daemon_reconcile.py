@@ -14,6 +14,7 @@ from lab_reconciling import Round
 from lab_waiting import HANG_S, in_vain
 
 from enforcer.cluster.etcd.session import SessionFacts
+from enforcer.keeper import watchdog_feeding
 from enforcer.kernel.abi import GuardState
 from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import read
@@ -114,6 +115,28 @@ def test_an_adopted_lease_is_kept_for_a_use_that_nobody_counted(turn: Round) -> 
         await turn.go(2)
         await turn.node.leases.release_unused()
         assert turn.node.store.ours() and "acquire" not in turn.node.store.calls
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("store_away", [False, True])
+def test_a_left_over_count_without_a_lease_is_written_off_once_nobody_has_the_disk(
+    turn: Round, store_away: bool
+) -> None:
+    async def scenario() -> None:
+        node = turn.node
+        node.store.out_of_reach = store_away
+        node.store.hold(B)
+        node.count(SECOND, inflight=1)
+        node.opening(SECOND)
+        await turn.go(2)
+        node.opening()
+        node.openers[SECOND] = 1
+        await turn.go(2)
+        assert watchdog_feeding.used(node.tables)
+        node.openers.clear()
+        await turn.go()
+        assert not watchdog_feeding.used(node.tables)
 
     run(scenario())
 

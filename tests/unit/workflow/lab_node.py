@@ -213,6 +213,9 @@ class NodeDisks(LabDisks):
         counts = self.node.tables.ledger.get(dev.to_kernel()) or abi.Ledger()
         return bool(self.node.openers.get(dev) or dev in self.node.used or counts.uses > counts.unpermitted)
 
+    def write_off(self, dev: DevNum) -> None:
+        self.node.tables.ledger[dev.to_kernel()].inflight = 0
+
     def uses(self) -> dict[DevNum, Usage]:
         self.node.scans += 1
         return dict(self.node.used)

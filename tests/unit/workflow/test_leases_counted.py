@@ -14,6 +14,7 @@ from lab_disks import Does
 from lab_node import ME, PART, SECOND, B, Node, run
 from lab_waiting import LONG_S
 
+from enforcer.keeper import watchdog_feeding
 from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Denied, Lease
 from enforcer.model.resource import ResourceId
@@ -28,8 +29,9 @@ def test_a_leaked_count_is_written_off(node: Node) -> None:
         assert (
             node.store.ours() == {} and node.disks.times(Does.COUNT, SECOND) == 2
         )  # before CLOSING, and once more after
+        assert not watchdog_feeding.used(node.tables), "the keeper reads the same count"
         await node.hold(node.there[SECOND])
-        node.count(SECOND, inflight=2)  # one more than was written off: somebody is on the way
+        node.count(SECOND, inflight=1)  # somebody is on the way
         node.opening(SECOND)
         node.pass_s(10)
         await node.leases.release_unused()
