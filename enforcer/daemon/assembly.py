@@ -127,7 +127,7 @@ async def put_together(
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
-    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older)
+    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers)
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts))
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools

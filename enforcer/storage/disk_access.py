@@ -120,7 +120,8 @@ class DiskAccess:
         self.root, self._scratch = root, scratch
         self._exported = ExportedDevices(root, partial(gate_questions.is_open, root))
         self.zfs = ImportedPools(root)
-        self.looks = Looks(lambda: self.uses())
+        self.looks = Looks(self._uses_and_written)
+        self.written: set[DevNum] = set()  # by nobody whom the counts know; looks find them until they are closed
         self._stats = Stats()
         self._nodes: dict[DevNum, str] = {}
         self._asked: dict[tuple[Patience, Hashable], set[asyncio.Future[Any]]] = {}
@@ -132,6 +133,16 @@ class DiskAccess:
     def uses(self) -> dict[DevNum, Usage]:
         """What is in use on this node, as ``usage.scan`` finds it. The event loop asks ``looks`` instead."""
         return scan(self.root, partial(gate_questions.claimant, self.root), self._exported.find, self._stats)
+
+    def _uses_and_written(self) -> dict[DevNum, Usage]:
+        """No list shows a mapping of a closed file, or a file that only io_uring has."""
+        found = self.uses()
+        for dev in tuple(self.written):
+            if not self.is_open(dev):
+                self.written.discard(dev)
+            elif dev not in found:
+                found[dev] = Usage(written=True)
+        return found
 
     def is_live(self, dev: DevNum) -> bool:
         """True if the guard takes the lease of this device for live now. After the deadline, that is a waiver."""

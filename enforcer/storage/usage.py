@@ -59,6 +59,7 @@ class Usage:
     read_only: bool = False  # the filesystem that is mounted from it
     export: str = ""  # "LIO as iblock_0/lun"
     claimed: bool = False  # exclusively, and by none of the above
+    written: bool = False  # the kernel has counted writes of none of the above, and the device is open ever since
 
     def sentence(self) -> str:
         """One clause for ``Device.in_use``: the plainest use that there is, or ""."""
@@ -72,6 +73,8 @@ class Usage:
             return f"exported by {self.export}"
         if self.writers:
             return f"open for writing by {self.writers[0].comm} (pid {self.writers[0].pid})"
+        if self.written:
+            return "written to by an unknown user"
         return "claimed by an unknown holder" if self.claimed else ""
 
 

@@ -29,6 +29,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.watch import Watch
 
@@ -38,6 +39,7 @@ class Leasing(Feature):
     core: Core
     promises: Promises
     news: LeaseNews
+    writers: UnleasedWriters | None = None
 
 
 def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Leasing:
@@ -57,7 +59,9 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         multi_attached=partial(is_multi_attached, devices, base.policy) if alone else None,
     )
     news = LeaseNews(base.news)
-    tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear)
+    uncounted = UncountedUses(devices, uses, disks)
+    writers = UnleasedWriters(devices, uncounted, disks)
+    tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths)
     watch = Watch(
@@ -68,7 +72,6 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         evicted=leases.waivers.end,
         stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice).stop,
     )
-    uncounted = UncountedUses(devices, uses, disks)
     leftovers = LeftoverMounts(leases.kept, devices, uses, disks, base.run_dir / "mounted-on-host")
     every_s = base.settings.store.deadlines().renew_s
     return Leasing(
@@ -84,6 +87,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         ),
         promises=promises,
         news=news,
+        writers=writers,
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch),

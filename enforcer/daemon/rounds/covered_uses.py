@@ -15,6 +15,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.requests.consent import Consent
@@ -31,10 +32,12 @@ class CoveredUses:
         conflicts: Conflicts,
         notice: Callable[[str, str, Mapping[str, object]], None],
         pools: OlderPools | None = None,
+        writers: UnleasedWriters | None = None,
     ) -> None:
         self._devices, self._leases = devices, leases
         self._consent, self._conflicts, self._notice = consent, conflicts, notice
         self._pools = pools
+        self._writers = writers
         self._suspects: set[DevNum] = set()
 
     async def adopt(self) -> None:
@@ -58,6 +61,8 @@ class CoveredUses:
 
         An ``unconfirmed`` use keeps a lease that is held. It takes none and is no conflict, because it may be over.
         """
+        if self._writers is not None:
+            await self._writers.round(self._suspects)
         self._conflicts.begin()
         suspects, covered = set[DevNum](), True
         uses, readers = self._leases.uses, self._leases.readers.all()

@@ -20,6 +20,7 @@ from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.named_leases import NamedLeases
+from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.requests.consent import Consent
 
@@ -31,12 +32,18 @@ class Rounds(Feature):
 
 
 def wire(
-    base: Base, core: Core, consent: Consent, volumes: Volumes, names: NamedLeases, pools: OlderPools | None = None
+    base: Base,
+    core: Core,
+    consent: Consent,
+    volumes: Volumes,
+    names: NamedLeases,
+    pools: OlderPools | None = None,
+    writers: UnleasedWriters | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
     conflicts = Conflicts(make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found)
-    covered = CoveredUses(devices, leases, consent, conflicts, notice, pools)
+    covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
     neighbours = Neighbours(
         store,
         devices,

@@ -19,6 +19,7 @@ from enforcer.policy.rules import Defaults, Policy
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.requests.consent import Consent
 
 
@@ -42,7 +43,11 @@ class Round:
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
         self.conflicts = Conflicts(self.board, node.devices, ME, self.notice)
         consent = Consent(self.view, node.leases)
-        covered = CoveredUses(node.devices, node.leases, consent, self.conflicts, self.notice)
+        (node.sysfs / "proc").mkdir(exist_ok=True)
+        (node.sysfs / "proc/diskstats").touch()
+        writers = UnleasedWriters(node.devices, self.uncounted, node.disks)
+        node.tell = writers.hear
+        covered = CoveredUses(node.devices, node.leases, consent, self.conflicts, self.notice, writers=writers)
         neighbours = Neighbours(
             node.store,
             node.devices,

@@ -75,7 +75,6 @@ def test_a_device_is_cleared_once_and_a_reader_keeps_no_lease(node, turn, reader
         node.used.clear()
         for _ in range(3):
             assert await leased_later(turn) == set()
-            await turn.go()
             await node.hold(node.there[SECOND])
         assert node.scans == looks
 

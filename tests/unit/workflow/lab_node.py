@@ -244,6 +244,7 @@ class Node:
     sessions: bool = False
     system: dict[DevNum, str] = field(default_factory=dict)
     multi_attached: Callable[[str], bool] | None = None  # asked for a store that knows this node alone
+    tell: Callable[..., None] = lambda *_: None  # hears of each change of its leases
 
     @property
     def policy(self) -> Policy:
@@ -280,7 +281,9 @@ class Node:
         )
         client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
         uses = Uses(self.tables, self.disks)
-        self.leases = Leases(client, self.devices, uses, self.disks, self.reservations())
+        self.leases = Leases(
+            client, self.devices, uses, self.disks, self.reservations(), lambda *what: self.tell(*what)
+        )
         for dev in self.there:
             self.devices.classify(dev)
 

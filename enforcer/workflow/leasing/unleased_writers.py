@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The second line of defence: finds a writer that has no lease, although our counts say that there is none.
+
+It goes by two facts of the kernel's own. A device is still open after its lease has gone, or its count of written
+sectors grows without a lease. Neither needs an open of the disk. It only notes the use, and never ends one. The round
+then takes the lease back, or tells both nodes of the conflict.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId, Resources
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.usage import Usage
+from enforcer.storage.write_counts import WrittenDevices
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
+from enforcer.workflow.leasing.holdings import Held
+from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from enforcer.workflow.portions import in_portions
+
+log = logging.getLogger(__name__)
+_ROUNDS = 5  # between two checks; a steady writer is found by the second one
+
+
+class UnleasedWriters:
+    """All methods run on the daemon's loop."""
+
+    def __init__(self, devices: Devices, uncounted: UncountedUses, disks: DiskAccess) -> None:
+        self._devices = devices
+        self._older = devices.uses.older
+        self._uncounted = uncounted
+        self._disks = disks
+        self._written = WrittenDevices(disks.root)
+        self._rounds = 0
+        self._leased: set[ResourceId] = set()  # for writing
+        self._ended: set[ResourceId] = set()  # those leases that have gone since the last check
+        self._counted: set[ResourceId] = set()  # in use without a lease since the last check, and known to be
+        self._before: dict[DevNum, Known] = {}  # at the last check
+        self._searched: set[DevNum] = set()  # they were open after a release
+
+    def hear(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
+        """Follow the leases of this node."""
+        for resource in changed:
+            if resource in held and held[resource].lease.mode is not Mode.PR:
+                self._leased.add(resource)
+            elif resource in self._leased:
+                self._leased.remove(resource)
+                self._ended.add(resource)
+
+    async def round(self, unleased: Iterable[DevNum]) -> None:
+        """Check, if that is due. ``unleased``: the uses without a lease that the round before has found."""
+        known = self._devices.known
+        counted = {resource for dev in unleased if dev in known for resource in known[dev].device.resources}
+        self._counted |= counted
+        self._rounds += 1
+        if self._rounds % _ROUNDS:
+            return
+        ended = self._ended
+        self._check_writes()
+        self._ended = set()
+        self._counted = counted
+        self._before = dict(known)
+        async for resource in in_portions(ended):
+            self._check_opens(resource)
+
+    def _check_writes(self) -> None:
+        try:
+            written = self._written.since_last_call()
+        except OSError as error:
+            log.log(logging.DEBUG if self._before else logging.WARNING, "writes cannot be counted: %s", error)
+            return
+        guarded = [self._devices.known[dev].device for dev in written if self._stayed_guarded(dev)]
+        explained = Resources(self._leased | self._ended | self._counted if guarded else ())
+        for device in guarded:
+            if any(map(explained.meet, device.resources)) or self._is_known_use(device):
+                continue
+            above = (each.dev for each in self._devices.above(device.dev))  # their writes count for this one too
+            if all(dev not in written and self._stayed_guarded(dev) for dev in above):
+                self._found(device)
+
+    def _stayed_guarded(self, dev: DevNum) -> bool:
+        """In mode audit, a counted writer may come and go without a lease."""
+        before = self._before.get(dev)
+        now = self._devices.known.get(dev)
+        if before is None or now is None or not now.device.resources or before.device.resources != now.device.resources:
+            return False
+        return all(each.guarding.guarded and not each.guarding.audit for each in (before, now))
+
+    def _is_known_use(self, device: Device) -> bool:
+        return any(self._devices.uses.in_use(each.dev) for each in (device, *self._devices.above(device.dev)))
+
+    def _found(self, device: Device) -> None:
+        if self._older.is_open_for_itself(device.dev):  # under a map, its count of openers would never end the use
+            log.critical("%s is written to without a lease", device.name)
+            self._disks.written.add(device.dev)
+            self._devices.note_use(device.dev, Usage(written=True).sentence())
+        self._older.doubted.add(device.dev)
+        self._uncounted.look_again()
+
+    def _check_opens(self, resource: ResourceId) -> None:
+        """A quiet writer looks like a reader. So each device costs one look at most."""
+        for dev in set(self._devices.catalogue.numbers_inside(resource)) - self._searched:
+            device = self._devices.known[dev].device
+            if not self._devices.table.covering(device) and self._older.is_open_for_itself(dev):
+                self._searched.add(dev)
+                self._uncounted.look_again()
