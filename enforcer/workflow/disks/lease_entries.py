@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Protocol
 
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.model.volumes import around, is_change
+from enforcer.model.volumes import CHANGE, METADATA, around, inside, is_change
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.classifier import Classifier
 from enforcer.workflow.disks.grips import Grip, most_specific
@@ -85,7 +85,11 @@ class LeaseEntries:
         """Devices whose uses keep the lease of ``resource``."""
         grips = self._table.grips
         if is_change(resource) and resource in grips:  # one command took all of them, and has some of the disks open
-            same = (r for r in self._table.metadata if grips[r].token == grips[resource].token)
+            # A later grant may have given the metadata a new token while that command still runs.
+            of_disk = grips.get(inside(around(around(resource)), METADATA)) if resource.path[-1] == CHANGE else None
+            token = (of_disk or grips[resource]).token
+            same = [r for r in self._table.metadata if grips[r].token in (token, grips[resource].token)]
+            same = same or [r for r in self._table.metadata if grips[r].token > token]
             return [dev for r in same for dev in self._catalogue.numbers_of(around(r))]
         return [
             dev

@@ -202,3 +202,10 @@ def test_an_adoption_gives_no_sectors_back_to_a_lease_whose_shrinking_may_still_
         assert not node.leases.covered(volume(X, 100, 10))
 
     run(scenario())
+
+
+@pytest.mark.parametrize("disk", [B, ResourceId("wwn-not-seen-here")])
+def test_an_open_disk_keeps_the_lease_of_a_change_after_the_metadata_was_granted_anew(vg, disk):
+    change = inside(disk, "lv-x", CHANGE)
+    vg.node.devices.set_grips({change: Grip(Hold.LIVE, 7), inside(B, METADATA): Grip(Hold.LIVE, 8)})
+    assert vg.node.devices.counted_for(change) == [SECOND]
