@@ -60,7 +60,7 @@ class StoreRebuild:
 
     async def _gather(self) -> Report:
         """All that this node holds or uses. Raises StoreStopped if it cannot tell: then it stays unheard."""
-        if doubt := self._leases.doubt():
+        if doubt := self._leases.doubt() or self._names.doubt():
             raise StoreStopped(f"this node cannot report its uses to the lease store: {doubt}", hint="enforcer who")
         uses = {use.resource: use for use in await self._unleased()}
         for lease, hold in self._leases.held():

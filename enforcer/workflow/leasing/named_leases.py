@@ -21,6 +21,7 @@ from pathlib import Path
 
 from enforcer.cluster.identity import read_tiers
 from enforcer.cluster.store import Joins, Telling
+from enforcer.linux import process
 from enforcer.lost import groups
 from enforcer.lost.files import read_deadline, revoker_trouble
 from enforcer.lost.named import NAMED, Named, read_named, write_named
@@ -87,6 +88,10 @@ class NamedLeases:
     def held(self) -> tuple[Named, ...]:
         """Everything that is held or asked for on this node."""
         return tuple(entry.named for entry in self._book.values())
+
+    def doubt(self) -> str:
+        """Say why :meth:`held` may lack a name that is in use; "" if it lacks none."""
+        return f"{self._run_dir / NAMED} is damaged" if self._blind else ""
 
     def guarantee(self, resource: ResourceId) -> Guarantee:
         """What a lease of this name, granted now, may promise: that the revoker ends its command in time."""
@@ -284,7 +289,7 @@ class NamedLeases:
             entry = _Entry(named, same(named.pid, named.began) if named.pid else None, unsure=not named.token)
             self._enter(entry)
             self._highest[named.name] = named.token
-            if not named.token or (named.pid and entry.owner is None):
+            if not named.token or (named.pid and entry.owner is None and _has_ended(named)):
                 self._give_back(entry)
             self._watch(entry)
 
@@ -373,6 +378,20 @@ class NamedLeases:
     def _tell(self, kind: str, entry: _Entry, what: str) -> None:
         named = entry.named
         self._notice(kind, f"the lease {named.name} {what}", {"name": named.name, "token": named.token})
+
+
+def _has_ended(named: Named) -> bool:
+    """Tell whether the owner is gone for certain. A daemon that lacks descriptors or memory cannot watch a live one."""
+    try:
+        stat = process.stat(named.pid)
+        if stat.start_ticks != named.began or stat.state in ("Z", "X"):
+            return True
+    except (FileNotFoundError, ProcessLookupError, ValueError):
+        return True
+    except OSError:
+        pass
+    log.error("%s stays until enforcer lease release: its process %d cannot be watched", named.name, named.pid)
+    return False
 
 
 def _over(entry: _Entry) -> LeaseLost:

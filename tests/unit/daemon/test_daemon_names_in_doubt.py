@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A new daemon that cannot tell whether a named lease is in use gives it to nobody."""
+
+from __future__ import annotations
+
+import errno
+import os
+from unittest import mock
+
+import pytest
+from lab_node import ME, run, turn
+
+from enforcer.daemon.rounds.store_rebuild import StoreRebuild
+from enforcer.linux import process
+from enforcer.lost.named import NAMED, Named, write_named
+from enforcer.model.errors import StoreStopped
+from enforcer.model.lease_names import resource_of
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.named_leases import NamedLeases
+
+
+def restored(node, run_dir):
+    names = NamedLeases(LeaseClient(node.store, ME, lambda: None), run_dir, None, lambda *_: None)
+    names.restore()
+    return names
+
+
+def test_a_node_whose_list_of_names_is_damaged_does_not_report_to_a_restored_store(node, tmp_path):
+    (tmp_path / NAMED).write_text("{")
+    client = LeaseClient(node.store, ME, lambda: None)
+    rebuild = StoreRebuild(client, node.devices, node.leases, restored(node, tmp_path), lambda *_: None)
+    with pytest.raises(StoreStopped, match="is damaged"):
+        run(rebuild._gather())
+
+
+@pytest.mark.parametrize(("error", "stays"), [(errno.EMFILE, True), (errno.ENOENT, False)])
+def test_a_lease_goes_only_if_its_process_is_known_to_have_ended(node, tmp_path, error, stays):
+    async def scenario():
+        token = node.store.hold(resource_of("job"), ME).token
+        write_named(tmp_path, [Named("job", token, pid=os.getpid(), began=process.stat(os.getpid()).start_ticks)])
+        with mock.patch.object(process, "stat", side_effect=OSError(error, os.strerror(error))):
+            restored(node, tmp_path)
+        await turn(50)
+        assert bool(node.store.ours()) == stays
+
+    run(scenario())
