@@ -11,7 +11,7 @@ MUTANTS = (
     Mutant(
         "adoption-ends-doubt",
         "A late release takes no lease from a use, even if an adoption came in between.",
-        "enforcer/cluster/_sure_tokens.py",
+        "enforcer/cluster/sure_tokens.py",
         "if lease.token not in doubted:",
         "if True:",
         f"{_LATE}::test_a_write_that_begins_during_the_adoption_leaves_the_next_grant_as_it_is",

@@ -24,7 +24,7 @@ them.
 
 **Late writes.** A request without an answer may still be carried out long after. So what was released without
 an answer, or found without having been granted to or adopted by this process, is never simply kept: it is put
-anew, which changes the revision that a late deletion compares (``_sure_tokens.py``). A late put cannot take from
+anew, which changes the revision that a late deletion compares (``sure_tokens.py``). A late put cannot take from
 anybody, but it can leave a record that nobody here uses; ``leases`` shows it.
 
 **What is read.** Whether a lease can be taken is decided by what was read for it in that moment
@@ -44,7 +44,6 @@ import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
-from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.claims import (
     Ruling,
     by_resource,
@@ -92,6 +91,7 @@ from enforcer.cluster.etcd.snapshots import Overview, Snapshot, Snapshots
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
+from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import (

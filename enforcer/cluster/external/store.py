@@ -26,7 +26,6 @@ from pathlib import Path
 from typing import Any
 
 from enforcer.cluster import terms
-from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, refusal
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
@@ -34,6 +33,7 @@ from enforcer.cluster.external.protocol import Grant, Nonsense, StoreState
 from enforcer.cluster.external.retired import RetiredNodes, without_retired
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
+from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
 from enforcer.model.request_clock import wait_s

@@ -34,7 +34,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from enforcer.cluster._sure_tokens import SureTokens
 from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, stays_clean, under_token
 from enforcer.cluster.etcd.records import trim_facts, utc_now
@@ -47,6 +46,7 @@ from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
 from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
+from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
