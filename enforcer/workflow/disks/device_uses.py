@@ -51,7 +51,9 @@ class DeviceUses:
     def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """True if one of them was in use, uncounted, when the whole machine was last looked at, or may have been."""
         devices = list(devices)
-        if self.unseen and (not self.older.begun or any(map(self.older.may_be_used, devices))):
+        if self.unseen and not (devices and self.older.begun):
+            return True  # the kernel cannot be asked
+        if self.unseen and any(map(self.older.may_be_used, devices)):
             return True
         return self.any_noted(devices)
 

@@ -253,10 +253,10 @@ class Vacancy:
 
     def needs_look(self, resource: ResourceId) -> bool:
         """Tell whether a use of a resource may go on although its counts are zero."""
+        if is_pool(resource.lun):
+            return False  # its members keep it
         devices = self._devices.counted_for(resource)
-        if self._devices.unseen and not is_pool(resource.lun):
-            if not devices:
-                return True  # they are gone, so the kernel cannot be asked
+        if self._devices.unseen:
             # An older use of the whole disk has no lease yet, and its reservation could not end.
             devices += [lower for dev in devices for lower in self._devices.known[dev].device.below]
         return self._devices.used_uncounted(devices) or any(map(self._devices.uses.older.may_be_used, devices))
