@@ -21,6 +21,7 @@ class OlderOpens:
         self._is_open: Callable[[DevNum], bool | None] = lambda _: None
         self.begun = False
         self.doubted: set[DevNum] = set()
+        self.other_users: set[DevNum] = set()  # the last look found a user of these that has no counted file
 
     def begin(self, is_open: Callable[[DevNum], bool | None]) -> None:
         """Doubt all devices. ``is_open`` asks the kernel, and gives None without an answer."""

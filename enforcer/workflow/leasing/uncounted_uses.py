@@ -87,6 +87,9 @@ class UncountedUses:
             if dev in self._devices.known or self._disks.exists(dev):  # a mount may outlast its disk
                 self._devices.note_use(dev, uncounted[dev])
         self._older.doubted -= {dev for dev in self._doubted if not sentences.get(dev)}
+        hidden = (self._older.doubted & found.keys()) - uncounted.keys()
+        counted = self._counts.writers() if hidden else {}
+        self._older.other_users = {dev for dev in hidden if not _users(found[dev]) <= counted.get(dev, set())}
         return {dev for dev in uncounted if self._devices.uses.noted(dev) and dev not in before}
 
     def _is_older(self, dev: DevNum, used: Usage) -> bool:
@@ -98,3 +101,9 @@ class UncountedUses:
         waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
         self.wanted |= waits
         return not waits
+
+
+def _users(used: Usage) -> set[int]:
+    """List the processes of a use, and 0 for the kernel, as ``Uses.writers`` does."""
+    in_kernel = used.mounted_at or used.swap or used.holders or used.claimed
+    return {writer.pid for writer in used.writers} | ({0} if in_kernel else set())

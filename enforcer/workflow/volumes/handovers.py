@@ -175,7 +175,10 @@ class Handovers:
 
     def _counted(self, resources: Collection[ResourceId]) -> bool:
         """False if a use of these may have begun before the kernel counted."""
-        return not self._devices.used_uncounted(dev for r in resources for dev in self._devices.counted_for(r))
+        devices = [dev for r in resources for dev in self._devices.counted_for(r)]
+        older = self._devices.uses.older
+        hidden = any(map(older.may_be_used, older.other_users.intersection(devices)))
+        return not (hidden or self._devices.used_uncounted(devices))
 
     async def _writers(self, resources: Collection[ResourceId]) -> dict[DevNum, set[int]]:
         """Of these resources all; of others at least the counted ones. Raises TimeoutError."""
@@ -185,7 +188,7 @@ class Handovers:
         for dev, used in scanned.items():
             found.setdefault(dev, set()).update(writer.pid for writer in used.writers)
             mapped = used.holders and not await asyncio.to_thread(self._devices.carries, dev)  # a path is no use
-            if used.mounted_at or used.swap or mapped or used.export or used.claimed:
+            if used.mounted_at or used.swap or mapped or used.export or used.claimed or used.written:
                 found[dev].add(KERNEL)
         return found
 

@@ -21,6 +21,7 @@ from enforcer.model.volumes import WISHES
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.usage import Usage, Writer
 from enforcer.workflow.leasing.conflicts import Conflicts
+from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes import guest_wishes
 
@@ -168,6 +169,23 @@ def test_the_paths_of_a_map_are_no_writers_of_a_guest_that_began_before_the_daem
 
     run(scenario())
     assert side.offered(B) == THERE
+
+
+@pytest.mark.parametrize(("older", "offer", "looks"), [((), THERE, 0), ((4711,), None, 1)])
+def test_a_counted_guest_does_not_hide_an_older_writer_from_a_hand_over(side, older, offer, looks):
+    node = side.node
+
+    async def scenario():
+        await side.use(SECOND)
+        pids = (*node.leases.uses.writers()[SECOND], *older)
+        node.used = {SECOND: Usage(writers=[Writer(pid, "kvm") for pid in pids])}
+        await UncountedUses(node.devices, node.leases.uses, node.disks).find()
+        node.scans = 0
+        side.other_says(B, LISTENS)
+        await side.round()
+
+    run(scenario())
+    assert (side.offered(B), node.scans) == (offer, looks)
 
 
 def test_a_lun_is_handed_over_by_hand(side):
