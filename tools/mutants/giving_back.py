@@ -6,8 +6,41 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 _LATE = "tests/stores/conformance/test_late_writes.py"
+_WHOLE = "tests/unit/workflow/test_pools_whole.py"
 
 MUTANTS = (
+    Mutant(
+        "counted-file-hides-older",
+        "A writer from before the counting keeps its lease when the counted files beside it are closed.",
+        "enforcer/workflow/leasing/uncounted_uses.py",
+        "if not sentences.get(dev)}",
+        "if dev not in uncounted}",
+        "tests/vm/uses/test_older_writers.py::test_a_database_keeps_its_lease_when_its_connections_end",
+    ),
+    Mutant(
+        "no-second-line",
+        "A writer that has no lease and is in no list raises the alarm.",
+        "enforcer/daemon/rounds/covered_uses.py",
+        "if self._writers is not None:",
+        "if False:",
+        "tests/unit/daemon/test_daemon_unleased_writers.py::test_it_is_a_conflict_if_another_node_has_the_lease",
+    ),
+    Mutant(
+        "unreserved-at-the-start",
+        "A free LUN is reserved while the first look still runs.",
+        "enforcer/workflow/reservations/lease_reservations.py",
+        "if not member.known or member.role not in (None, Role.IDLE):",
+        "if True:",
+        "tests/unit/workflow/test_reserving_at_start.py::test_a_free_lun_is_reserved_although_multipath_has_its_paths_open",
+    ),
+    Mutant(
+        "pool-goes-before-its-member",
+        "A stopped pool keeps its lease for as long as a member is leased.",
+        "enforcer/workflow/pools/late_members.py",
+        " if belongs is False)",
+        ")",
+        f"{_WHOLE}::test_a_stopped_array_keeps_its_lease_however_late_a_member_is",
+    ),
     Mutant(
         "adoption-ends-doubt",
         "A late release takes no lease from a use, even if an adoption came in between.",
