@@ -58,7 +58,19 @@ def check(config: Path | None, client: Client) -> list[Check]:
         found += kubelet_checks(chosen)
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
-    return [*found, *storage_fencing(), *_start_order(chosen), *fstab()]
+    return [*found, *_pinned_gate(Path(chosen.paths.bpffs)), *storage_fencing(), *_start_order(chosen), *fstab()]
+
+
+def _pinned_gate(pins: Path) -> list[Check]:
+    """Find a gate that is in force only for a part of this node."""
+    from enforcer.kernel import program
+
+    try:
+        names = program.misplaced(pins)
+    except (EnforcerError, OSError):
+        return []  # only root may look
+    sentence = f"the host's root control group lacks {' and '.join(names)}, so some processes are not guarded"
+    return [Check("pinned gate", False, sentence, "restart enforcerd on the host")] if names else []
 
 
 def storage_fencing(configuration: Callable[[], bytes] | None = None) -> list[Check]:

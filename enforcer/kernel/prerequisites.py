@@ -5,6 +5,7 @@ checked before anything is loaded. Features are probed, kernel versions are not 
 
 from __future__ import annotations
 
+import contextlib
 import ctypes as C
 import os
 from dataclasses import dataclass
@@ -16,6 +17,12 @@ from enforcer.model.errors import EnforcerError, PermissionRefused, Prerequisite
 
 _HOOK = "bpf_lsm_file_open"
 _CAPABILITIES = {"CAP_SYS_ADMIN": 21, "CAP_SYS_PTRACE": 19, "CAP_BPF": 39, "CAP_PERFMON": 38}
+# The host's namespaces have fixed numbers (include/linux/proc_ns.h). Process 1 may be that of a container.
+_HOST_NAMESPACES = {
+    "user": (0xEFFFFFFD, "has no rights over the host"),
+    "pid": (0xEFFFFFFC, "cannot see the host's processes"),
+}
+_ON_HOST = "run enforcerd on the host"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +60,41 @@ def _privileges() -> Prerequisite:
         "run it as root",
         privilege=True,
     )
+
+
+def _foreign_namespaces() -> list[Prerequisite]:
+    """Name the namespaces of this process in which a daemon would misjudge the host."""
+    harms = {}
+    for kind, (number, harm) in _HOST_NAMESPACES.items():
+        with contextlib.suppress(FileNotFoundError):  # the kernel has no such namespaces
+            if Path(f"/proc/self/ns/{kind}").readlink().name != f"{kind}:[{number}]":
+                harms[kind] = harm
+    offsets = map(str.split, _text("/proc/self/timens_offsets").splitlines())
+    if any(clock == "boottime" and offset != ["0", "0"] for clock, *offset in offsets):
+        harms["time"] = "its clock differs from that of the kernel's deadlines"
+    return [
+        Prerequisite(
+            f"{kind} namespace",
+            False,
+            f"this process is not in the host's {kind} namespace, and {harm}",
+            f"{_ON_HOST}, or give its container the host's {kind} namespace",
+        )
+        for kind, harm in harms.items()
+    ]
+
+
+def _cgroup() -> Prerequisite:
+    """Check the place of the guard. It sees only the processes of that control group, and of those below."""
+    root = program.CGROUP_ROOT
+    if (root / "cgroup.type").exists():  # every group has it but the true root (admin-guide/cgroup-v2.rst)
+        sentence = f"{root} is not the host's root control group, so processes outside it would not be guarded"
+        return Prerequisite("cgroup2", False, sentence, f"{_ON_HOST}, or bind the host's {root} into its container")
+    remedy = f"mount -t cgroup2 none {root}"
+    if (root / "cgroup.controllers").exists():
+        return Prerequisite("cgroup2", True, f"{root} is the unified hierarchy", remedy)
+    if (root / "unified").exists() or (root / "memory").exists():
+        remedy = "boot with systemd.unified_cgroup_hierarchy=1: version 1 is mounted there"
+    return Prerequisite("cgroup2", False, f"{root} is not a cgroup2 mount", remedy)
 
 
 def _lsm() -> Prerequisite:
@@ -176,7 +218,7 @@ def _can_load() -> Prerequisite:
 def check() -> list[Prerequisite]:
     """Everything, in the order in which it should be mended. Raises PrerequisiteMissing without libbpf.so.1."""
     lockdown = _text("/sys/kernel/security/lockdown")
-    found = [_privileges(), *_functions()]
+    found = [_privileges(), *_foreign_namespaces(), *_functions()]
     if all(p.ok for p in found):  # without these its answer would be about them
         found.append(_can_load())
     found += [_lsm(), _tracing()]
@@ -188,18 +230,7 @@ def check() -> list[Prerequisite]:
             "boot without lockdown=confidentiality: it hides kernel memory from BPF programs",
         )
     )
-    found.append(
-        Prerequisite(
-            "cgroup2",
-            (program.CGROUP_ROOT / "cgroup.controllers").exists(),
-            f"{program.CGROUP_ROOT} is the unified hierarchy"
-            if (program.CGROUP_ROOT / "cgroup.controllers").exists()
-            else f"{program.CGROUP_ROOT} is not a cgroup2 mount",
-            "boot with systemd.unified_cgroup_hierarchy=1: version 1 is mounted there"
-            if (program.CGROUP_ROOT / "unified").exists() or (program.CGROUP_ROOT / "memory").exists()
-            else f"mount -t cgroup2 none {program.CGROUP_ROOT}",
-        )
-    )
+    found.append(_cgroup())
     found.append(
         Prerequisite(
             "fuse",

@@ -28,6 +28,7 @@ from enforcer.model.errors import EnforcerError, Exit
 
 log = logging.getLogger(__name__)
 CGROUP_ROOT = Path("/sys/fs/cgroup")
+_ROOT_CGROUP_ID = 1  # cgroup_setup_root in kernel/cgroup/cgroup.c
 _OTHER_KERNEL = "boot a newer kernel, or upgrade mount-enforcer; enforcerd --verbose prints the whole log"
 MARKS = (
     "note_get_tree",
@@ -156,10 +157,31 @@ def try_load(path: Path) -> None:
 
 
 def lacking(pins: Path) -> list[str]:
-    """The programs that this kernel needs and that are not pinned with their links."""
+    """The programs that this kernel needs and that are not pinned with their links, or are :func:`misplaced`."""
     wanted = [(kind, hook.program) for hook in hooks.plan().attach for kind in ("links", "programs")]
     wanted += [("programs", name) for name in hooks.RUN_BY_US]
-    return sorted({name for kind, name in wanted if not (pins / kind / name).exists()})
+    return sorted({name for kind, name in wanted if not (pins / kind / name).exists()}.union(misplaced(pins)))
+
+
+def misplaced(pins: Path) -> list[str]:
+    """Name the pinned programs that belong on the root control group, and are not there. Raises KernelError, OSError.
+
+    An older daemon in a container has attached them to that container's group.
+    """
+    links = (pins / "links" / hook.program for hook in hooks.HOOKS if not hook.function)
+    return [link.name for link in links if link.exists() and _cgroup_of(link) != _ROOT_CGROUP_ID]
+
+
+def _cgroup_of(link: Path) -> int:
+    """Read the id of a pinned link's control group; 0 if that was removed, or the link was detached."""
+    descriptor = library().check("bpf_obj_get", os.fsencode(link), what=f"open {link}", hint=pinned.DETACH)
+    try:
+        info = (C.c_uint64 * 3)()  # struct bpf_link_info up to cgroup.cgroup_id (include/uapi/linux/bpf.h)
+        size = C.c_uint32(C.sizeof(info))
+        library().check("bpf_obj_get_info_by_fd", descriptor, info, C.byref(size), what="link info")
+        return int(info[2])
+    finally:
+        os.close(descriptor)
 
 
 def _checked(path: Path) -> Path:

@@ -30,6 +30,9 @@ class Machine:
         self.write("/sys/kernel/security/lockdown", "[none] integrity confidentiality")
         self.write("/sys/kernel/btf/vmlinux", "")
         self.write("/sys/fs/cgroup/cgroup.controllers", "")
+        self.write("/proc/self/timens_offsets", "monotonic           0         0\nboottime            0         0\n")
+        self.enter("pid", 4026531836)
+        self.enter("user", 4026531837)
         self.write("/dev/fuse", "")
         self.write("/enforcer.bpf.o", "")
 
@@ -39,6 +42,12 @@ class Machine:
     def write(self, path: str, text: str) -> None:
         self.path(path).parent.mkdir(parents=True, exist_ok=True)
         self.path(path).write_text(text)
+
+    def enter(self, kind: str, number: int) -> None:
+        link = self.path(f"/proc/self/ns/{kind}")
+        link.parent.mkdir(exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to(f"{kind}:[{number}]")
 
     def can_load(self) -> Prerequisite:
         self.asked += 1
@@ -92,6 +101,10 @@ BREAKS: list[tuple[str, Callable[[Machine], object], str, str]] = [
         "not a cgroup2",
         "systemd.unified_cgroup_hierarchy=1",
     ),
+    ("cgroup2", lambda m: m.write("/sys/fs/cgroup/cgroup.type", "domain"), "not the host's root", "bind the host's"),
+    ("pid namespace", lambda m: m.enter("pid", 4026532201), "the host's processes", "on the host"),
+    ("user namespace", lambda m: m.enter("user", 4026532201), "no rights", "on the host"),
+    ("time namespace", lambda m: m.write("/proc/self/timens_offsets", "boottime -9 0\n"), "clock", "on the host"),
     ("fuse", lambda m: m.path("/dev/fuse").unlink(), "/dev/fuse is not there", "modprobe fuse"),
     ("bpffs", lambda m: m.write("/proc/self/mounts", ""), "not a bpf file system", "mount -t bpf"),
     ("compiled programs", lambda m: m.path("/enforcer.bpf.o").unlink(), "is missing", "make build"),
