@@ -52,10 +52,10 @@ def test_the_end_of_a_long_message_of_libbpf_is_kept() -> None:
     assert any("failed to open" in line and "the-end" in line for line in library().take_log().splitlines())
 
 
-def test_the_debug_messages_of_libbpf_are_not_formatted() -> None:
+def test_the_debug_messages_of_libbpf_are_not_formatted(object_file: Path) -> None:
     lib = library()
     lib.take_log()
-    lib.call("bpf_object__close", lib.pointer("bpf_object__open_file", bytes(program.object_path()), None, what="open"))
+    lib.call("bpf_object__close", lib.pointer("bpf_object__open_file", bytes(object_file), None, what="open"))
     assert lib.take_log().count("\n") < 10
 
 
