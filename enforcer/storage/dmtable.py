@@ -95,6 +95,28 @@ def read_table(pid: int, address: int, *, proc: Path = Path("/proc")) -> DmTable
         raise DmTableError(f"the memory of task {pid} cannot be read: {error}") from error
 
 
+class Loader:
+    """A thread that has asked to load the table at an address."""
+
+    def __init__(self, tid: int, address: int, *, proc: Path = Path("/proc")) -> None:
+        self._file = proc / f"{tid}/syscall"
+        self._address = address
+        self._done = False
+
+    def loading(self) -> bool:
+        """True until the thread is seen to have left that call (proc_pid_syscall(5)). A running one does not tell."""
+        if not self._done:
+            try:
+                words = self._file.read_text().split()
+            except (FileNotFoundError, ProcessLookupError):
+                words = []
+            except OSError:
+                return True
+            call = (int(words[2], 16) & 0xFFFF, int(words[3], 16)) if len(words) > 3 else None
+            self._done = words != ["running"] and call != (DM_TABLE_LOAD & 0xFFFF, self._address)
+        return not self._done
+
+
 def _read(fd: int, size: int, address: int) -> bytes:
     data = b""
     while len(data) < size:

@@ -103,7 +103,7 @@ async def wired(
                 kernel.status,
             ),
             on_kernel_event=(passed.hear, reactions.handle),
-            loops=(kernel.watch,),
+            loops=(kernel.watch, resolver.reloads.run),
         )
     finally:
         await requests.close()

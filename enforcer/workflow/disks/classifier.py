@@ -7,7 +7,7 @@ Judging reads no file, except for a dead map. Many devices are judged in portion
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import replace
 
 from enforcer.kernel.abi import GuardFlag
@@ -60,6 +60,7 @@ class Classifier:
         self._uses = uses
         self._gone: set[DevNum] = set()  # not in sysfs any more, but still open
         self._loading: set[DevNum] = set()  # maps that are given another table
+        self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
         self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
 
     @property
@@ -86,8 +87,15 @@ class Classifier:
         elif known is not None:
             self._judge(dev, known.found or known.own)
 
-    def _judge(self, dev: DevNum, found: Device) -> Known:
-        known = self.as_dead(found) if dev in self._dead else self._as_alive(dev, found)
+    def forget_former_disks(self, dev: DevNum) -> None:
+        """Judge a device by its last look alone. Its use has not reached the disks of a table that was never live."""
+        known = self._catalogue.known.get(dev)
+        if known is not None and known.found is not None and not known.found.problem and dev not in self._gone:
+            self._judge(dev, known.found, afresh=True)
+
+    def _judge(self, dev: DevNum, found: Device, *, afresh: bool = False) -> Known:
+        before = None if afresh else self._catalogue.known.get(dev)
+        known = self.as_dead(found) if dev in self._dead else self._as_alive(dev, found, before)
         self._catalogue.remember(known)
         self.write(known)
         return known
@@ -107,10 +115,9 @@ class Classifier:
         facts = self._other_nodes.facts(device, device.problem)
         return Known(device, guards(self._policy.now, device, facts), facts, found=found, dead=True)
 
-    def _as_alive(self, dev: DevNum, found: Device) -> Known:
+    def _as_alive(self, dev: DevNum, found: Device, before: Known | None) -> Known:
         noted = self._uses.noted(dev)
         device = replace(found, in_use=noted) if noted else found
-        before = self._catalogue.known.get(dev)
         moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
         if before is not None and self._uses.in_use(dev) and not moved:
             # what is used of it now was taken before it lost its paths
@@ -132,7 +139,10 @@ class Classifier:
         """Write the entry of a device, unless it is gone or gets another table."""
         dev = known.device.dev
         if dev not in self._gone and dev not in self._loading:  # else it is unknown what the number will stand for
-            self._table.write(known)
+            if dev in self.withheld and not known.guarding.guarded:
+                self._table.delete(dev)
+            else:
+                self._table.write(known)
 
     async def set_seen_by(self, seen: Mapping[str, frozenset[str]], others: OtherNames | None = None) -> bool:
         """Learn what the other nodes publish, and guard a LUN that turns out to be multi-attached.
@@ -225,6 +235,7 @@ class Classifier:
         self._uses.note(dev, "")
         self._catalogue.drop(dev)
         self._coming.pop(dev, None)
+        self.withheld.pop(dev, None)
         self._gone.discard(dev)
         self._loading.discard(dev)
         self._table.delete(dev)

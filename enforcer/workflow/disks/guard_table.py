@@ -35,6 +35,7 @@ class GuardTable:
         self.pools = PoolMembers(self.grips)
         self.metadata: set[ResourceId] = set()  # of ``grips``, the metadata of groups
         self.local: dict[DevNum, Device] = {}  # whose entries have the flag LOCAL
+        self.reloading: set[DevNum] = set()  # maps whose content may change with no write, so they are not local
         self.on_local: Callable[[DevNum], None] = lambda _: None  # hears of each change in ``local``
         self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
@@ -99,6 +100,8 @@ class GuardTable:
         """True for an unguarded device that only this node writes, and whose mounts no rule needs to see."""
         device = known.device
         if device.problem or device.carrier or known.facts.seen_by or not device.all_transports <= _NEAR:
+            return False
+        if device.dev in self.reloading:
             return False
         return device.size_bytes > 0 and not must_see_mounts(self._policy.now, device)
 

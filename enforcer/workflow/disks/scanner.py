@@ -134,6 +134,12 @@ class Scanner:
         self, devices: Sequence[DevNum], describe: Describe, *, opened: bool = False
     ) -> dict[DevNum, Device]:
         """Without those that have changed meanwhile: such a number may stand for another device now."""
+        withheld = self._classifier.withheld
+        for dev in withheld.keys() & devices:
+            if not any(loading() for loading in withheld[dev]):
+                del withheld[dev]
+                self.expect_table(self._catalogue.known[dev].device)
+                self._void_looks(dev)
         self._looks += 1
         look, generation = self._looks, self._identities.generation
         looked = await asyncio.to_thread(describe, devices)
@@ -189,6 +195,15 @@ class Scanner:
         """A table is about to be loaded: what its map was says nothing of what it will be."""
         known = self._catalogue.known.get(device.dev) if device is not None else None
         if known is not None and not known.guarding.guarded and not known.device.system:
-            self._looks += 1
-            self._catalogue.last_look[known.device.dev] = self._looks  # a running look may see the table of before
+            self._void_looks(known.device.dev)
             self._classifier.begin_loading(known.device.dev)
+
+    def withhold(self, dev: DevNum, loading: Callable[[], bool]) -> None:
+        """Give a known device no unguarded entry until a look that begins when ``loading()`` is false."""
+        self._classifier.withheld.setdefault(dev, []).append(loading)
+        self._classifier.judge_anew(dev)
+
+    def _void_looks(self, dev: DevNum) -> None:
+        """A running look may see the table of before."""
+        self._looks += 1
+        self._catalogue.last_look[dev] = self._looks

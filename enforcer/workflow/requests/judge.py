@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from enforcer.model.clock import boot_ns
-from enforcer.model.intent import Verdict
+from enforcer.model.intent import Effect, Verdict
 from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.lease_mode import LeaseMode
@@ -72,6 +72,7 @@ class Judge:
         dead_maps: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
+        self._resolver = resolver
 
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
@@ -108,6 +109,15 @@ class Judge:
 
     async def judge(self, request: Request) -> Verdict:
         """Ask one stage after the other. Raises what a stage raises; ``answer_in_time.py`` has an answer for that."""
+        verdict = None
+        try:
+            verdict = await self._first_verdict(request)
+            return verdict
+        finally:
+            if verdict is None or verdict.effect is not Effect.REFUSE:  # without a verdict, the kernel decides
+                self._resolver.let_load(request)
+
+    async def _first_verdict(self, request: Request) -> Verdict:
         took_ns: dict[str, int] = {}
         began_ns = boot_ns()
         for name, stage in self._stages:

@@ -24,6 +24,7 @@ from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
 from enforcer.storage.dmtable import DmTable
+from enforcer.workflow.disks.reloads import Reload
 from enforcer.workflow.leasing.sharing import Want
 from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes.loads import Load
@@ -119,6 +120,7 @@ class Found:
     paths: tuple[tuple[bytes, DevNum], ...] = ()  # the devices that it names by a path
     no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
     named: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
+    reload: Reload | None = None  # the table concerns an unguarded device
 
 
 @dataclass(slots=True, eq=False)

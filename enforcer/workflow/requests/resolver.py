@@ -28,6 +28,7 @@ from enforcer.storage.hardware import LOCAL
 from enforcer.storage.in_time import NOT_YET
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_watch import PathWatch
+from enforcer.workflow.disks.reloads import Reloads
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.newest_first import NewestFirst
 from enforcer.workflow.requests.carriers import Carriers, Carries
@@ -55,16 +56,23 @@ class Resolver:
         self._devices, self._leases, self._tables, self._disks = devices, leases, tables, disks
         self._carriers = Carriers(devices, leases, disks)
         self._looks, self._paths = NewestFirst(), PathWatch(disks)
+        self.reloads = Reloads(devices, disks)
 
     async def find(self, request: Request) -> Verdict | None:
         """Write down what the request touches now. A device that cannot be resolved is a problem for the next stage."""
         if request.entry.op is abi.Op.FILE_IOCTL:
-            request.found = await self._below_table(request.entry, request.found)
+            request.found = await self._below_table(request)
         else:
             request.found = await self._device(request, request.found)
         if not request.found.others and (effect := self._devices.table.scratch.effect(request.found.dev)):
             request.found = replace(request.found, scratch=effect)
         return GO_ON
+
+    def let_load(self, request: Request) -> None:
+        """Prepare the guard's table for a request that is not refused, if that gives a map another table."""
+        if request.found.reload is not None:
+            loader = dmtable.Loader(request.entry.tid, request.entry.arg, proc=self._disks.root / "proc")
+            self.reloads.begin(request.found.reload, loader.loading)
 
     async def await_path(self, request: Request) -> Verdict | None:
         """Let a caller wait for a path where its own I/O would wait. No thread waits for it, and nothing is open."""
@@ -137,12 +145,14 @@ class Resolver:
             disks=self._disks,
         )
 
-    async def _below_table(self, entry: Entry, found: Found) -> Found:
+    async def _below_table(self, request: Request) -> Found:
         """The devices below a device-mapper table that is about to be loaded.
 
         The kernel opens them itself, so the table needs their leases. ``volume_tables.py`` makes an exception for
         the volumes of LVM.
         """
+        entry = request.entry
+        found = request.found
         try:
             read = partial(self._read_table, entry)
             table, named, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, read)
@@ -150,7 +160,8 @@ class Resolver:
             raise  # the daemon is late, and that is no reason to refuse a local volume
         except (dmtable.DmTableError, OSError) as error:
             return replace(found, problem=f"the device-mapper table could not be read: {error}")
-        self._devices.expect_table(mapped)
+        found = replace(found, reload=await self.reloads.asked(mapped))
+        request.found = found  # at the deadline, the kernel may load the table before the rest is found
         if named is not None and named.dev is not None:
             self._devices.new_maps.discard(named.dev)
         kinds = {target.type for target in table.targets}
@@ -160,7 +171,7 @@ class Resolver:
             known = self._devices.known.get(dev) if dev is not None else None
             # A new disk may not have been read yet. An array may just have started, or a volume got another table.
             outdated = known is None or known.device.problem or known.is_unstarted_array or volume_name(known.device)
-            if dev is not None and outdated:
+            if dev is not None and (outdated or dev in self._devices.classifier.withheld):
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
             if known is None or (known.device.problem and not known.device.resources):
@@ -168,6 +179,8 @@ class Resolver:
                 why = f"{which}, below the table of {table.name or table.uuid}, could not be resolved"
                 return replace(found, problem=why)
             below.append(known.device)
+        if found.reload is not None:
+            found = replace(found, reload=replace(found.reload, below=tuple(below)))
         if not below:
             return found
         carries = await self._carriers.judge(named or table, mapped, below)
