@@ -16,6 +16,7 @@ from audit_samples import ALL, ORIGIN, intent, record
 
 from enforcer.audit.writer import AuditLog
 from enforcer.cli import this_node
+from enforcer.policy import lint
 
 Answer = Callable[[dict[str, object]], bytes]
 
@@ -55,3 +56,9 @@ def wide(monkeypatch: pytest.MonkeyPatch) -> None:
 def bare(monkeypatch: pytest.MonkeyPatch) -> None:
     """The disks of whoever runs the tests, and a daemon there, are no matter of theirs."""
     monkeypatch.setattr(this_node, "look", lambda _socket: this_node.ThisNode((), None))
+
+
+@pytest.fixture
+def any_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A policy gets no warning for its owner or mode, which depend on who runs the test."""
+    monkeypatch.setattr(lint, "_trust", lambda _: [])

@@ -105,6 +105,7 @@ def test_policy_shows_rules_in_order_and_one_in_full(policy: Path, capsys: pytes
     assert main(["policy", "show", "nope", "--dir", str(policy)]) == 1
 
 
+@pytest.mark.usefixtures("any_owner")
 def test_check_says_that_on_deadline_has_no_effect(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "10-old.toml"
     file.write_text('[defaults]\non_deadline = "refuse"\n')

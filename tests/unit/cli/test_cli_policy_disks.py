@@ -120,6 +120,7 @@ def test_a_mask_with_a_slip_is_answered_with_the_right_one(
     assert all(f'Did you mean "{right}".' in text for right in ("0x5000c500*", f"wwn-0x{SAN}", "vg:vg_db"))
 
 
+@pytest.mark.usefixtures("any_owner")
 def test_a_rule_that_fits_the_systems_own_disks_says_that_they_are_not_guarded(
     enforcer: Enforcer,
     rules: Path,
@@ -136,6 +137,7 @@ def test_a_rule_that_fits_the_systems_own_disks_says_that_they_are_not_guarded(
     assert "rule a: fits sda, sda1 too, which the system itself needs: never guarded" in printed(capsys)
 
 
+@pytest.mark.usefixtures("any_owner")
 def test_a_machine_with_no_disk_but_its_own_says_once_that_it_cannot_tell(
     enforcer: Enforcer, rules: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

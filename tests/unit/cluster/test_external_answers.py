@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -244,17 +245,19 @@ def test_a_peer_that_owes_too_much_is_asked_no_more(tmp_path: Path, monkeypatch:
 
 
 def test_a_socket_that_somebody_else_serves_is_not_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    stranger = os.geteuid() + 1
+
     class Credentials:
         size = external_peer.PEERCRED.size
 
         @staticmethod
         def unpack(raw: bytes) -> tuple[int, int, int]:
-            return 1, 65534, 65534
+            return 1, stranger, stranger
 
     monkeypatch.setattr(external_peer, "PEERCRED", Credentials)
 
     async def scenario(node: Node, script: Script) -> None:
-        assert "is served by user 65534" in await must_not_know(node, "a")
+        assert f"is served by user {stranger}" in await must_not_know(node, "a")
         assert script.greetings == 0
 
     play(tmp_path, to_authorise(grant("a")), scenario)

@@ -13,7 +13,15 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 
 from lab_node import Node, make_node
 
+from enforcer.daemon import control
+
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return make_node(tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def root_asks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The control socket takes the test for root."""
+    monkeypatch.setattr(control, "_uid", lambda _: 0)

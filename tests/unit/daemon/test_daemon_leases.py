@@ -37,7 +37,7 @@ def asked(lab: Lab, *requests: dict[str, object]) -> list[dict[str, Any]]:
 
 
 @pytest.fixture
-def lab(tmp_path: Path) -> Lab:
+def lab(tmp_path: Path, root_asks: None) -> Lab:
     return Lab(tmp_path)
 
 

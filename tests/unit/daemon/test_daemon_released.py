@@ -23,7 +23,7 @@ GATE = ("status.kernel",)  # the test has no kernel to ask
 
 
 @pytest.fixture
-def lab(tmp_path: Path) -> Lab:
+def lab(tmp_path: Path, root_asks: None) -> Lab:
     """A node with one disk, and the state directory of the released version."""
     made = Lab(tmp_path)
     shutil.rmtree(tmp_path / "root")

@@ -59,7 +59,7 @@ def test_apt_finds_a_package_by_the_index(package: Path, tmp_path: Path) -> None
         *(f"-oDir::Cache={tmp_path}/cache", "-oDebug::NoLocking=1", "-oAPT::Sandbox::User="),
     ]
     said("apt-get", *options, "-qq", "update")
-    assert said("apt-get", *options, "-qq", "--simulate", "install", "example").startswith("Inst example (1:2.0-1 ")
+    assert "Inst example (1:2.0-1 " in said("apt-get", *options, "-qq", "--simulate", "install", "example")
     assert f"file:{package.parent}" in said("apt-get", *options, "-qq", "--print-uris", "install", "example")
 
 
