@@ -7,8 +7,10 @@ gives the pool back before a late member. btrfs and LVM need no such check, beca
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from itertools import compress
 
 from enforcer.cluster.claims import may_take_over, refusal
 from enforcer.model.lease import Denied, Granted, HeldLease, Liveness
@@ -20,9 +22,11 @@ from enforcer.workflow.leasing.adoption import is_disk
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.pools.readings import PoolReadings
+from enforcer.workflow.requests.pool_stage import TOOLS
 from enforcer.workflow.requests.request import Request
 
-_ONE_BY_ONE = (PoolKind.MD, PoolKind.ZFS)
+_LABELS = {PoolKind.MD: "linux_raid_member", PoolKind.ZFS: "zfs_member"}  # their types, for wipefs
+_AT_ONCE = 64  # disks that one check reads
 
 
 class WholePool:
@@ -33,7 +37,8 @@ class WholePool:
         self._leases = leases
         self._members = members
         self._readings = readings
-        self._doubted: set[Pool] = set()  # their leases may be here, although no check has passed
+        self._doubted: set[Pool] = set()  # no check has passed since their start began
+        self._blockers: dict[Pool, set[ResourceId]] = {}  # at the last check
 
     async def grant(
         self, request: Request, device: Device, acquire: Callable[[], Awaitable[Granted | Denied]]
@@ -43,8 +48,8 @@ class WholePool:
         The check comes first, so that nobody is evicted for a pool that is refused afterwards. If another node has the
         pool, the store decides, and the check follows a grant.
         """
-        starting = [pool for pool in request.pools if pool.kind in _ONE_BY_ONE and not self._members.runs(pool)]
-        self._doubted.update(pool for pool in starting if self._leases.of(pool.resource) is None)
+        starting = [pool for pool in request.pools if pool.kind in _LABELS and not self._members.runs(pool)]
+        self._doubted.update(set(starting).difference(*(member.pools for member in self._members.all())))
         later = []
         for pool in sorted(self._doubted.intersection(starting)):
             if await self._of_others(pool.resource.lun):
@@ -65,26 +70,38 @@ class WholePool:
 
     async def _check(self, pool: Pool, device: Device) -> Denied | None:
         theirs = [held for held in await self._of_others() if _is_another_disk(held.lease.resource, device)]
-        answers = await all_answers(self._blocks(held, pool) for held in theirs)
-        blocking = tuple(held for held, blocks in zip(theirs, answers, strict=True) if blocks)
+        before = self._blockers.pop(pool, ())  # a caller that waits must not read all disks at each try
+        blocking = await self._members_among([held for held in theirs if held.lease.resource in before], pool)
+        blocking = blocking or await self._members_among(theirs, pool)
         if not blocking:
             self._doubted.discard(pool)
             return None
         self._doubted.add(pool)
+        self._blockers[pool] = {held.lease.resource for held in blocking}
         denied = refusal(blocking)
         first = blocking[0].lease
         remedy = denied.remedy or f"end the use of {first.resource} on {first.holder.node}"
+        remedy += f"; if that disk has left, erase its label alone: wipefs -a -t {_LABELS[pool.kind]}"
         return replace(
             denied,
             reason=f"{device.name} is in the {pool}, whose member {first.resource} is {denied.reason}",
-            remedy=f"{remedy}; if that disk has left: wipefs -a; if it is a snapshot: pool_lease = false in its rule",
+            remedy=f"{remedy}; if it is a snapshot: pool_lease = false in its rule",
         )
 
-    async def _blocks(self, held: HeldLease, pool: Pool) -> bool:
+    async def _members_among(self, leases: list[HeldLease], pool: Pool) -> tuple[HeldLease, ...]:
+        turn = asyncio.Semaphore(_AT_ONCE)
+        answers = await all_answers(self._is_member(held, pool, turn) for held in leases)
+        return tuple(compress(leases, answers))
+
+    async def _is_member(self, held: HeldLease, pool: Pool, turn: asyncio.Semaphore) -> bool:
         """The label decides. If this node cannot read it, the lease tells what its holder has read."""
         lease = held.lease
-        belongs = await self._readings.belongs(lease.resource, pool)
-        return str(pool.resource) in lease.facts if belongs is None else belongs
+        named = str(pool.resource) in lease.facts
+        if not named and TOOLS.get(lease.facts.get("comm", "")) is pool.kind:
+            return False  # its holder has read the label for this driver: it is another pool's, or an exempt copy
+        async with turn:
+            belongs = await self._readings.belongs(lease.resource, pool)
+        return named if belongs is None else belongs
 
 
 def _is_another_disk(resource: ResourceId, device: Device) -> bool:

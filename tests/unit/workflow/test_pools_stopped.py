@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Pools between their stop and their next start, and pools that a daemon finds running."""
+
+from __future__ import annotations
+
+import pytest
+from lab_court import refuses
+from lab_disks import Does
+from lab_node import DISK, SECOND, A, B
+from lab_pool_site import BOOKS, THIRD, C, Site
+from lab_reserving import story
+
+from enforcer.model.intent import Effect
+
+
+@pytest.fixture
+def s(court, monkeypatch):
+    return Site(court, monkeypatch)
+
+
+@story
+async def test_a_new_start_is_checked_although_the_lease_of_the_pool_is_still_here(s):
+    s.label(BOOKS, DISK, SECOND)
+    await s.asks(SECOND)
+    s.node.count(SECOND, 1)
+    assert await s.settles() == {B, BOOKS.resource}
+    s.store.hold(A)
+    verdict = await s.asks(SECOND, start_ns=2)
+    assert refuses(verdict) and "wipefs -a -t linux_raid_member" in verdict.remedy
+
+
+@story
+async def test_a_second_try_reads_only_the_disk_that_was_in_the_way(s):
+    s.label(BOOKS, DISK, SECOND)
+    s.store.hold(A)
+    s.store.hold(C)
+    await s.asks(SECOND)
+    reads = s.node.disks.times(Does.READ, THIRD)
+    assert refuses(await s.asks(SECOND))
+    assert s.node.disks.times(Does.READ, THIRD) == reads > 0
+
+
+@story
+async def test_a_snapshot_blocks_nothing_if_only_its_own_node_has_the_rule(s):
+    s.label(BOOKS, SECOND, THIRD)
+    s.store.hold(C, facts={"comm": "mdadm"})
+    assert (await s.asks(SECOND)).effect is Effect.PERMIT
