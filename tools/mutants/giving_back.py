@@ -37,8 +37,8 @@ MUTANTS = (
         "pool-goes-before-its-member",
         "A stopped pool keeps its lease for as long as a member is leased.",
         "enforcer/workflow/pools/late_members.py",
-        " if belongs is False)",
-        ")",
+        "compress(leased, answers)",
+        "leased",
         f"{_WHOLE}::test_a_stopped_array_keeps_its_lease_however_late_a_member_is",
     ),
     Mutant(

@@ -25,6 +25,7 @@ _Read = Callable[[int, int], bytes]  # offset and length
 _MD_MAGIC = 0xA92B4EFC  # include/uapi/linux/raid/md_p.h
 _DDF_MAGIC = b"\xde\x11\xde\x11"  # super-ddf.c of mdadm
 _IMSM_MAGIC = b"Intel Raid ISM Cfg Sig. "  # super-intel.c
+_LUKS_MAGIC = b"LUKS\xba\xbe"  # of both versions
 _ZFS_LABEL = 256 << 10  # vdev_label_t, include/sys/vdev_impl.h
 _ZFS_LIST_AT = 16 << 10
 _ZFS_LIST_BYTES = 4096  # name and GUID come before the tree of disks (spa_config_generate)
@@ -47,6 +48,12 @@ def read_label(disks: DiskAccess, dev: DevNum, kind: PoolKind) -> Label:
         raise OSError(str(error)) from error
     with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return parse_label(disk.read, size, kind)
+
+
+def is_luks(disks: DiskAccess, dev: DevNum) -> bool:
+    """Tell whether a device has the header of LUKS, which hides any label. Not for the loop. Raises OSError."""
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        return disk.read(0, len(_LUKS_MAGIC)) == _LUKS_MAGIC
 
 
 def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:

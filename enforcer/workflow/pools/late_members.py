@@ -8,6 +8,7 @@ them, perhaps on an outdated half. Only a disk whose label no longer names the p
 from __future__ import annotations
 
 import logging
+from itertools import compress
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
@@ -61,8 +62,8 @@ class LateMembers:
         former.update(filter(self._is_exempt, leased))
         if pool.kind is not PoolKind.LVM and self._due_ns.get(pool, now_ns) < now_ns:  # a leg of LVM has no label
             self._due_ns[pool] = now_ns + _PAUSE_NS
-            answers = await all_answers(self._readings.belongs(resource, pool) for resource in leased)
-            former.update(resource for resource, belongs in zip(leased, answers, strict=True) if belongs is False)
+            answers = await all_answers(self._readings.has_left(resource, pool) for resource in leased)
+            former.update(compress(leased, answers))
             if (late := set(leased) - former) and pool not in self._warned:
                 self._warned.add(pool)
                 log.warning("the %s has stopped, but keeps its lease while %s is leased here", pool, min(late))

@@ -8,10 +8,10 @@ from functools import partial
 
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.request_clock import own_limits
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.side_by_side import all_answers
 from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.storage.pools.labels import Label, read_label
+from enforcer.storage.pools.labels import Label, is_luks, read_label
 from enforcer.storage.pools.zfs import Config
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
@@ -34,11 +34,24 @@ class PoolReadings:
 
     async def belongs(self, resource: ResourceId, pool: Pool) -> bool | None:
         """Tell whether a device in a resource has the pool's label. None if this node cannot tell. Raises nothing."""
-        meeting = (self._devices.known[dev].device for dev in self._devices.meeting(resource))
-        inside = [device for device in meeting if any(resource in r.wholes() for r in device.resources)]
+        inside = self._inside(resource)
         paths = {dev for device in inside if device.carrier for dev in device.below}  # their map answers for them
         answers = await all_answers(self._has_label(each.dev, pool) for each in inside if each.dev not in paths)
         return any(answers) or (None if None in answers or not answers else False)
+
+    async def has_left(self, resource: ResourceId, pool: Pool) -> bool:
+        """Tell whether a member has lost its label for certain: a closed LUKS only hides it. Raises nothing."""
+        if await self.belongs(resource, pool) is not False:
+            return False
+        tops = [device.dev for device in self._inside(resource) if not self._devices.above(device.dev)]
+        try:
+            return not any([await self._disks.ask(_LABEL, dev, partial(is_luks, self._disks, dev)) for dev in tops])
+        except OSError:
+            return False
+
+    def _inside(self, resource: ResourceId) -> list[Device]:
+        meeting = (self._devices.known[dev].device for dev in self._devices.meeting(resource))
+        return [device for device in meeting if any(resource in r.wholes() for r in device.resources)]
 
     async def _has_label(self, dev: DevNum, pool: Pool) -> bool | None:
         try:

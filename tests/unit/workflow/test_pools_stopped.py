@@ -5,12 +5,13 @@ from __future__ import annotations
 
 import pytest
 from lab_court import refuses
-from lab_disks import Does
-from lab_node import DISK, SECOND, A, B
+from lab_disks import SIZE, Does
+from lab_node import DISK, SECOND, A, B, disk
 from lab_pool_site import BOOKS, THIRD, C, Site
 from lab_reserving import story
 
 from enforcer.model.intent import Effect
+from enforcer.model.resource import DevNum
 
 
 @pytest.fixture
@@ -45,3 +46,18 @@ async def test_a_snapshot_blocks_nothing_if_only_its_own_node_has_the_rule(s):
     s.label(BOOKS, SECOND, THIRD)
     s.store.hold(C, facts={"comm": "mdadm"})
     assert (await s.asks(SECOND)).effect is Effect.PERMIT
+
+
+@pytest.mark.parametrize("closed", [True, False])
+@story
+async def test_a_label_that_a_closed_luks_hides_is_not_wiped(s, closed):
+    inner = s.node.add(disk(DevNum(253, 3), "dm-3", B, below=(SECOND,), size_bytes=SIZE)).dev
+    (s.node.sysfs / f"sys/dev/block/{inner}/size").write_text(str(SIZE // 512))
+    s.node.disks.write(SECOND, 0, b"LUKS\xba\xbe")
+    s.label(BOOKS, inner)
+    await s.asks(inner)
+    s.node.count(SECOND, 1)
+    await s.settles()
+    (s.node.devices.forget if closed else s.wipe)(inner)
+    s.node.pass_s(10)
+    assert (BOOKS.resource in await s.settles()) == closed
