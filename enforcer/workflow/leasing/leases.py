@@ -174,6 +174,10 @@ class Leases:
         """Tell whether the leases of these pools are live here, and were granted together with the device's."""
         return all(self._held.is_member(resource, pool) for resource in device.resources for pool in pools)
 
+    def names_most_pools(self, device: Device) -> bool:
+        """Tell whether the device's leases have no room to name another pool."""
+        return len(set(self._held.pools_of(device.resources))) >= _MOST_POOLS
+
     def of_pools(self) -> list[Lease]:
         """List the leases of pools."""
         return [self._held[resource].lease for resource in self._held.pools]

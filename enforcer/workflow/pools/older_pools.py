@@ -56,6 +56,9 @@ class OlderPools:
     def _is_untied(self, member: PoolMember) -> bool:
         if member.labelled is None or not self._leases.covered(member.device):
             return False
+        wholes = (self._leases.of(pool.resource) for pool in member.pools)
+        if self._leases.names_most_pools(member.device) and all(whole and whole.life.live for whole in wholes):
+            return False  # each grant would only push another pool out of the facts
         return not self._leases.has_pools(member.device, member.pools) and not any(
             map(self._watch.is_outdated, member.pools)
         )

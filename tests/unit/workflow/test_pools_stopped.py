@@ -61,3 +61,18 @@ async def test_a_label_that_a_closed_luks_hides_is_not_wiped(s, closed):
     (s.node.devices.forget if closed else s.wipe)(inner)
     s.node.pass_s(10)
     assert (BOOKS.resource in await s.settles()) == closed
+
+
+@story
+async def test_many_pools_on_one_disk_are_leased_once(s):
+    for number in range(9):
+        member = s.node.add(disk(DevNum(253, number), f"dm-{number}", B, size_bytes=SIZE))
+        await s.node.hold(member)
+        s.node.count(member.dev, 1)
+        (devices := s.node.sysfs / f"sys/fs/btrfs/{number:032}/devices").mkdir(parents=True)
+        for name in (member.name, "gone"):
+            (devices / name).mkdir()
+        (devices / member.name / "dev").write_text(f"{member.dev}\n")
+    await s.settles()
+    s.store.calls.clear()
+    assert len(await s.settles()) == 10 and "acquire" not in s.store.calls
