@@ -9,6 +9,7 @@ then takes the lease back, or tells both nodes of the conflict.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, Resources
@@ -23,6 +24,7 @@ from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
 _ROUNDS = 5  # between two checks; a steady writer is found by the second one
+_MEMORY = 4  # checks; beside a reader, a close writes nothing back, and the kernel does that half a minute later
 
 
 class UnleasedWriters:
@@ -37,8 +39,8 @@ class UnleasedWriters:
         self._rounds = 0
         self._leased: set[ResourceId] = set()  # for writing
         self._ended: set[ResourceId] = set()  # those leases that have gone since the last check
-        self._counted: set[ResourceId] = set()  # in use without a lease since the last check, and known to be
-        self._before: dict[DevNum, Known] = {}  # at the last check
+        self._excused: dict[ResourceId, int] = {}  # the last round in which it had a known use without a lease
+        self._before = deque[dict[DevNum, Known]](maxlen=_MEMORY)  # at the last checks
         self._searched: set[DevNum] = set()  # they were open after a release
 
     def hear(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId]) -> None:
@@ -49,20 +51,20 @@ class UnleasedWriters:
             elif resource in self._leased:
                 self._leased.remove(resource)
                 self._ended.add(resource)
+                self._excused.pop(resource, None)  # the release has written the cache back
 
     async def round(self, unleased: Iterable[DevNum]) -> None:
         """Check, if that is due. ``unleased``: the uses without a lease that the round before has found."""
         known = self._devices.known
-        counted = {resource for dev in unleased if dev in known for resource in known[dev].device.resources}
-        self._counted |= counted
         self._rounds += 1
+        self._excused.update((r, self._rounds) for dev in unleased if dev in known for r in known[dev].device.resources)
         if self._rounds % _ROUNDS:
             return
         ended = self._ended
         self._check_writes()
         self._ended = set()
-        self._counted = counted
-        self._before = dict(known)
+        self._excused = {r: at for r, at in self._excused.items() if self._rounds - at < _MEMORY * _ROUNDS}
+        self._before.append(dict(known))
         async for resource in in_portions(ended):
             self._check_opens(resource)
 
@@ -73,7 +75,7 @@ class UnleasedWriters:
             log.log(logging.DEBUG if self._before else logging.WARNING, "writes cannot be counted: %s", error)
             return
         guarded = [self._devices.known[dev].device for dev in written if self._stayed_guarded(dev)]
-        explained = Resources(self._leased | self._ended | self._counted if guarded else ())
+        explained = Resources(self._leased.union(self._ended, self._excused) if guarded else ())
         for device in guarded:
             if any(map(explained.meet, device.resources)) or self._is_known_use(device):
                 continue
@@ -83,11 +85,12 @@ class UnleasedWriters:
 
     def _stayed_guarded(self, dev: DevNum) -> bool:
         """In mode audit, a counted writer may come and go without a lease."""
-        before = self._before.get(dev)
+        before = self._before[-1].get(dev) if self._before else None
         now = self._devices.known.get(dev)
         if before is None or now is None or not now.device.resources or before.device.resources != now.device.resources:
             return False
-        return all(each.guarding.guarded and not each.guarding.audit for each in (before, now))
+        lately = (now, *(each[dev] for each in self._before if dev in each))
+        return all(each.guarding.guarded and not each.guarding.audit for each in lately)
 
     def _is_known_use(self, device: Device) -> bool:
         return any(self._devices.uses.in_use(each.dev) for each in (device, *self._devices.above(device.dev)))

@@ -115,7 +115,23 @@ async def test_writes_from_before_a_rule_was_enforced_raise_nothing(node, turn, 
     await turn.writes(SECOND, rounds=HALF_A_MINUTE + 2)
     turn.guard(SAN)
     await turn.writes()
+    await turn.writes(SECOND, rounds=1)  # the kernel writes the cache back
+    await turn.writes()
     assert not turn.notices
+
+
+@story
+async def test_the_late_write_back_of_a_conflict_that_is_over_does_not_make_a_reader_a_writer(node, turn):
+    await turn.begin()
+    node.store.hold(B)
+    node.openers[SECOND] = 1
+    node.count(SECOND, 1)
+    await turn.writes(SECOND)
+    node.count(SECOND, 0)
+    await turn.writes()
+    await turn.writes(SECOND, rounds=1)
+    await turn.writes()
+    assert not turn.conflicts.known
 
 
 @story
