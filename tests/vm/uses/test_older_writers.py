@@ -66,11 +66,13 @@ def test_a_database_keeps_its_lease_when_its_connections_end(story, cluster, one
     mark = disk.mark()
     # By then the looks of the start are over, and later the release has been tried.
     pace.until(60, lambda: len(disk.writes_of(one, since=mark)) > 8, database.output)
+    (lease,) = cluster.leases(two)
     connections.kill()
     mark = disk.mark()
     intruder = two.spawn(f"while sleep 1; do {WRITE.format(two.device(disk))}; done")
     pace.until(60, lambda: len(disk.writes_of(one, since=mark)) > 12, database.output)
     assert disk.writes_of(two, since=mark) == []
+    assert [each["token"] for each in cluster.leases(two)] == [lease["token"]], "it went, and was taken again"
     database.kill()
     pace.until(60, lambda: disk.writes_of(two, since=mark), intruder.output)
     intruder.kill()
