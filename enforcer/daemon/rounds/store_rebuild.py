@@ -4,14 +4,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import replace
 
 from enforcer.cluster.rebuilding import HasRebuilder, Report
 from enforcer.model import plural
 from enforcer.model.errors import EnforcerError, StoreStopped
 from enforcer.model.lease import Guarantee, Lease
 from enforcer.model.lease_names import resource_of
-from enforcer.model.resource import Mode
+from enforcer.model.pools import Pool
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -21,7 +23,7 @@ from enforcer.workflow.portions import in_portions
 
 
 class StoreRebuild:
-    """``notice(kind, sentence)`` writes to the audit log."""
+    """``notice(kind, sentence)`` writes to the audit log. ``pools(devices)`` names the pool of each member."""
 
     def __init__(
         self,
@@ -30,9 +32,11 @@ class StoreRebuild:
         leases: Leases,
         names: NamedLeases,
         notice: Callable[[str, str], None],
+        pools: Callable[[Collection[Device]], Awaitable[Mapping[DevNum, Pool]]] | None = None,
     ) -> None:
         self._me, self._store, self._notice = client.me, client.store, notice
         self._devices, self._leases, self._names = devices, leases, names
+        self._pools = pools
         self._rebuilder = client.store.rebuilder() if isinstance(client.store, HasRebuilder) else None
 
     async def report(self) -> bool:
@@ -84,15 +88,34 @@ class StoreRebuild:
     async def _unleased(self) -> list[Lease]:
         """The uses of which this daemon knows no lease, as when it has started after the restore."""
         found = []
+        used = []
         async for known in in_portions(list(self._devices.known.values())):
             device = known.device
             if not known.guarding.guarded or self._leases.covered(device) or device.dev in self._leases.readers:
                 continue
             counted = self._leases.uses.seems_used(device.dev) and not self._devices.table.of_metadata(device)
             if device.in_use or counted:
+                used.append(device)
                 mode, extents = (await self._leases.want_in_use(device)).mode, dict(device.extents)
                 facts = {"use": device.in_use or "open"}
                 found += [
                     Lease(r, mode, self._me, 0, "", facts=facts, extents=extents.get(r, ())) for r in device.resources
                 ]
-        return found
+        named = await self._pool_facts(used)
+        disks = [replace(use, facts={**named.get(use.resource, {}), **use.facts}) for use in found]
+        pools = named.keys() - {use.resource for use in found}
+        return disks + [Lease(pool, Mode.EX, self._me, 0, "", facts=named[pool]) for pool in sorted(pools)]
+
+    async def _pool_facts(self, used: list[Device]) -> dict[ResourceId, dict[str, str]]:
+        """Find the facts that name a pool, for its own lease and for those of its members. Raises StoreStopped."""
+        try:
+            pools = await self._pools(used) if self._pools and used else {}
+        except (OSError, ValueError, EnforcerError) as error:
+            why = str(error) or "no answer"
+            raise StoreStopped(f"this node cannot report its pools to the lease store: {why}") from error
+        named: dict[ResourceId, dict[str, str]] = {}
+        for device in used:
+            if pool := pools.get(device.dev):
+                for resource in (*device.resources, pool.resource):
+                    named.setdefault(resource, {})[str(pool.resource)] = pool.name
+        return named

@@ -22,6 +22,8 @@ from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.named_leases import NamedLeases
 from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.pools.older_pools import OlderPools
+from enforcer.workflow.pools.readings import PoolReadings
+from enforcer.workflow.pools.running_pools import running_pools
 from enforcer.workflow.requests.consent import Consent
 
 
@@ -57,7 +59,8 @@ def wire(
         initiators=None if base.reserved.none else core.reservations.fitness.initiators,
     )
     nodes = NodeVerbs(me, store, notice)
-    rebuild = StoreRebuild(core.client, devices, leases, names, notice)
+    running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
+    rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(

@@ -3,10 +3,18 @@
 
 from __future__ import annotations
 
+import re
+
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import Device
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.storage import names
+
+_LEG = re.compile(r"lv:.*_rimage_\d+")  # LVM lets no other volume have such a name, see lvm(8)
+
+
+def is_raid_leg(device: Device) -> bool:
+    return any(map(_LEG.fullmatch, device.aliases))
 
 
 def raid_pool(dm_name: str, dm_uuid: str, below: Device) -> Pool | None:

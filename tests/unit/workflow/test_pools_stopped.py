@@ -3,15 +3,22 @@
 
 from __future__ import annotations
 
+from functools import partial
+from types import SimpleNamespace
+
 import pytest
 from lab_court import refuses
 from lab_disks import SIZE, Does
-from lab_node import DISK, SECOND, A, B, disk
-from lab_pool_site import BOOKS, THIRD, C, Site
+from lab_node import DISK, ME, SECOND, A, B, disk
+from lab_pool_site import BOOKS, MIRROR, TANK, THIRD, C, Site
 from lab_reserving import story
 
+from enforcer.daemon.rounds.store_rebuild import StoreRebuild
 from enforcer.model.intent import Effect
+from enforcer.model.pools import pools_in
 from enforcer.model.resource import DevNum
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.pools.running_pools import running_pools
 
 
 @pytest.fixture
@@ -76,3 +83,22 @@ async def test_many_pools_on_one_disk_are_leased_once(s):
     await s.settles()
     s.store.calls.clear()
     assert len(await s.settles()) == 10 and "acquire" not in s.store.calls
+
+
+@story
+async def test_a_daemon_that_starts_after_a_restore_reports_the_pools_that_run(s):
+    s.runs(SECOND, THIRD)
+    s.in_md = {THIRD: BOOKS}
+    s.imported = {b"tank": MIRROR}
+    reports = []
+
+    async def report(gather):
+        reports.append(await gather())
+
+    s.store.rebuilder = lambda: SimpleNamespace(report=report)
+    client = LeaseClient(s.store, ME, lambda: None)
+    no_names = SimpleNamespace(doubt=str, held=tuple)
+    pools = partial(running_pools, s.watch.readings, s.node.disks)
+    await StoreRebuild(client, s.node.devices, s.node.leases, no_names, lambda *_: None, pools).report()
+    named = {use.resource: pools_in(use.facts) for use in reports[0].uses}
+    assert named == {B: [TANK], TANK.resource: [TANK], C: [BOOKS], BOOKS.resource: [BOOKS]}
