@@ -143,6 +143,7 @@ class Device:
     extents: tuple[tuple[ResourceId, Extents], ...] = ()  # of those resources that are partitions or volumes
     lun_unknown: bool = False  # it lies on a LUN whose disks have gone, and which ``resources`` may lack
     transports: frozenset[str] = frozenset()  # of all disks that it lies on; ``attached_by`` tells only one
+    lacks_disk: bool = False  # its only problem is that a disk below it has vanished
 
     @property
     def all_transports(self) -> frozenset[str]:

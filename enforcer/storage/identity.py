@@ -19,6 +19,9 @@ encrypted volume inherits all that lies below, and so does a thin volume of its 
 metadata and must meet. Layers that LVM puts under a volume later (``-real`` of a snapshot) keep the volume's
 own name, so that it does not change under a live mount.
 
+An md array or a RAID volume goes on without a leg whose disks have vanished, and lies on the LUNs that are left. The
+leg's own map stays unresolved. It is in use, so it gets a disk again only under that disk's lease.
+
 Partitions and volumes also have *extents*: the sectors of the LUN that they lead to. What stands on them has the same.
 
 A loop over an image on a network or cluster filesystem, which two nodes could attach at once, is *not*
@@ -31,6 +34,7 @@ What all disks call themselves is, but only to find two of one name.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -43,7 +47,16 @@ from enforcer.storage.disk_names import DiskNames
 from enforcer.storage.lvm import tables
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.map_memory import MapMemory
-from enforcer.storage.stack import Kind, Layer, carries_paths, holders, is_multipath_path, made_by_open, read_layer
+from enforcer.storage.stack import (
+    Kind,
+    Layer,
+    NoMembers,
+    carries_paths,
+    holders,
+    is_multipath_path,
+    made_by_open,
+    read_layer,
+)
 
 #: Kinds that name a LUN, so that a partition of theirs is a part of it.
 _WHOLE = (Kind.DISK, Kind.MULTIPATH, Kind.REMOTE, Kind.UNKNOWN)
@@ -52,6 +65,7 @@ _WHOLE = (Kind.DISK, Kind.MULTIPATH, Kind.REMOTE, Kind.UNKNOWN)
 MAX_DEPTH = 16
 
 _POOL_LAYERS = ("tpool", "vpool")
+_RAID_LEG = re.compile(r"_rimage_\d+$")  # LVM reserves this name: lvmraid(7)
 
 Generation = tuple[str, str] | None
 
@@ -79,6 +93,7 @@ class _Found:
     disk: hardware.Hardware | None = None  # of a device that names a LUN
     lun_unknown: bool = False  # as in ``Device``
     transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
+    missing: str = ""  # says which disk below has vanished. Unlike ``problem``, a mirror does not inherit it
 
 
 @dataclass(slots=True)
@@ -208,9 +223,10 @@ class Identities:
         found = self._resolve(dev, walk, ())
         resources = tuple(sorted(found.resources)) + _by_hardware(found)
         system = self.system.get(dev, "")
+        problem = found.missing or found.problem
         if found.layer is None:
-            return Device(dev, str(dev), resources, (), found.below, system=system, problem=found.problem)
-        layer, size, carrier, problem = found.layer, 0, names.is_multipath(found.layer.dm_uuid), found.problem
+            return Device(dev, str(dev), resources, (), found.below, system=system, problem=problem)
+        layer, size, carrier = found.layer, 0, names.is_multipath(found.layer.dm_uuid)
         model = ""
         aliases: tuple[str, ...] = tuple(map(str, resources))
         try:
@@ -243,6 +259,7 @@ class Identities:
             extents=_extents_by_all_names(found),
             lun_unknown=found.lun_unknown,
             transports=found.transports,
+            lacks_disk=bool(found.missing) and not found.problem,
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -257,8 +274,11 @@ class Identities:
             layer = new or read_layer(self.root, dev)
             lower = [self._resolve(each, walk, (*above, dev)) for each in layer.below]
             found = self._over(layer, lower, walk)
+        except NoMembers as error:
+            found = _Found(None, missing=str(error))
         except sysfs.Unreadable as error:
-            found = _Found(None, problem=str(error), lun_unknown=bool(above) and self.generation(dev) is None)
+            gone = bool(above) and self.generation(dev) is None
+            found = _Found(None, missing=str(error), lun_unknown=True) if gone else _Found(None, problem=str(error))
         else:
             if self.volumes is not None and found.resources:
                 try:
@@ -271,15 +291,35 @@ class Identities:
     def _over(self, layer: Layer, lower: list[_Found], walk: _Walk) -> _Found:
         """Resolve a device over these. Raises Unreadable."""
         named = layer.kind in (Kind.DISK, Kind.REPLICA, Kind.REMOTE, Kind.UNKNOWN)
+        missing = _first(each.missing for each in lower)
+        if missing and _goes_on(layer, lower):
+            return self._over(layer, list(map(_remains, lower)), walk)
         found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
+        found = replace(found, missing=missing) if missing else found
         if layer.gone:
-            problem = f"{layer.gone[0]} below {layer.dm_name or layer.name} went away"
-            return replace(found, problem=problem, lun_unknown=True, transports=found.transports | {UNKNOWN_TRANSPORT})
+            missing = f"{layer.gone[0]} below {layer.dm_name or layer.name} went away"
+            return replace(found, missing=missing, lun_unknown=True, transports=found.transports | {UNKNOWN_TRANSPORT})
         if not names.is_multipath(layer.dm_uuid):
             return replace(found, lun_unknown=True) if any(each.lun_unknown for each in lower) else found
-        if self._memory and lower and lower[0].disk and found.resources and not found.problem:
+        if not lower and not found.resources:  # its paths had gone before any daemon saw them
+            found = replace(found, problem="", missing=found.problem)
+        if self._memory and lower and lower[0].disk and found.resources and not (found.problem or missing):
             self._memory.note(layer, lower[0].disk)
         return replace(found, lun_unknown=not found.resources)
+
+
+def _goes_on(layer: Layer, legs: list[_Found]) -> bool:
+    """Tell whether a device is an md array or a RAID volume, and has a leg with all its disks."""
+    raid = layer.kind is Kind.LV and any(leg.layer and _RAID_LEG.search(leg.layer.dm_name) for leg in legs)
+    array = layer.kind is Kind.USE and layer.name.startswith("md")
+    return (raid or array) and not all(leg.missing for leg in legs)
+
+
+def _remains(leg: _Found) -> _Found:
+    """Describe a leg without its vanished disks. It may still write to others."""
+    if not leg.missing:
+        return leg
+    return replace(leg, missing="", lun_unknown=False, transports=leg.transports - {UNKNOWN_TRANSPORT})
 
 
 def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) -> _Found:

@@ -47,6 +47,10 @@ _MADE_BY_OPEN = {1: "ram", 7: "loop", 9: "md"}
 _LOOPS = InTime(0.5)
 
 
+class NoMembers(Unreadable):
+    """All disks of an md array have vanished."""
+
+
 class Kind(StrEnum):
     """How a device comes by its resources."""
 
@@ -90,8 +94,10 @@ def read_layer(root: Path, dev: DevNum) -> Layer:
         return Layer(dev, directory.name, directory, Kind.PARTITION, (whole,), number)
     if exists(f"{directory}/dm"):
         return _dm_layer(dev, directory)
-    # An md array goes on without a disk that has vanished, and lists it until somebody removes the member.
-    below = tuple(lower for _, lower in linked_devices(directory / "slaves", some=directory.name.startswith("md")))
+    if directory.name.startswith("md"):
+        below = _members(directory)
+    else:
+        below = tuple(lower for _, lower in linked_devices(directory / "slaves"))
     if re.fullmatch(r"drbd\d+", directory.name):
         return Layer(dev, directory.name, directory, Kind.REPLICA, below)
     if below:
@@ -151,6 +157,15 @@ def slaves(directory: Path) -> dict[str, DevNum | None]:
     Raises Unreadable.
     """
     return {name: read_dev(f"{directory}/slaves/{name}") for name in children(f"{directory}/slaves")}
+
+
+def _members(array: Path) -> tuple[DevNum, ...]:
+    """An md array goes on without a disk that has vanished, and lists it until somebody removes the member."""
+    linked = slaves(array)
+    left = tuple(filter(None, linked.values()))
+    if linked and not left:
+        raise NoMembers(f"{escape(os.fsencode(max(linked)))} in {array.name}/slaves went away")
+    return left
 
 
 def _dm_layer(dev: DevNum, directory: Path) -> Layer:

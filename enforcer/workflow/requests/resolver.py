@@ -174,6 +174,8 @@ class Resolver:
             if dev is not None and (outdated or dev in self._devices.classifier.withheld):
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
+            if known and known.device.lacks_disk and kinds == {"raid"} and mapped and dev in mapped.below:
+                continue  # LVM reloads a mirror with its lost leg to repair it. That leg is open, and keeps its leases
             if known is None or (known.device.problem and not known.device.resources):
                 which = dev or from_bytes(path)
                 why = f"{which}, below the table of {table.name or table.uuid}, could not be resolved"
