@@ -6,7 +6,7 @@ A request enters a device here, and ``workflow/pools/watch.py`` removes it. An e
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from enforcer.model.index import Index
@@ -59,6 +59,7 @@ class PoolMembers:
         self.running: dict[PoolKind, frozenset[Pool]] = {}  # at the last look
         self.unseen: set[PoolKind] = set()  # nobody has looked yet what leases from before this daemon are for
         self.former: dict[ResourceId, set[ResourceId]] = {}  # by stopped pool, the leased disks that have left it
+        self.is_used: Callable[[ResourceId], bool] = lambda _: False  # something is open under exactly this lease
 
     def all(self) -> list[PoolMember]:
         return list(self._members.values())
@@ -104,12 +105,20 @@ class PoolMembers:
         """Tell whether the lease of a pool or of a member must stay, although nothing has it open."""
         if self.runs_on(lease) or (self.unseen and any(pool.kind in self.unseen for pool in pools_in(lease.facts))):
             return True
+        if self._lies_in_used_disk(lease):
+            return True
         members = (self._members[key] for key in self._by_lun.of(lease.resource.lun))
         return any(
             lease.resource in {pool.resource for pool in member.pools}
             or (member.keeps_own_lease and self._lies_on(member, lease))
             for member in members
         )
+
+    def _lies_in_used_disk(self, lease: Lease) -> bool:
+        """A program that has the whole disk open holds the member too. But only the member's lease names the pool."""
+        wholes = [whole for whole in lease.resource.wholes()[:-1] if whole in self._grips]
+        pools = pools_in(lease.facts) if wholes else ()
+        return any(pool.resource in self._grips for pool in pools) and any(map(self.is_used, wholes))
 
     def runs(self, pool: Pool) -> bool:
         return pool in self.running.get(pool.kind, ())

@@ -71,6 +71,7 @@ class PoolWatch:
         self._trouble: dict[PoolKind, str] = {}
         self._suspended: Collection[Pool] = ()
         self._members.unseen.update(_MARKERS, [PoolKind.BTRFS])
+        self._members.is_used = lambda resource: any(map(leases.uses.seems_used, devices.counted_for(resource)))
 
     def alert(self) -> None:
         """Look often for a moment."""

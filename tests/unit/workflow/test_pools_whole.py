@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 from lab_court import mount, refuses
-from lab_disks import Does
-from lab_node import DISK, ME, OTHER, SAN, SECOND, A, B, disk
+from lab_disks import SIZE, Does
+from lab_node import A1, DISK, ME, OTHER, PART, SAN, SECOND, A, B, disk
 from lab_pool_site import ADD_NEW_DISK, BOOKS, TANK, THIRD, C, Site
 from lab_reserving import story
 
@@ -52,6 +52,23 @@ async def test_a_stopped_array_keeps_its_lease_however_late_a_member_is(s, troub
         assert await s.settles() == {B, BOOKS.resource}
         s.node.pass_s(3600)
     s.node.count(SECOND, 0)
+    assert await s.settles() == set()
+
+
+@pytest.mark.parametrize("opened_first", [False, True])
+@story
+async def test_a_stopped_array_keeps_its_lease_while_the_disk_around_a_member_is_open(s, opened_first):
+    (s.node.sysfs / f"sys/dev/block/{PART}/size").write_text(str(SIZE // 512))
+    s.label(BOOKS, PART)
+    if opened_first:
+        await s.node.hold(s.node.there[DISK])
+    await s.asks(PART)
+    await s.node.hold(s.node.there[DISK])
+    s.node.count(DISK, 1)
+    for _ in range(2):
+        assert await s.settles() == {A, A1, BOOKS.resource}
+        s.node.pass_s(3600)
+    s.node.count(DISK, 0)
     assert await s.settles() == set()
 
 
