@@ -25,14 +25,15 @@ def members(root: Path) -> dict[DevNum, Pool | None]:
         return {}
     found = {}
     for line in (line for line in lines if line.startswith("md")):
-        array = _array(root / "sys/block" / line.split()[0] / "md")
+        array = array_in(root / "sys/block" / line.split()[0] / "md")
         for name in _MEMBER.findall(line):
             if (dev := sysfs.read_dev(root / "sys/class/block" / name.replace("/", "!"))) is not None:
                 found[dev] = array
     return found
 
 
-def _array(directory: Path) -> Pool | None:
+def array_in(directory: Path) -> Pool | None:
+    """Name the array that has this ``md`` directory in sysfs, if the kernel knows its UUID. Raises Unreadable."""
     uuid = bytes.fromhex((sysfs.read_text(directory / "uuid") or "").replace("-", ""))
     if len(uuid) != 16 or not any(uuid):
         return None

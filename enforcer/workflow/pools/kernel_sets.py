@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from enforcer.model.pools import Pool
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
 from enforcer.storage import sysfs
-from enforcer.storage.pools import btrfs
+from enforcer.storage.pools import btrfs, md
 from enforcer.storage.pools.lvm_raid import raid_pool
 from enforcer.storage.stack import holders
 from enforcer.workflow.disks.devices import Devices
@@ -53,6 +53,18 @@ class KernelSets:
             for name, uuid in holders(Path(sysfs.link_of(self._root, dev))):
                 if (raid := raid_pool(name, uuid, self._devices.known[dev].device)) is not None:
                     yield self._member(dev, raid)
+
+    def unleased_halves(self, device: Device) -> frozenset[Pool]:
+        """Find the mirrors in a stack that run without a leg, and without their lease. Raises Unreadable."""
+        known = self._devices.known
+        found = set[Pool | None]()
+        for leg in (known[dev].device for dev in device.below if dev in known and known[dev].device.lacks_disk):
+            directory = Path(sysfs.link_of(self._root, leg.dev))
+            above = directory / "holders"
+            found.update(md.array_in(above / name / "md") for name in sysfs.children(above))
+            if any(map(_RAID_LEG.fullmatch, leg.aliases)):
+                found.update(raid_pool(name, uuid, device) for name, uuid in holders(directory))
+        return frozenset(pool for pool in found if pool and pool.resource not in self._devices.table.grips)
 
     def _raid_legs(self) -> list[DevNum]:
         if self._changes != self._devices.changes:

@@ -73,6 +73,7 @@ class PoolStage:
             why = error.strerror or str(error) or "no answer"
             return request.refuse(Source.POLICY, f"its label cannot be read, so its pool is unknown: {why}")
         request.pools |= self._readings.needed(device.dev, filter(None, [_raid_volume(request, device)]))
+        request.pools |= self._readings.needed(device.dev, self._watch.sets.unleased_halves(device))
         return GO_ON
 
     async def _of_member(self, request: Request, device: Device, driver: PoolKind) -> Verdict | None:

@@ -260,3 +260,16 @@ async def test_a_raid_volume_from_before_the_daemon_gets_the_lease_of_the_whole(
     await s.node.hold(leg)
     s.node.count(leg.dev, 1)
     assert await s.settles() == {B, Pool(PoolKind.LVM, "g" * 32 + "0" * 16).resource}
+
+
+@story
+async def test_an_array_that_has_lost_a_leg_is_mounted_only_under_the_lease_of_the_whole(s):
+    leg = s.node.add(disk(DevNum(253, 1), "dm-1", size_bytes=512, problem="sda went away", lacks_disk=True))
+    array = s.node.add(disk(DevNum(9, 0), "md0", B, size_bytes=512, below=(SECOND, leg.dev)))
+    (place := s.node.sysfs / f"sys/dev/block/{leg.dev}/holders/md0/md").mkdir(parents=True)
+    (place / "uuid").write_text(BOOKS.id)
+    s.elsewhere(BOOKS)
+    assert refuses((await s.court.judging(mount(array.dev)))[1])
+    s.store.records.clear()
+    assert (await s.court.judging(mount(array.dev)))[1].effect is Effect.PERMIT
+    assert set(s.store.ours()) == {B, BOOKS.resource}
