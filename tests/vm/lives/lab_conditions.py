@@ -6,11 +6,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from lab_life import Life
-from lab_luns import luns
+from lab_luns import luns, outlast_timers
+from lab_mirror_run import MirrorRun
 from lab_run import Run, StepFailed
 
 from tools.lab import pace
 from tools.lab.cluster import Cluster
+from tools.lab.disk import SharedDisk
 from tools.lab.story import NotAsTold, RefusedOrLate
 
 Condition = Callable[[Run], None]
@@ -92,7 +94,40 @@ def holder_dies(run: Run) -> None:
     run.end()
 
 
+def disk_vanishes(run: MirrorRun) -> None:
+    """Let each node lose the far disk of a mirror. The holder goes on, and the rival gets no half until it stops."""
+    run.create()
+    run.lose(run.holder, "B")
+    run.lose(run.rival, "A")
+    run.write("the loss")
+    outlast_timers()
+    run.refuse_rival("B")
+    run.mount_again()
+    run.refuse_rival("B")
+    run.stop()
+    run.wait_free()
+    run.admit_rival("B")
+    run.wait_free()
+
+
+def late_release(run: MirrorRun) -> None:
+    """Stop a mirror with an outdated member, while a tool has the good one open. The rival gets no member meanwhile."""
+    run.create()
+    run.outdate_b()
+    with run.stopped_with_a_open():
+        outlast_timers()
+        run.refuse_rival("AB")
+        run.refuse_rival("B")
+        run.lose(run.rival, "A")
+        run.refuse_rival("B")
+        run.regain(run.rival, "A")
+    run.wait_free()
+    run.admit_rival("AB", then=f"intact {run.life.data}")
+    run.wait_free()
+
+
 CONDITIONS = {each.__name__: each for each in (plain, first_start, restart, store_away, both_begin, holder_dies)}
+OF_MIRRORS = {each.__name__: each for each in (disk_vanishes, late_release)}
 
 
 def live(cluster: Cluster, life: Life, condition: Condition) -> None:
@@ -102,19 +137,23 @@ def live(cluster: Cluster, life: Life, condition: Condition) -> None:
     """
     try:
         with luns(cluster, life.disks, life.mib) as disks:
-            condition(Run(cluster, life, disks))
+            condition(_run(cluster, life, disks))
     except StepFailed as failure:
         cluster.anew()
         try:
-            _without_gate(cluster, life, holder_dies if condition is holder_dies else plain)
+            _without_gate(cluster, life, condition if condition in (holder_dies, *OF_MIRRORS.values()) else plain)
         except StepFailed as also:
             raise FaultOfTheTest(f"without the gate: {also}\nwith it: {failure}") from None
         raise RefusedOrLate(f"this works without the gate: {failure}") from None
 
 
+def _run(cluster: Cluster, life: Life, disks: list[SharedDisk]) -> Run:
+    return (MirrorRun if life.mirror else Run)(cluster, life, disks)
+
+
 def _without_gate(cluster: Cluster, life: Life, condition: Condition) -> None:
     with luns(cluster, life.disks, life.mib) as disks:
-        run = Run(cluster, life, disks)
+        run = _run(cluster, life, disks)
         for node in cluster.nodes:
             run.gate_down(node)
         condition(run)

@@ -27,6 +27,15 @@ class Step:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Mirror:
+    """The commands for a mirror of ``$A`` and ``$B`` that has lost a member."""
+
+    begin: str  # on ``$DISKS``, even if a member is missing or outdated
+    again: str  # unmounts the filesystem, checks it, and mounts it again
+    fail: str = ""  # makes the mirror go on without ``$B``; without such a command, the disk vanishes
+
+
+@dataclass(frozen=True, kw_only=True)
 class Life:
     """A life runs in this order: create, begin, the steps, stop, check, begin, stop, destroy.
 
@@ -49,3 +58,4 @@ class Life:
     stop: str  # also clears away what a refused ``begin`` has left; then it goes on after a failure
     check: str = ""
     destroy: str = "wipefs -qa $DISKS"
+    mirror: Mirror | None = None

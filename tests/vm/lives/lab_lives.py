@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import lab_zfs
-from lab_life import Life, Step
+from lab_life import Life, Mirror, Step
 
 # Without these options, ext4 would go on writing its tables in the background.
 _MKFS = "mkfs.ext4 -qF -b 4096 -E lazy_itable_init=0"
@@ -59,6 +59,10 @@ _BTRFS = Life(
     ),
     stop="umount $M",
     check="btrfs check $DISK",
+    mirror=Mirror(
+        begin="btrfs device scan --forget; btrfs device scan $DISKS; mount -t btrfs -o degraded $DISK $M",
+        again="umount $M; btrfs check $DISK; mount -o degraded $DISK $M",
+    ),
 )
 
 _MD = Life(
@@ -81,16 +85,22 @@ _MD = Life(
     stop="umount $M; mdadm --stop $MD",
     check="mdadm --examine $DISKS",
     destroy="mdadm --zero-superblock $DISKS",
+    mirror=Mirror(
+        begin="mdadm --assemble --run $MD $DISKS; mount $MD $M",
+        again="umount $M; e2fsck -fp $MD; mount $MD $M",
+        fail="mdadm $MD --fail $B",
+    ),
 )
 
 # A node learns of partitions that the other has made only when it is told to look. ZFS makes none on a multipath map.
+_ZPOOL_IMPORT = """for disk in $DISKS; do [ -L $disk ] || [ -e ${disk}1 ] || partx -a $disk || true; done
+    udevadm settle; zpool import -f $(printf -- '-d %s ' $(vdevs)) life"""
 _ZFS = {
     "needs": lab_zfs.furnish,
     "mib": 96,
     "names": """vdevs() { for disk in $DISKS; do [ -e ${disk}1 ] && echo ${disk}1 || echo $disk; done; }
         healthy() { zpool status life > $S/said; ! grep -E 'DEGRADED|UNAVAIL|FAULTED|SUSPENDED' $S/said; }""",
-    "begin": """for disk in $DISKS; do [ -L $disk ] || [ -e ${disk}1 ] || partx -a $disk || true; done
-        udevadm settle; zpool import -f $(printf -- '-d %s ' $(vdevs)) life; healthy""",
+    "begin": f"{_ZPOOL_IMPORT}; healthy",
     "stop": "zpool export life",
     "check": "for vdev in $(vdevs); do zdb -lq $vdev; done",
     "destroy": "for vdev in $(vdevs); do zpool labelclear -f $vdev; done",
@@ -109,6 +119,11 @@ _ZFS_MIRROR = Life(
         Step("bring it back", "zpool online life $B; zpool wait -t resilver life; healthy"),
         Step("add a disk", "zpool attach -w life $A $C; healthy", on="ABC"),
         Step("remove a disk", "zpool detach life $A; healthy", on="BC"),
+    ),
+    mirror=Mirror(
+        begin=_ZPOOL_IMPORT,
+        again="zfs unmount life; zpool scrub -w life; zfs mount life",
+        fail="zpool offline life $B",
     ),
     **_ZFS,
 )
@@ -173,6 +188,7 @@ _LVM_RAID = Life(
             on="BC",
         ),
     ),
+    mirror=Mirror(begin=_LVM["begin"], again="umount $M; e2fsck -fp $LV; mount $LV $M"),
     **_LVM | {"names": _LVM_NAMES + "; synced() { until dmsetup status life-books | grep ' AA .* idle'; do :; done; }"},
 )
 

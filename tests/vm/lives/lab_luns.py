@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import time
 from collections.abc import Iterator
 
 from tools.lab import pace
@@ -14,22 +15,28 @@ from tools.lab.disk import SharedDisk
 from tools.lab.vm import Node
 
 _WWN = 0x5000C50011FE0000  # the lab's rule "san" guards these, and lets no caller wait
+_LOCAL_WWN = 0x5000D10011FE0000
 _numbers = itertools.count()
 
 
 @contextlib.contextmanager
-def luns(cluster: Cluster, count: int, mib: int) -> Iterator[list[SharedDisk]]:
-    """Give all nodes new LUNs. After a failure the nodes are left without their server, and must begin anew."""
-    disks = [SharedDisk(f"life{n}", mib << 20, wwn=_WWN + n) for n in itertools.islice(_numbers, count)]
+def luns(cluster: Cluster, count: int, mib: int, *, local: bool = False) -> Iterator[list[SharedDisk]]:
+    """Give all nodes new LUNs. After a failure the nodes are left without their server, and must begin anew.
+
+    ``local`` disks go only to the first node, and no rule names them.
+    """
+    nodes = cluster.nodes[:1] if local else cluster.nodes
+    wwn = _LOCAL_WWN if local else _WWN
+    disks = [SharedDisk(f"life{n}", mib << 20, wwn=wwn + n) for n in itertools.islice(_numbers, count)]
     try:
         for disk in disks:
             disk.start(cluster.lab.workdir)
-            for node in cluster.nodes:
+            for node in nodes:
                 _plug(node, disk)
-        for disk, node in itertools.product(disks, cluster.nodes):
+        for disk, node in itertools.product(disks, nodes):
             _wait_known(cluster, node, disk)
         yield disks
-        for disk, node in itertools.product(disks, cluster.nodes):
+        for disk, node in itertools.product(disks, nodes):
             if node.alive:
                 node.unplug(disk)
                 _drop_drive(node, disk)
@@ -40,6 +47,25 @@ def luns(cluster: Cluster, count: int, mib: int) -> Iterator[list[SharedDisk]]:
             disk.stop()
             disk.image.unlink(missing_ok=True)
             disk.log.unlink(missing_ok=True)
+
+
+def lose(node: Node, disk: SharedDisk) -> None:
+    """Let a node's kernel delete a disk, as it does when the link to a site stays down."""
+    node.run(f"echo 1 > /sys/block/{node.device(disk).removeprefix('/dev/')}/device/delete", 60, check=True)
+
+
+def regain(cluster: Cluster, node: Node, disk: SharedDisk) -> str:
+    """Let a node find its lost disks. Returns the new name of this one."""
+    node.run("for host in /sys/class/scsi_host/*; do echo '- - -' > $host/scan; done", 60, check=True)
+    if cluster.ask(node, "status"):
+        _wait_known(cluster, node, disk)
+    pace.until(60, lambda: node.paths(disk), f"{node.name} does not find {disk.name}")
+    return node.device(disk)
+
+
+def outlast_timers() -> None:
+    """Wait until a lease would have gone if only a timer kept it. No event tells that nothing happens."""
+    time.sleep(12)
 
 
 def _plug(node: Node, disk: SharedDisk) -> None:

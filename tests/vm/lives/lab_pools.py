@@ -30,12 +30,14 @@ class Scene:
         self.one, self.two = cluster.nodes
         self.disks = dict(zip(string.ascii_uppercase, disks, strict=False))
         self.names = {node: {k: device(node, disk) for k, disk in self.disks.items()} for node in cluster.nodes}
+        self.preamble = ""  # runs before each command
         self.since_ns = {node: cluster.now_ns(node) for node in cluster.nodes}
         self.on_both(lambda node: node.run("mkdir -p /run/pool", check=True))
 
     def run(self, node, command):
         names = " ".join(f"{letter}={device}" for letter, device in self.names[node].items())
-        return node.run(f"exec 2>&1; export MDADM_NO_UDEV=1 {names} M=/run/pool\nset -e\n{command}", 150)
+        script = f"exec 2>&1; export MDADM_NO_UDEV=1 {names} M=/run/pool\n{self.preamble}\nset -e\n{command}"
+        return node.run(script, 150)
 
     def works(self, node, command):
         done = self.run(node, command)
@@ -57,6 +59,19 @@ class Scene:
     def on_both(self, work):
         with ThreadPoolExecutor() as threads:
             return dict(zip(self.cluster.nodes, threads.map(work, self.cluster.nodes), strict=True))
+
+    def start(self, node):
+        self.cluster.ready(node, daemon=self.cluster.start_daemon(node))
+
+    def restart(self, node):
+        self.cluster.stop_daemon(node)
+        self.start(node)
+
+    def hold(self, node, letter):
+        """Start a program that has a disk open for writing, and return it."""
+        tool = node.spawn(f"exec 9<>{self.names[node][letter]}; exec sleep 600")
+        pace.until(30, lambda: node.run(f"test -b /proc/{tool.pid}/fd/9").ok, f"{node.name} cannot open {letter}")
+        return tool
 
     def leases(self):
         """Each lease by the letter of its disk, or as "pool"."""
@@ -98,6 +113,6 @@ class Scene:
 
 
 @contextlib.contextmanager
-def scene(cluster: Cluster, count: int, mib: int) -> Iterator[Scene]:
-    with luns(cluster, count, mib) as disks:
-        yield Scene(cluster, disks)
+def scene(cluster: Cluster, count: int, mib: int, *, local: bool = False) -> Iterator[Scene]:
+    with luns(cluster, count, mib, local=local) as disks:
+        yield Scene(cluster, disks, lambda node, disk: node.device(disk) if disk in node.disks else "")

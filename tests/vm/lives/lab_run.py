@@ -153,11 +153,12 @@ class Run:
         self.begin()
         self.stop()
         self._type("destroy", self.life.destroy)
-        if not self.ungated:
-            self.wait_free()
+        self.wait_free()
 
     def wait_free(self) -> None:
         """Wait until the store has no lease. Raises NotFree."""
+        if self.ungated:
+            return
         try:
             pace.until(30, lambda: not self.cluster.leases(self.holder), lambda: self.cluster.leases(self.holder))
         except pace.TooLate as late:
@@ -178,14 +179,17 @@ class Run:
         self._clear_away(self.rival, self.life.stop)
 
     def _use(self, after: str) -> None:
-        """Compare the data and add to it. Then it is the rival's turn."""
+        self.write(after)
+        self.intrude()
+
+    def write(self, after: str) -> None:
+        """Compare the data and add to it."""
         compare = f"intact {self.life.data}; " if self._shell.blocks else ""
         before = {letter: self._disks[letter].mark() for letter in self._marks}
         self._type(f"use after {after}", f"{compare}append {self.life.data}")
         self._shell.blocks += 1
         if not any(self._disks[letter].writes_of(self.holder, since=mark) for letter, mark in before.items()):
             raise NotAsTold("the storage's log has no write of the holder, so it cannot judge the rival")
-        self.intrude()
 
     def _mark(self) -> None:
         self._marks = {letter: self._disks[letter].mark() for letter in self._shell.on}

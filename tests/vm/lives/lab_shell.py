@@ -35,12 +35,16 @@ class Shell:
         modules = f"modprobe -a {self._life.modules}" if self._life.modules else ""
         node.run(self._script(node, f"{modules}\n{self._life.prepare}"), 120, check=True)
 
-    def run(self, node: Node, command: str) -> Result:
-        return node.run(self._script(node, command), 90)
+    def run(self, node: Node, command: str, on: str = "") -> Result:
+        """``on`` has the letters for ``$DISKS``, if they are not those of the stack."""
+        return node.run(self._script(node, command, on), 90)
 
-    def _script(self, node: Node, command: str) -> str:
+    def rename(self, node: Node, letter: str, device: str) -> None:
+        self._devices[node][letter] = device
+
+    def _script(self, node: Node, command: str, on: str = "") -> str:
         devices = self._devices[node]
         letters = " ".join(f"{letter}={device}" for letter, device in devices.items())
-        disks = [devices[letter] for letter in self.on]
+        disks = [devices[letter] for letter in on or self.on]
         now = f"{letters} DISKS='{' '.join(disks)}' DISK={disks[0]} BLOCKS={self.blocks}"
         return "\n".join((_NAMES, now, self._life.names, "set -eu -o pipefail", command))

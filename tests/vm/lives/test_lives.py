@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import pytest
-from lab_conditions import CONDITIONS, live
+from lab_conditions import CONDITIONS, OF_MIRRORS, live
 from lab_lives import LIVES
 
 # Each life runs plainly, and these run under the other conditions too. The rest is for a soak run.
@@ -36,3 +36,10 @@ def test_a_stack_lives_as_without_the_gate_and_has_one_writer(cluster, life, con
     alarms = cluster.alarms()
     alive = [node.name for node in cluster.nodes if node.alive]
     assert {name: alarms[name]["counters"]["alarms"] for name in alive if name in alarms} == expected, alarms
+
+
+@pytest.mark.parametrize("condition", OF_MIRRORS)
+@pytest.mark.parametrize("life", [name for name, life in LIVES.items() if life.mirror])
+def test_a_mirror_that_has_lost_a_member_is_not_split(cluster, life, condition, spoils):
+    live(cluster, LIVES[life], OF_MIRRORS[condition])
+    assert not cluster.alarms()

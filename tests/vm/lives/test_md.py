@@ -119,6 +119,46 @@ def test_the_array_goes_to_another_node_while_a_former_member_has_another_use(s)
     s.works(s.two, f"mdadm --assemble --run /dev/md0 $A; {WRITE}")
 
 
+def test_a_former_member_that_was_wiped_under_its_old_lease_blocks_nothing(s):
+    """The lease of B has never gone, so it dates from the time when B was a member."""
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+    tool = s.hold(s.one, "B")
+    s.works(s.one, f"mdadm /dev/md0 --fail $B; {STOP}; wipefs -qa $B")
+    s.wait_holders(s.one, "B")
+    marks = s.mark()
+    s.works(s.two, f"mdadm --assemble --run /dev/md0 $A; {WRITE}")
+    assert s.writers({"A": marks["A"]}) == {s.two}
+    assert not s.writers({"B": marks["B"]})
+    tool.kill()
+
+
+def test_a_member_that_is_opened_after_the_stop_keeps_the_outdated_half_from_other_nodes(s):
+    """The lease of A is a new one, which md has never used."""
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; mdadm /dev/md0 --fail $B; {WRITE}; {STOP}")
+    s.wait_holders()
+    tool = s.hold(s.one, "A")
+    marks = s.mark()
+    assemble = 'printf "DEVICE $A $B\\nARRAY /dev/md0 name=books\\n" > /run/md.conf; mdadm -ARc /run/md.conf /dev/md0'
+    s.refused(s.two, f"{assemble}; {WRITE}")
+    assert not s.writers(marks)
+    tool.kill()
+    s.wait_holders()
+    s.works(s.two, f"{assemble}; {WRITE}; test -e $M/node1")
+
+
+def test_a_member_whose_lease_may_be_taken_over_blocks_nothing(s, spoils):
+    promise(s.one, s.cluster)
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
+    s.hold(s.one, "A")
+    s.works(s.one, STOP)
+    pace.until(30, lambda: "B" not in s.holders(), s.holders)
+    s.one.power_off()
+    pace.until(3 * s.cluster.ttl_s + 30, lambda: s.leases()["A"]["liveness"] == "silent", s.leases, every_s=1)
+    marks = s.mark()
+    s.works(s.two, f"mdadm --assemble --run /dev/md0 $B; {WRITE}")
+    assert s.writers(marks) == {s.two}
+
+
 def test_drain_stops_the_array(s):
     s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}; {s.cluster.cli('drain')}")
     assert s.holders() == {}
