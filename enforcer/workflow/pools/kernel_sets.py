@@ -6,7 +6,6 @@ A grant does not tell that: the use may be older than the daemon, and ``btrfs de
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,13 +13,11 @@ from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import sysfs
 from enforcer.storage.pools import btrfs, md
-from enforcer.storage.pools.lvm_raid import raid_pool
+from enforcer.storage.pools.lvm_raid import is_raid_leg, raid_pool
 from enforcer.storage.stack import holders
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.pool_members import PoolMember
 from enforcer.workflow.pools.readings import PoolReadings
-
-_RAID_LEG = re.compile(r"lv:.*_rimage_\d+")  # LVM lets no other volume have such a name, see lvm(8)
 
 
 class KernelSets:
@@ -62,7 +59,7 @@ class KernelSets:
             directory = Path(sysfs.link_of(self._root, leg.dev))
             above = directory / "holders"
             found.update(md.array_in(above / name / "md") for name in sysfs.children(above))
-            if any(map(_RAID_LEG.fullmatch, leg.aliases)):
+            if is_raid_leg(leg):
                 found.update(raid_pool(name, uuid, device) for name, uuid in holders(directory))
         return frozenset(pool for pool in found if pool and pool.resource not in self._devices.table.grips)
 
@@ -70,7 +67,7 @@ class KernelSets:
         if self._changes != self._devices.changes:
             self._changes = self._devices.changes
             known = self._devices.known.items()
-            self._legs = [dev for dev, each in known if any(map(_RAID_LEG.fullmatch, each.device.aliases))]
+            self._legs = [dev for dev, each in known if is_raid_leg(each.device)]
         return self._legs
 
     def _writes(self, dev: DevNum) -> bool:
