@@ -105,7 +105,11 @@ class PoolWatch:
     async def look(self) -> None:
         """Look at all drivers once. Raises nothing."""
         self._look_at_btrfs()
-        await asyncio.gather(*map(self._look_at, _MARKERS))
+        if self._devices.table.grips or self._members.unseen or any(self._members.running.values()) or self._has_zfs():
+            await asyncio.gather(*map(self._look_at, _MARKERS))  # otherwise no member is leased, and no pool suspended
+
+    def _has_zfs(self) -> bool:
+        return (self._disks.root / _MARKERS[PoolKind.ZFS]).exists()
 
     def _look_at_btrfs(self) -> None:
         try:
