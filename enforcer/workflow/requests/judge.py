@@ -114,7 +114,8 @@ class Judge:
             verdict = await self._first_verdict(request)
             return verdict
         finally:
-            if verdict is None or verdict.effect is not Effect.REFUSE:  # without a verdict, the kernel decides
+            # Without a verdict, the kernel decides.
+            if request.found.reload is not None and (verdict is None or verdict.effect is not Effect.REFUSE):
                 self._resolver.let_load(request)
 
     async def _first_verdict(self, request: Request) -> Verdict:
