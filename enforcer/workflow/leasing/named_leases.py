@@ -390,7 +390,7 @@ def _has_ended(named: Named) -> bool:
         return True
     except OSError:
         pass
-    log.error("%s stays until enforcer lease release: its process %d cannot be watched", named.name, named.pid)
+    log.error("%s stays, because its process %d cannot be watched; enforcer lease release NAME", named.name, named.pid)
     return False
 
 
