@@ -12,6 +12,9 @@ from tools.lab.ends import GATE_DOWN
 pytestmark = pytest.mark.disruptive
 
 DATABASE = "exec 3<>{}; while sleep 1; do echo x | dd conv=fsync status=none >&3; done"
+# It opens the disk when the gate counts, and does not enforce yet. A later open could get a lease before the daemon
+# adopts its leases, and an adopted lease goes only after a look anyway.
+CONNECTS = "until test -e /sys/fs/bpf/enforcer/maps; do sleep 0.02; done; exec sleep 3600 3<>{}"
 WRITE = "dd if=/dev/zero of={} count=1 oflag=direct"
 MAPS_AND_CLOSES = """
 import mmap, os, sys, time
@@ -60,13 +63,14 @@ def test_a_database_keeps_its_lease_when_its_connections_end(story, cluster, one
     dev = one.device(disk)
     story.works(one, GATE_DOWN, 120)
     database = one.spawn(DATABASE.format(dev))
-    connections = one.spawn(f"while sleep 0.5; do sleep 3600 3<>{dev} & done")
+    connections = one.spawn(CONNECTS.format(dev))
     cluster.ready(one, 300, cluster.start_daemon(one))
     pace.until(30, lambda: cluster.leases(two), "the connections get no lease")
     mark = disk.mark()
     # By then the looks of the start are over, and later the release has been tried.
     pace.until(60, lambda: len(disk.writes_of(one, since=mark)) > 8, database.output)
     (lease,) = cluster.leases(two)
+    assert lease["facts"].get("use") == "open", "the counted file has not hidden the older one"
     connections.kill()
     mark = disk.mark()
     intruder = two.spawn(f"while sleep 1; do {WRITE.format(two.device(disk))}; done")
