@@ -46,7 +46,7 @@ MUTANTS = (
     Mutant(
         "stale-reader-writes",
         "A reader whose lease was lost unnoticed never becomes a writer.",
-        "enforcer/workflow/leasing/leases.py",
+        "enforcer/workflow/leasing/taking.py",
         "if want.read_under and outcome.fresh:",
         "if False:",
         "tests/unit/workflow/test_readers.py::test_a_reader_that_has_lost_its_lease_never_becomes_a_writer",

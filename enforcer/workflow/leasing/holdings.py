@@ -4,7 +4,7 @@ be done comes out. Nothing else changes the state of a lease, so what the model 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
@@ -16,7 +16,7 @@ from enforcer.model.lifecycle import Action, Event, Phase, State, Stored, allows
 from enforcer.model.pools import Pool, is_pool, pools_in
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume
-from enforcer.workflow.disks.grips import Grip, Hold
+from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 
 
 @dataclass(slots=True)
@@ -111,6 +111,15 @@ class Holdings(dict[ResourceId, Held]):
         """List the held pools that these are members of. A new grant must name them again."""
         named = (pool for r in resources if r in self for pool in pools_in(self[r].lease.facts))
         return [pool for pool in named if pool.resource in self]
+
+    def reach(self, device: Device) -> bool:
+        """True if the leases that cover the device by name also cover its sectors."""
+        held = ((most_specific(self, r), r, there) for r, there in device.extents)
+        return all(h is None or reaches(h, self[h].grip, r, there) for h, r, there in held)
+
+    def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
+        """Tell whether the leases of these pools are live here, and were granted together with the device's."""
+        return all(self.is_member(resource, pool) for resource in device.resources for pool in pools)
 
     def is_member(self, resource: ResourceId, pool: Pool) -> bool:
         """Tell whether the lease of a pool is live, and promises no silence that this member's does not."""

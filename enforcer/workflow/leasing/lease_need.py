@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The terms under which ``leases.py`` takes the lease of one device."""
+"""The terms under which ``taking.py`` takes the lease of one device."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Leases of this node: taken before the first use, kept as long as anything uses them, given back after the last.
 
-What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores. Here it
-is done: the store asked, devices looked at, the table written. ``releases.py`` does the giving back.
+What follows from what happened is decided in ``model/lifecycle.py``, a pure function that tools/model explores.
+``taking.py`` takes the leases, and ``releases.py`` gives them back.
 """
 
 from __future__ import annotations
@@ -12,30 +12,26 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
-from functools import partial
 
 from enforcer.cluster.store import Telling
-from enforcer.model import lifecycle, request_clock
+from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
-from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
-from enforcer.model.lifecycle import Action, step
-from enforcer.model.pools import Pool, is_pool
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
-from enforcer.model.volumes import CHANGE
+from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, Standing
+from enforcer.model.pools import Pool
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
-from enforcer.workflow.disks.grips import Hold, most_specific, reaches
+from enforcer.workflow.disks.grips import Hold, most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing import taking
 from enforcer.workflow.leasing.adoption import adopt
-from enforcer.workflow.leasing.foresight import foreseen
-from enforcer.workflow.leasing.holdings import Held, Unbroken, forgetful, grows
+from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -43,23 +39,15 @@ from enforcer.workflow.leasing.lease_need import Need
 from enforcer.workflow.leasing.ledger import Ledger, Tell
 from enforcer.workflow.leasing.lun_locks import Turns
 from enforcer.workflow.leasing.releases import Releases
-from enforcer.workflow.leasing.sharing import EXCLUSIVE, STALE_READER, UMOUNT_FIRST, Sharing, Want, covers, want_in_use
+from enforcer.workflow.leasing.sharing import EXCLUSIVE, Sharing, Want, want_in_use
 from enforcer.workflow.leasing.store_comparison import StoreComparison
 from enforcer.workflow.leasing.waivers import Waivers
-from enforcer.workflow.reservations import pool_evictions
 from enforcer.workflow.reservations.lease_reservations import Reservations
 
 log = logging.getLogger(__name__)
-PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
+PERMIT_NS = taking.PERMIT_NS
 RESTATE_S = 15.0  # the caller of a hand-over waits on another node, so its clock is not known here
 _NOBODY = 0  # no request has this number
-_MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
-
-
-def _count_from_now(permits: dict[int, int], request: int) -> None:
-    """A permit lasts while its request is judged, and for ``PERMIT_NS`` after that."""
-    if request in permits:
-        permits[request] = boot_ns() + PERMIT_NS
 
 
 class Leases:
@@ -95,6 +83,17 @@ class Leases:
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
         self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)
         self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness)
+        self._taking = taking.Taking(
+            client,
+            ledger,
+            self._releases,
+            sharing=self._sharing,
+            readers=self.readers,
+            waivers=self.waivers,
+            paths=self.paths,
+            vetoes=self._vetoes,
+            freshness=self._freshness,
+        )
 
     @property
     def partitions(self) -> PartitionTables:
@@ -172,11 +171,11 @@ class Leases:
 
     def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
         """Tell whether the leases of these pools are live here, and were granted together with the device's."""
-        return all(self._held.is_member(resource, pool) for resource in device.resources for pool in pools)
+        return self._held.has_pools(device, pools)
 
     def names_most_pools(self, device: Device) -> bool:
         """Tell whether the device's leases have no room to name another pool."""
-        return len(set(self._held.pools_of(device.resources))) >= _MOST_POOLS
+        return len(set(self._held.pools_of(device.resources))) >= taking.MOST_POOLS
 
     def of_pools(self) -> list[Lease]:
         """List the leases of pools."""
@@ -220,7 +219,7 @@ class Leases:
         """
         pools = pools if want.mode is Mode.EX else frozenset()
         with self._releases.queue.behind_caller():
-            return await self._take(Need(device, request, facts, want, vouched, others, pools), budget_s)
+            return await self._taking.take(Need(device, request, facts, want, vouched, others, pools), budget_s)
 
     async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease. It evicts nobody.
@@ -231,7 +230,7 @@ class Leases:
         facts = next((each.lease.facts for each in held), {})
         try:
             need = Need(device, _NOBODY, facts, self.as_held(device), vouched=True, pools=pools, ties=True)
-            return await self._take(need, budget_s)
+            return await self._taking.take(need, budget_s)
         finally:
             self.permit_over(_NOBODY)
 
@@ -239,7 +238,7 @@ class Leases:
         """Lease a device that was in use before anybody asked. The refusal, if any."""
         want, facts = await self.want_in_use(device), {"use": device.in_use or "open"}
         want = replace(want, handover=self.as_held(device).handover)
-        outcome = await self._take(Need(device, None, facts, want, vouched), budget_s)
+        outcome = await self._taking.take(Need(device, None, facts, want, vouched), budget_s)
         if isinstance(outcome, Denied):
             return outcome
         self._releases.look_soon(device.resources)
@@ -256,169 +255,11 @@ class Leases:
 
     async def release_left_over(self, device: Device, want: Want) -> None:
         """Give back the device's leases in another mode, or from before an eviction, if unused. Raises nothing."""
-        evicted = self._held.on(*filter(self._ledger.reservations.deposed, {r.lun for r in device.resources}))
-        for resource in self._sharing.left_over(device.resources, want).union(evicted):
-            with contextlib.suppress(EnforcerError, OSError), request_clock.own_limits():  # the request goes on
-                await self._releases.try_release(resource)
-
-    async def _take(self, need: Need, budget_s: float) -> Granted | Denied:
-        wanted, want, asked_ns = need.resources, need.want, boot_ns()
-        if not need.in_use and (denied := self._sharing.of_readers(need.device, want, itself=True)):
-            return denied
-        await self.release_left_over(need.device, want)
-        ours = self._ours(wanted, need)
-        if ours is not None:
-            return ours
-        disks = frozenset(need.device.resources)
-        async with self._turns.of(disks), contextlib.AsyncExitStack() as pool_turn:
-            settled = self._ours(wanted, need) or self._in_the_way(need)
-            if settled is not None:
-                return settled
-            if want.read_under and self._store.name == "external":  # it grants another mode anew, so as fresh
-                why = "an external store cannot tell whether another node has written since its reader began"
-                return Denied(Standing.UNKNOWN, why, remedy=UMOUNT_FIRST)
-            left_s = budget_s - (boot_ns() - asked_ns) / 1e9
-            if not (need.in_use or need.ties) and (denied := await self.paths.against(need.device, left_s)):
-                return denied
-            if want.mode is not Mode.PR and (denied := await self._ledger.reservations.look(disks, in_use=need.in_use)):
-                return denied
-            # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
-            await pool_turn.enter_async_context(self._turns.of(wanted - disks))
-            outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
-            if isinstance(outcome, Denied):
-                self._learn(outcome)
-            else:
-                outcome = await self._granted(outcome, need, budget_s, pool_turn)
-            if want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
-                why = f"{outcome.reason}; its lease may stay exclusive until you umount it here"
-                return replace(outcome, reason=why)
-            return outcome
-
-    def _in_the_way(self, need: Need) -> Denied | None:
-        """Say which use on this node keeps another from its lease. One that has begun needs it whatever readers do."""
-        denied = self._sharing.in_the_way(need.device, need.want)
-        return denied or (None if need.in_use else self._sharing.of_readers(need.device, need.want))
-
-    async def _ask_and_evict(
-        self, wanted: frozenset[ResourceId], need: Need, asked_ns: int, budget_s: float
-    ) -> Granted | Denied:
-        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that.
-
-        ``wanted``: the disks, without the pools.
-        """
-
-        def left_s() -> float:
-            return budget_s - (boot_ns() - asked_ns) / 1e9
-
-        reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
-        outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
-        if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
-            return outcome
-        if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
-            return denied
-        if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
-            return denied
-        self._learn(outcome)  # the marks of these holders are excused when their leases have gone
-        return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
-
-    async def _ask_store(
-        self, wanted: frozenset[ResourceId], need: Need, *, asked_ns: int, left_s: float
-    ) -> Granted | Denied:
-        if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
-            return denied
-        named = list(dict.fromkeys((*need.pools, *self._held.pools_of(wanted))))[:_MOST_POOLS]
-        pools = {str(pool.resource): pool.name for pool in named}
-        others = {name: fact for name, fact in need.facts.items() if not is_pool(name)}
-        facts = {**pools, **self._client.facts, **others}
-        claims = self._held.claims(need.device, need.want.mode, need.want.handover)
-        claims |= {Claim(pool.resource) for pool in need.pools}
-        if need.in_use:
-            claims = frozenset(replace(claim, in_use=True) for claim in claims)
-        return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
-
-    async def _granted(
-        self, outcome: Granted, need: Need, budget_s: float, pool_turn: contextlib.AsyncExitStack
-    ) -> Granted | Denied:
-        """The store has said yes. What has to be done with the disks before the first use; why it cannot begin."""
-        want, actions, new = need.want, set[Action](), set[ResourceId]()
-        late = self._in_the_way(need)
-        if want.read_under and outcome.fresh:  # the store had lost the reader's lease, and this node had not heard
-            self.readers.outdate(need.device.dev)
-            late = Denied(Standing.UNKNOWN, STALE_READER, remedy=UMOUNT_FIRST)
-        self.cleans.granted(outcome)
-        for lease in outcome.leases:  # first of all: whatever happens next, what is ours is known to be ours
-            before = self._held.get(lease.resource)
-            new.update((lease.resource,) if before is None else ())
-            alone = not late and self._sharing.converts(lease.resource, want)  # others wrote, and the caller waits
-            # whoever comes must ask until the map has passed the check, also if the lease was live before
-            anew = alone or (want.check is not None and before is not None and grows(before.lease, lease))
-            idle = before is None or anew or self._releases.idle(lease.resource, before)
-            reserves = lease.guarantee is Guarantee.RESERVATION
-            event = lifecycle.Granted(lease.token, outcome.fresh or anew, idle, reserves)
-            actions.update(self._held.happened(lease.resource, event, lease))
-        denied = forgetful(outcome) if Action.REFUSE in actions else late
-        if denied:
-            self._ledger.publish()
-            return denied
-        self._permit(outcome.leases, need)
-        disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
-        granted = {lease.resource for lease in disks}
-        pools = {lease.resource for lease in outcome.leases} - granted
-        for pool in pools:  # it has no blocks, and the permit keeps its lease
-            self._held.happened(pool, lifecycle.Freshened())
-        await pool_turn.aclose()
-        denied = await self._client.session.until_live(budget_s) or await self._ledger.reservations.take(disks)
-        denied = denied or (await want.check() if want.check else None)
-        denied = denied or await self._freshen(granted, want, in_use=need.in_use or want.handover is not None)
-        denied = denied or await self._client.session.until_live(budget_s)  # the disks may have taken long
-        if not denied and not all(pool in Unbroken(self._held) for pool in pools):
-            denied = Denied(Standing.UNKNOWN, "the lease of its pool has gone meanwhile", remedy="try again")
-        # what was granted is ours, refused or not: its uses are counted for it, and it is promised
-        self._ledger.publish()
-        if denied:
-            if need.request is not None:
-                self._held.refused(new - pools)
-                self.permit_over(need.request)
-            self._releases.look_soon(granted | pools)
-            return denied
-        self._permit(outcome.leases, need)
-        self.cleans.used(outcome.leases, need.facts.get("kind", ""))
-        return outcome
-
-    def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | None:
-        """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
-        permit in the same step of the loop in which the table says CLOSING."""
-        held = [self._held[h] for h in (most_specific(self._held, r) for r in wanted) if h is not None]
-        if not held or len(held) < len(wanted) or not all(covers(h.lease.mode, need.want.mode) for h in held):
-            return None
-        if not self._reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
-            return None
-        if not self.has_pools(need.device, need.pools):
-            return None  # only a common grant gives the pool the weakest guarantee of its members
-        late = self.waivers.needed()
-        asked = lifecycle.Asked(not late, waived=late and self.waivers.cover((need.device.dev, *need.others)))
-        if any(Action.PERMIT not in step(h.life, asked)[1] for h in held):
-            return None
-        leases = tuple(h.lease for h in held)
-        self._permit(leases, need)
-        self.cleans.used(leases, need.facts.get("kind", ""))
-        return Granted(max(lease.token for lease in leases), leases, False)
-
-    def _permit(self, leases: tuple[Lease, ...], need: Need) -> None:
-        """Keep the leases until the use has begun. One that has begun already is found by its count."""
-        for lease in leases:
-            held = self._held[lease.resource]
-            held.refused, held.kept = False, None
-            if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
-                self._ledger.publish()
-            if need.request is not None:
-                held.permits[need.request] = boot_ns() + PERMIT_NS + int(request_clock.left_s() * 1e9)
-                request_clock.at_end(partial(_count_from_now, held.permits, need.request))
+        await self._taking.release_left_over(device, want)
 
     def permit_over(self, request: int) -> None:
         """The permitted use has begun (and is counted now) or has failed."""
-        self.readers.permit_over(request)
-        self._releases.look_soon([r for r, held in self._held.items() if held.permits.pop(request, None) is not None])
+        self._taking.permit_over(request)
 
     async def adopt(self) -> list[str]:
         """At start: take up what this node held before (same boot), drop what an earlier boot held.
@@ -435,12 +276,7 @@ class Leases:
         held = [most_specific(self._held, r) for r in device.resources]
         if any(h is not None and self._held[h].lease.mode is Mode.PR for h in held) and device.dev not in self.readers:
             return False
-        return all(h is not None and self._held[h].hold is Hold.LIVE for h in held) and self._reach(device)
-
-    def _reach(self, device: Device) -> bool:
-        """True if the leases that cover it by name also cover its sectors."""
-        held = ((most_specific(self._held, r), r, there) for r, there in device.extents)
-        return all(h is None or reaches(h, self._held[h].grip, r, there) for h, r, there in held)
+        return all(h is not None and self._held[h].hold is Hold.LIVE for h in held) and self._held.reach(device)
 
     def held_by_others(self, device: Device) -> tuple[HeldLease, ...]:
         """What other nodes hold of what the device lies on, as the store was last read."""
@@ -474,30 +310,3 @@ class Leases:
     async def release_unused(self) -> None:
         """Give back all that is unused, now. Raises nothing."""
         await self._releases.release_unused()
-
-    async def _freshen(self, granted: set[ResourceId], want: Want, *, in_use: bool) -> Denied | None:
-        """The last writer of what was out of our hands may have been another node. Why it cannot be used yet."""
-        self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
-        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # it has no blocks
-            self._held.happened(resource, lifecycle.Freshened())
-        stale = {r for r in granted if self._held[r].stale}
-        luns = {r.lun for r in stale}
-        # what is in use here already has marks of our own, and a refusal would prevent nothing
-        look = self._vetoes.look(stale if not in_use and not want.raw else ())
-        marks = list[object]()
-        for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
-            more = look.questions if number == len(luns) else ()
-            trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)
-            if trouble:
-                return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
-        shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
-        looks = stale and not in_use and not want.raw
-        denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None
-        for resource in () if denied else stale:
-            self._held.happened(resource, lifecycle.Freshened())
-        return denied
-
-    def _learn(self, denied: Denied) -> None:
-        if denied.standing is Standing.ELSEWHERE:
-            self._others.learn(denied.blocking)
-            self._ledger.publish()

@@ -23,7 +23,7 @@ class Turns:
     """Locks by LUN, taken in the order of the names. ``now_ns``: boot clock."""
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
-        self._now_ns = now_ns
+        self.now_ns = now_ns
         self._locks: dict[str, asyncio.Lock] = {}
         self._waiting = Counter[str]()
         self._silences: dict[str, tuple[int, Denied]] = {}  # LUN -> when the store last knew nothing of it, and why
@@ -60,5 +60,5 @@ class Turns:
                 return denied
         outcome = await store.acquire(claims, facts, budget_s=max(0.0, left_s))
         if isinstance(outcome, Denied) and outcome.standing is Standing.UNKNOWN:
-            self._silences.update((lun, (self._now_ns(), outcome)) for lun in luns)
+            self._silences.update((lun, (self.now_ns(), outcome)) for lun in luns)
         return outcome

@@ -1,0 +1,314 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Takes the leases of one device, step by step. The order of the steps protects data.
+
+:meth:`Taking.take` has the steps up to the store's answer, and ``_granted`` has those after a grant. The first step
+that returns a refusal ends the way.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from functools import partial
+
+from enforcer.model import lifecycle, request_clock
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease, Standing
+from enforcer.model.lifecycle import Action
+from enforcer.model.pools import is_pool
+from enforcer.model.resource import Device, Mode, ResourceId, UseKind
+from enforcer.model.volumes import CHANGE
+from enforcer.workflow.disks.freshness import Freshness
+from enforcer.workflow.disks.grips import most_specific
+from enforcer.workflow.disks.path_checks import PathChecks
+from enforcer.workflow.disks.readers import Readers
+from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing.foresight import foreseen
+from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.leasing.lease_need import Need
+from enforcer.workflow.leasing.ledger import Ledger
+from enforcer.workflow.leasing.releases import Releases
+from enforcer.workflow.leasing.sharing import STALE_READER, UMOUNT_FIRST, Sharing, Want, covers
+from enforcer.workflow.leasing.waivers import Waivers
+from enforcer.workflow.reservations import pool_evictions
+
+PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
+MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
+
+
+class Taking:
+    """Asks the store, makes the disks ready for their first use, and keeps the permits."""
+
+    def __init__(
+        self,
+        client: LeaseClient,
+        ledger: Ledger,
+        releases: Releases,
+        *,
+        sharing: Sharing,
+        readers: Readers,
+        waivers: Waivers,
+        paths: PathChecks,
+        vetoes: Vetoes,
+        freshness: Freshness,
+    ) -> None:
+        self._client = client
+        self._store = client.store
+        self._ledger = ledger
+        self._held = ledger.held
+        self._others = ledger.others
+        self._turns = ledger.turns
+        self._now_ns = ledger.turns.now_ns
+        self._releases = releases
+        self._sharing = sharing
+        self._readers = readers
+        self._waivers = waivers
+        self._paths = paths
+        self._vetoes = vetoes
+        self._freshness = freshness
+
+    async def take(self, need: Need, budget_s: float) -> Granted | Denied:
+        """Take all that ``need`` touches, or nothing, within ``budget_s`` seconds."""
+        wanted = need.resources
+        asked_ns = self._now_ns()
+        if not need.in_use and (denied := self._sharing.of_readers(need.device, need.want, itself=True)):
+            return denied
+        await self.release_left_over(need.device, need.want)
+        if ours := self._ours(wanted, need):
+            return ours
+        disks = frozenset(need.device.resources)
+        async with self._turns.of(disks), contextlib.AsyncExitStack() as pool_turn:
+            settled = (
+                self._ours(wanted, need)
+                or self._in_the_way(need)
+                or self._cannot_convert(need.want)
+                or await self._check_paths(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
+                or await self._look_at_reservations(disks, need)
+            )
+            if settled:
+                return settled
+            # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
+            await pool_turn.enter_async_context(self._turns.of(wanted - disks))
+            outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
+            if isinstance(outcome, Denied):
+                self._learn(outcome)
+            else:
+                outcome = await self._granted(outcome, need, budget_s, pool_turn)
+            if need.want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
+                why = f"{outcome.reason}; its lease may stay exclusive until you umount it here"
+                return replace(outcome, reason=why)
+            return outcome
+
+    async def _granted(
+        self, outcome: Granted, need: Need, budget_s: float, pool_turn: contextlib.AsyncExitStack
+    ) -> Granted | Denied:
+        """Make the disks ready for their first use after the store's grant, or say why the use cannot begin."""
+        disks = [lease for lease in outcome.leases if not is_pool(lease.resource.lun)]
+        granted = {lease.resource for lease in disks}
+        pools = {lease.resource for lease in outcome.leases} - granted
+        new = {resource for resource in granted if resource not in self._held}
+        if denied := self._enter(outcome, need):  # first of all: whatever happens next, we know what is ours
+            self._ledger.publish()
+            return denied
+        self._permit(outcome.leases, need)
+        for pool in pools:  # it has no blocks, and the permit keeps its lease
+            self._held.happened(pool, lifecycle.Freshened())
+        await pool_turn.aclose()
+        denied = (
+            await self._client.session.until_live(budget_s)
+            or await self._reserve(disks, need)
+            or await self._check_map(need)
+            or await self._freshen(granted, need)
+            or await self._client.session.until_live(budget_s)  # the disks may have taken long
+            or self._lost_pool(pools)
+        )
+        # what was granted is ours, refused or not: its uses are counted for it, and it is promised
+        self._ledger.publish()
+        if denied:
+            if need.request is not None:
+                self._held.refused(new)
+                self.permit_over(need.request)
+            self._releases.look_soon(granted | pools)
+            return denied
+        self._permit(outcome.leases, need)
+        self._vetoes.cleans.used(outcome.leases, need.facts.get("kind", ""))
+        return outcome
+
+    # -- the steps up to the store's answer ----------------------------------------------------------------------------
+
+    async def release_left_over(self, device: Device, want: Want) -> None:
+        """Give back the device's leases in another mode, or from before an eviction, if unused. Raises nothing."""
+        evicted = self._held.on(*filter(self._ledger.reservations.deposed, {r.lun for r in device.resources}))
+        for resource in self._sharing.left_over(device.resources, want).union(evicted):
+            with contextlib.suppress(EnforcerError, OSError), request_clock.own_limits():  # the request goes on
+                await self._releases.try_release(resource)
+
+    def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | None:
+        """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
+        permit in the same step of the loop in which the table says CLOSING."""
+        held = [self._held[h] for h in (most_specific(self._held, r) for r in wanted) if h is not None]
+        if not held or len(held) < len(wanted) or not all(covers(h.lease.mode, need.want.mode) for h in held):
+            return None
+        if not self._held.reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
+            return None
+        if not self._held.has_pools(need.device, need.pools):
+            return None  # only a common grant gives the pool the weakest guarantee of its members
+        late = self._waivers.needed()
+        asked = lifecycle.Asked(not late, waived=late and self._waivers.cover((need.device.dev, *need.others)))
+        if any(Action.PERMIT not in lifecycle.step(h.life, asked)[1] for h in held):
+            return None
+        leases = tuple(h.lease for h in held)
+        self._permit(leases, need)
+        self._vetoes.cleans.used(leases, need.facts.get("kind", ""))
+        return Granted(max(lease.token for lease in leases), leases, False)
+
+    def _in_the_way(self, need: Need) -> Denied | None:
+        """Say which use on this node keeps another from its lease. One that has begun needs it whatever readers do."""
+        denied = self._sharing.in_the_way(need.device, need.want)
+        return denied or (None if need.in_use else self._sharing.of_readers(need.device, need.want))
+
+    def _cannot_convert(self, want: Want) -> Denied | None:
+        """Keep a reader from becoming a writer on an external store. It grants another mode anew, so as fresh."""
+        if want.read_under and self._store.name == "external":
+            why = "an external store cannot tell whether another node has written since its reader began"
+            return Denied(Standing.UNKNOWN, why, remedy=UMOUNT_FIRST)
+        return None
+
+    async def _check_paths(self, need: Need, left_s: float) -> Denied | None:
+        """Check that the paths still lead to the LUN. A use that has begun needs its lease anyway."""
+        if need.in_use or need.ties:
+            return None
+        return await self._paths.against(need.device, left_s)
+
+    async def _look_at_reservations(self, disks: frozenset[ResourceId], need: Need) -> Denied | None:
+        """Find out whether a writer's disks can be reserved, before its lease promises that."""
+        if need.want.mode is Mode.PR:
+            return None
+        return await self._ledger.reservations.look(disks, in_use=need.in_use)
+
+    async def _ask_and_evict(
+        self, wanted: frozenset[ResourceId], need: Need, asked_ns: int, budget_s: float
+    ) -> Granted | Denied:
+        """Ask the store. If the storage can be made to refuse all who are in the way, ask again after that.
+
+        ``wanted``: the disks, without the pools.
+        """
+
+        def left_s() -> float:
+            return budget_s - (self._now_ns() - asked_ns) / 1e9
+
+        reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
+        outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
+        if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
+            return outcome
+        if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
+            return denied
+        if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
+            return denied
+        self._learn(outcome)  # the marks of these holders are excused when their leases have gone
+        return await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
+
+    async def _ask_store(
+        self, wanted: frozenset[ResourceId], need: Need, *, asked_ns: int, left_s: float
+    ) -> Granted | Denied:
+        if not need.vouched and (denied := self._client.may_not_ask({r.lun for r in wanted})):
+            return denied
+        named = list(dict.fromkeys((*need.pools, *self._held.pools_of(wanted))))[:MOST_POOLS]
+        pools = {str(pool.resource): pool.name for pool in named}
+        others = {name: fact for name, fact in need.facts.items() if not is_pool(name)}
+        facts = {**pools, **self._client.facts, **others}
+        claims = self._held.claims(need.device, need.want.mode, need.want.handover)
+        claims |= {Claim(pool.resource) for pool in need.pools}
+        if need.in_use:
+            claims = frozenset(replace(claim, in_use=True) for claim in claims)
+        return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
+
+    def _learn(self, denied: Denied) -> None:
+        if denied.standing is Standing.ELSEWHERE:
+            self._others.learn(denied.blocking)
+            self._ledger.publish()
+
+    # -- the steps after a grant ---------------------------------------------------------------------------------------
+
+    def _enter(self, outcome: Granted, need: Need) -> Denied | None:
+        """Enter the leases as ours. Refuse the use if something has got in its way while the store was asked."""
+        want = need.want
+        actions = set[Action]()
+        late = self._in_the_way(need)
+        if want.read_under and outcome.fresh:  # the store had lost the reader's lease, and this node had not heard
+            self._readers.outdate(need.device.dev)
+            late = Denied(Standing.UNKNOWN, STALE_READER, remedy=UMOUNT_FIRST)
+        self._vetoes.cleans.granted(outcome)
+        for lease in outcome.leases:
+            before = self._held.get(lease.resource)
+            alone = not late and self._sharing.converts(lease.resource, want)  # others wrote, and the caller waits
+            # whoever comes must ask until the map has passed the check, also if the lease was live before
+            anew = alone or (want.check is not None and before is not None and grows(before.lease, lease))
+            idle = before is None or anew or self._releases.idle(lease.resource, before)
+            reserves = lease.guarantee is Guarantee.RESERVATION
+            event = lifecycle.Granted(lease.token, outcome.fresh or anew, idle, reserves)
+            actions.update(self._held.happened(lease.resource, event, lease))
+        return forgetful(outcome) if Action.REFUSE in actions else late
+
+    async def _reserve(self, disks: list[Lease], need: Need) -> Denied | None:
+        """Have the storage refuse other nodes, where the leases promise that."""
+        return await self._ledger.reservations.take(disks)
+
+    async def _check_map(self, need: Need) -> Denied | None:
+        """Run the caller's own check, which counts only under the lease."""
+        if need.want.check is None:
+            return None
+        return await need.want.check()
+
+    async def _freshen(self, granted: set[ResourceId], need: Need) -> Denied | None:
+        """Drop cached blocks, and then look at the marks. The last writer may have been another node."""
+        want = need.want
+        in_use = need.in_use or want.handover is not None
+        self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
+        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # it has no blocks
+            self._held.happened(resource, lifecycle.Freshened())
+        stale = {r for r in granted if self._held[r].stale}
+        luns = {r.lun for r in stale}
+        # what is in use here already has marks of our own, and a refusal would prevent nothing
+        look = self._vetoes.look(stale if not in_use and not want.raw else ())
+        marks = list[object]()
+        for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
+            more = look.questions if number == len(luns) else ()
+            trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)
+            if trouble:
+                return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
+        shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
+        looks = stale and not in_use and not want.raw
+        denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None
+        for resource in () if denied else stale:
+            self._held.happened(resource, lifecycle.Freshened())
+        return denied
+
+    def _lost_pool(self, pools: set[ResourceId]) -> Denied | None:
+        if all(pool in Unbroken(self._held) for pool in pools):
+            return None
+        return Denied(Standing.UNKNOWN, "the lease of its pool has gone meanwhile", remedy="try again")
+
+    # -- permits -------------------------------------------------------------------------------------------------------
+
+    def _permit(self, leases: tuple[Lease, ...], need: Need) -> None:
+        """Keep the leases until the use has begun. One that has begun already is found by its count."""
+        for lease in leases:
+            held = self._held[lease.resource]
+            held.refused, held.kept = False, None
+            if need.facts.get("kind") == UseKind.DM_LOAD and self._held.note_maps(lease.resource, mapped=True):
+                self._ledger.publish()
+            if need.request is not None:
+                held.permits[need.request] = self._now_ns() + PERMIT_NS + int(request_clock.left_s() * 1e9)
+                request_clock.at_end(partial(self._count_from_now, held.permits, need.request))
+
+    def permit_over(self, request: int) -> None:
+        """The permitted use has begun (and is counted now) or has failed."""
+        self._readers.permit_over(request)
+        self._releases.look_soon([r for r, held in self._held.items() if held.permits.pop(request, None) is not None])
+
+    def _count_from_now(self, permits: dict[int, int], request: int) -> None:
+        """A permit lasts while its request is judged, and for ``PERMIT_NS`` after that."""
+        if request in permits:
+            permits[request] = self._now_ns() + PERMIT_NS
