@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from enforcer.audit.journal import Journal
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.store import LeaseStore
@@ -22,9 +23,11 @@ from enforcer.linux import atomic_file, room
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Intent, Verdict
 from enforcer.model.lease import Holder
+from enforcer.model.resource import Device
 from enforcer.settings import Settings
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.uevents import UeventSocket
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
@@ -33,6 +36,7 @@ from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.reservations.lease_reservations import Reservations
+from enforcer.workflow.reservations.watch import ShutDown
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +47,13 @@ class Start:
     pinned: bool = True
     audit_only: bool = False
     root: Path = Path("/")  # where /dev, /proc and /sys are
-    disks: DiskAccess | None = None  # for tests; None: the disks of this machine
+    # For tests. None stands for that of this machine.
+    disks: DiskAccess | None = None
+    journal: Journal | None = None
+    uevents: UeventSocket | None = None
+    shut_down: ShutDown | None = None  # of filesystems, after an eviction
+    cut: Callable[[str, Device], None] | None = None  # of one way to a LUN, after an eviction
+    reconfigure_multipathd: Callable[[], Awaitable[bool]] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +115,7 @@ def opened_base(
                 raise
     atomic_file.sweep(Path(paths.state_dir))
     machine.remember()  # before this boot has any lease
-    with recording(settings, me, pinned=start.pinned, judged=judged) as recorder:
+    with recording(settings, me, pinned=start.pinned, judged=judged, journal=start.journal) as recorder:
         disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
         named = settings.lost.reservation if settings.store.renews else ()
         volatile = settings.lost.reservation_volatile

@@ -49,10 +49,21 @@ _WEIGH_S = 30.0
 class Keeper:
     """Renews and probes until it is stopped."""
 
-    def __init__(self, chosen: Settings) -> None:
+    def __init__(
+        self,
+        chosen: Settings,
+        *,
+        root: Path = Path("/"),
+        open_tables: Callable[[Path], Tables] = open_pinned,
+        watches: bool = True,
+    ) -> None:
+        """``root``: where /sys is. Without ``watches`` it only renews, and neither ends nor weighs any process."""
+        self._open_tables = open_tables
+        self._watches = (self._watch_daemon, self._watch_revoker, _keep_weights) if watches else ()
         self._settings = chosen
         self._run_dir, self._pins = Path(chosen.paths.run_dir), Path(chosen.paths.bpffs)
-        self._holder = Machine(holder(node_name(chosen.node.name), self._run_dir), Path(chosen.paths.state_dir)).holder
+        me = holder(node_name(chosen.node.name), self._run_dir)
+        self._holder = Machine(me, Path(chosen.paths.state_dir), root).holder
         self._progress = Progress(self._run_dir, chosen.keeper.restart, chosen.keeper.progress_timeout_s)
         self._tables: Tables | None = None
         self._pinned_as = 0
@@ -80,7 +91,7 @@ class Keeper:
 
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
-        duties = [asyncio.ensure_future(duty()) for duty in (self._watch_daemon, self._watch_revoker, _keep_weights)]
+        duties = [asyncio.ensure_future(duty()) for duty in self._watches]
         if self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
             try:
                 promise_nothing(self._run_dir)  # what the keeper before us could, this one perhaps cannot
@@ -232,7 +243,7 @@ class Keeper:
         if not inode:
             self._tables, self._pinned_as = None, 0
         elif self._tables is None or inode != self._pinned_as:
-            tables = open_pinned(self._pins)
+            tables = self._open_tables(self._pins)
             tables.introduce(abi.KEEPER, os.getpid())
             self._tables, self._pinned_as = tables, inode
 

@@ -26,11 +26,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from enforcer.linux.run import run
 from enforcer.model.files import cached_stat
 from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import DevNum
 from enforcer.model.side_by_side import all_answers
-from enforcer.storage import gate_questions
+from enforcer.storage import gate_questions, sources
 from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.looks import Looks
 from enforcer.storage.nodes import devname, number_of
@@ -92,6 +93,12 @@ class OpenDisk:
     def ioctl(self, request: int, argument: Any = 0) -> Any:
         """As ``fcntl.ioctl``: bytes give bytes, a mutable buffer is written to and gives the call's own result."""
         return fcntl.ioctl(self.fd, request, argument)
+
+    def list_partitions(self, within_s: float) -> str:
+        """Have partx print ``NR START SECTORS`` of each; "" without a table. Raises OSError, TimeoutExpired."""
+        command = ["partx", "--raw", "--noheadings", "--output", "NR,START,SECTORS", f"/proc/self/fd/{self.fd}"]
+        done = run(command, within_s, pass_fds=(self.fd,))
+        return done.stdout.decode("ascii", "replace") if done.returncode == 0 else ""
 
     def _read(self, offset: int, length: int) -> bytes:
         """Aligned reads into anonymous memory, which is aligned too."""
@@ -157,6 +164,10 @@ class DiskAccess:
         gate_questions.write_off(self.root, dev)
 
     # -- in a thread -------------------------------------------------------------------------------------------------
+
+    def behind(self, tid: int, path: bytes) -> DevNum | None:
+        """Find the device that a path means to a task. Raises BlockingIOError if the lookup would have to wait."""
+        return sources.resolve(tid, path, may_wait=False)
 
     @contextlib.contextmanager
     def opened(self, dev: DevNum, flags: int = os.O_RDONLY) -> Iterator[OpenDisk]:

@@ -9,7 +9,6 @@ that Linux does.
 
 from __future__ import annotations
 
-from enforcer.linux.run import run
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable, names, sysfs
 from enforcer.storage.disk_access import DiskAccess
@@ -26,9 +25,7 @@ def on_disk(disks: DiskAccess, dev: DevNum) -> dict[int, tuple[int, int]]:
     Empty if there is no table. Raises OSError, TimeoutExpired.
     """
     with readable(disks, dev) as disk:
-        command = ["partx", "--raw", "--noheadings", "--output", "NR,START,SECTORS", f"/proc/self/fd/{disk.fd}"]
-        done = run(command, TIME_OUT_S, pass_fds=(disk.fd,))
-    return parse(done.stdout.decode("ascii", "replace")) if done.returncode == 0 else {}
+        return parse(disk.list_partitions(TIME_OUT_S))
 
 
 def parse(listing: str) -> dict[int, tuple[int, int]]:

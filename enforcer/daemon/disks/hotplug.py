@@ -33,6 +33,7 @@ class Hotplug:
         changed: Callable[[], None],
         *,
         looked_at: Callable[[Iterable[DevNum]], None] = lambda _: None,
+        uevents: UeventSocket | None = None,
     ) -> None:
         """``changed`` is called when devices come or change, ``looked_at`` after the look at them. Raises OSError."""
         self._devices, self._partitions, self._changed = devices, partitions, changed
@@ -40,7 +41,7 @@ class Hotplug:
         self._everything = False
         self.looked_at = looked_at
         self._work = asyncio.Event()
-        self._uevents = UeventSocket()
+        self._uevents = uevents or UeventSocket()
         devices.new_maps.released = self._work.set
         asyncio.get_running_loop().add_reader(self._uevents.fileno(), self._hear)
 

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from enforcer.linux import run_async
@@ -33,8 +33,16 @@ class Multipathd:
     """``notice(kind, sentence)`` writes to the audit log."""
 
     def __init__(
-        self, run_dir: Path, store: StoreState, notice: Callable[[str, str], None], programs: Sequence[str] = PROGRAMS
+        self,
+        run_dir: Path,
+        store: StoreState,
+        notice: Callable[[str, str], None],
+        programs: Sequence[str] = PROGRAMS,
+        *,
+        reconfigure: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
+        """``reconfigure`` stands for the run of a program, and tells whether that is done."""
+        self._reconfigure = reconfigure or self._run_program
         self._file, self._store, self._notice, self._programs = run_dir / DUE, store, notice, programs
         self._due = self._file.exists()
         self._pause_s, self._next_s = 0.0, 0.0
@@ -83,7 +91,7 @@ class Multipathd:
         elif not self._due and now_s >= self._next_s + ANSWER_S:
             self._pause_s = 0.0
 
-    async def _reconfigure(self) -> bool:
+    async def _run_program(self) -> bool:
         """Returns False if it is worth another try."""
         program = next((each for each in self._programs if not untrusted(each)), None)
         if program is None:

@@ -68,7 +68,7 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
 def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
     """Listen to the kernel's uevents until the end."""
     devices, leases, notice = core.devices, core.leases, base.recorder.notice
-    multipathd = Multipathd(base.run_dir, base.store_state, notice)
+    multipathd = Multipathd(base.run_dir, base.store_state, notice, reconfigure=base.start.reconfigure_multipathd)
     lost = (core.tables.stats.get(0) or abi.Stats()).events_lost  # a refusal may be among them
     if lost and any(known.device.carrier for known in devices.known.values()):
         multipathd.may_be_refused()
@@ -76,7 +76,10 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
         devices, base.disks, base.run_dir, busy=leases.uses.busy, notice=notice, reconfigure=multipathd.at_once
     )
     local = LocalDisks(devices.table, devices.catalogue, core.tables, base.disks)
-    with closing(Hotplug(devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again)) as hotplug:
+    hotplug = Hotplug(
+        devices, leases.partitions, naming.soon, looked_at=leases.paths.ask_again, uevents=base.start.uevents
+    )
+    with closing(hotplug):
         yield Disks(
             hotplug=hotplug,
             acting={"veto-clear": VetoVerb(leases.cleans, notice).clear},

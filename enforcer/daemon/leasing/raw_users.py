@@ -35,7 +35,9 @@ class RawUsers:
         run_dir: Path,
         writers: Callable[[], Mapping[DevNum, Collection[int]]],
         notice: Callable[[str, str], None],
+        cut: Callable[[str, Device], None] | None = None,
     ) -> None:
+        self._cut = cut or self._sever
         self._devices = devices
         self._disks = disks
         self._run_dir = run_dir
@@ -51,7 +53,7 @@ class RawUsers:
             return
         ports = LunPorts(lun, self._devices, self._disks)
         if any(nvme.is_namespace(path.name) for path in ports.paths()):
-            stop = self._make_read_only
+            stop: Callable[[str, Device], None] = self._make_read_only
             targets = [each for each in devices if each.dev in used]
         else:  # the paths of a map stay, unless a program has opened them: the daemon needs them to leave the LUN
             stop = self._cut
@@ -68,7 +70,7 @@ class RawUsers:
         if stopped:
             self._notice("cut", f"{', '.join(stopped)} cut off: this node was evicted from {lun}")
 
-    def _cut(self, lun: str, device: Device) -> None:
+    def _sever(self, lun: str, device: Device) -> None:
         from enforcer.revoker.controls import Controls  # most daemons never need them
         from enforcer.revoker.ways import way_of
 

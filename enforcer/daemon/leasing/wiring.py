@@ -70,7 +70,8 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         notice,
         disks.root,
         evicted=leases.waivers.end,
-        stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice).stop,
+        stop_others=RawUsers(devices, disks, base.run_dir, uses.writers, notice, base.start.cut).stop,
+        shut_down=base.start.shut_down,
     )
     leftovers = LeftoverMounts(leases.kept, devices, uses, disks, base.run_dir / "mounted-on-host")
     every_s = base.settings.store.deadlines().renew_s

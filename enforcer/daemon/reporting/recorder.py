@@ -43,11 +43,17 @@ class Recorder:
     """Owns the audit log of this node."""
 
     def __init__(
-        self, path: Path, origin: audit_record.Origin, group: int | None, *, judged: Judged = _unheard
+        self,
+        path: Path,
+        origin: audit_record.Origin,
+        group: int | None,
+        *,
+        judged: Judged = _unheard,
+        journal: Journal | None = None,
     ) -> None:
         """``judged`` hears of every verdict."""
         self._origin = origin
-        self.log = AuditLog(path, origin, group=group, journal=Journal())
+        self.log = AuditLog(path, origin, group=group, journal=journal or Journal())
         self.tally = Tally()
         self._builds = BuildIds()
         self._teller = ThreadPoolExecutor(max_workers=2, thread_name_prefix="tell")
@@ -127,10 +133,12 @@ class Recorder:
 
 
 @contextlib.contextmanager
-def recording(settings: Settings, me: Holder, *, pinned: bool, judged: Judged = _unheard) -> Iterator[Recorder]:
+def recording(
+    settings: Settings, me: Holder, *, pinned: bool, judged: Judged = _unheard, journal: Journal | None = None
+) -> Iterator[Recorder]:
     """The audit log of this node. Its last record is that the daemon has stopped, and whether the gate stays."""
     path, origin = Path(settings.paths.log_dir) / "audit.jsonl", audit_record.Origin(me.node, me.boot_id)
-    recorder = Recorder(path, origin, group_id(settings.daemon.group), judged=judged)
+    recorder = Recorder(path, origin, group_id(settings.daemon.group), judged=judged, journal=journal)
     try:
         yield recorder
     finally:

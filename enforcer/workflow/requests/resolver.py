@@ -120,7 +120,7 @@ class Resolver:
         A dead server on the way costs a few threads, and delays nobody whose path lies on another filesystem.
         """
         try:
-            return await asyncio.to_thread(sources.resolve, tid, path, may_wait=False)
+            return await asyncio.to_thread(self._disks.behind, tid, path)
         except BlockingIOError:
             place = await asyncio.to_thread(sources.filesystem, tid, path)
         try:

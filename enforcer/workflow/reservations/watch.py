@@ -27,6 +27,8 @@ from enforcer.workflow.reservations.membership import Membership
 from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
+#: Shuts the filesystems on some devices down, and tells of each that is done.
+ShutDown = Callable[[list[DevNum], Callable[[DevNum], None]], None]
 _PATHS_S = 1.0  # a path that has failed must leave its map before it can come back
 _SHUTDOWN_S = 5.0  # a filesystem that hangs must not keep the raw users going
 _ALARMS = {
@@ -51,7 +53,9 @@ class Watch:
         *,
         evicted: Callable[[str], None] = lambda _: None,
         stop_others: Callable[[str, list[DevNum], set[DevNum]], Awaitable[None]] | None = None,
+        shut_down: ShutDown | None = None,
     ) -> None:
+        self._shut_down = shut_down or self._shut_down_mounts
         self._evicted = evicted
         self._stop_others = stop_others
         self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
@@ -181,7 +185,7 @@ class Watch:
         if self._stop_others is not None:
             await self._stop_others(lun, used, set(shut_down))
 
-    def _shut_down(self, devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
+    def _shut_down_mounts(self, devices: list[DevNum], done: Callable[[DevNum], None]) -> None:
         """ext4 would go on taking writes into its cache, and its programs would not know that they are lost."""
         by_number = {str(dev): dev for dev in devices}
         for dev, path in filesystems.reachable(by_number, self._root):
