@@ -67,6 +67,7 @@ class Holdings(dict[ResourceId, Held]):
     def __init__(self) -> None:
         super().__init__()
         self.changed: set[ResourceId] = set()  # until that is published
+        self.unranked: set[ResourceId] = set()  # changed, until the queue of releases has heard of it
         self.restated = 0  # how often the store has told of other extents, or another hand-over, for what is held
         self.on_restated: Callable[[], None] = lambda: None
         self.pools: set[ResourceId] = set()  # of all that is held
@@ -79,6 +80,7 @@ class Holdings(dict[ResourceId, Held]):
         held = self.get(resource)
         life, actions = step(held.life if held else State(highest=self._highest.get(resource, 0)), event)
         self._highest[resource] = life.highest
+        self.unranked.add(resource)
         self.changed.add(resource)
         if life.phase is Phase.FREE:
             self.pop(resource, None)
@@ -151,6 +153,7 @@ class Holdings(dict[ResourceId, Held]):
         held.lease = replace(held.lease, extents=extents, handover=claim.handover or held.lease.handover)
         held.unsaid = True
         self.changed.add(claim.resource)
+        self.unranked.add(claim.resource)
 
     def claims(self, device: Device, mode: Mode, handover: Handover | None) -> frozenset[Claim]:
         """What a use of the device asks of the store. The lease of a volume keeps the sectors that it has."""

@@ -9,9 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator
+import itertools
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from typing import NamedTuple
 
+from enforcer.model.index import Index
 from enforcer.model.resource import ResourceId
 
 AT_ONCE = 4  # as many again may run that another node waits for
@@ -31,12 +35,33 @@ class Place:
     begun: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class ReleaseQueue:
-    """Belongs to one event loop. ``awaited(resource)``: another node waits for that lease."""
+class _Ticket(NamedTuple):
+    """The rank of a release that waits. The lowest begins first."""
 
-    def __init__(self, awaited: Callable[[ResourceId], bool]) -> None:
+    ordinary: bool  # no other node waits for it
+    last: bool
+    number: int
+    place: Place
+
+
+class ReleaseQueue:
+    """Belongs to one event loop. ``awaited(resource)``: another node waits for that lease.
+
+    ``changed()`` names the resources for which that may have changed since its last call. Without it, the queue asks
+    about all that wait, at each step.
+    """
+
+    def __init__(
+        self, awaited: Callable[[ResourceId], bool], changed: Callable[[], Iterable[ResourceId]] | None = None
+    ) -> None:
         self._awaited = awaited
-        self._waiting: dict[Place, None] = {}  # the oldest first
+        self._changed = changed or (lambda: {place.resource for place in self._waiting})
+        self._numbers = itertools.count()
+        self._waiting: dict[Place, _Ticket] = {}  # any other ticket in the heaps is void
+        self._waiting_for = Index[ResourceId | str, Place]()  # by resource, and by LUN
+        self._line: list[_Ticket] = []  # a heap
+        # A heap for each LUN, of the tickets that found it busy. While it is free, a lower one of it is in the line.
+        self._aside: dict[str, list[_Ticket]] = {}
         self._running: dict[str, Place] = {}  # by LUN
         self._callers = 0
         self._ageing: asyncio.Task[None] | None = None
@@ -45,7 +70,8 @@ class ReleaseQueue:
     async def place(self, resource: ResourceId, *, last: bool = False) -> AsyncIterator[Place]:
         """Wait for a place, and have it."""
         mine = Place(resource, last)
-        self._waiting[mine] = None
+        self._rank(mine, next(self._numbers))
+        self._waiting_for.put(mine, (resource, resource.lun))
         try:
             self._begin_next()
             if self._waiting and (self._ageing is None or self._ageing.done()):
@@ -53,9 +79,10 @@ class ReleaseQueue:
             await mine.begun.wait()
             yield mine
         finally:
-            self._waiting.pop(mine, None)
+            self._end_wait(mine)
             if mine.begun.is_set():
                 del self._running[resource.lun]
+                self._call_back(resource.lun)
                 self._begin_next()
 
     @contextlib.contextmanager
@@ -69,20 +96,53 @@ class ReleaseQueue:
 
     def wanted(self, lun: str) -> bool:
         """Tell whether a release on this LUN waits for its first try."""
-        return any(each.resource.lun == lun and not each.last for each in self._waiting)
+        return any(not each.last for each in self._waiting_for.of(lun))
+
+    def _rank(self, place: Place, number: int) -> None:
+        ordinary = not self._awaited(place.resource)
+        ticket = _Ticket(ordinary, ordinary and place.last, number, place)
+        if ticket != self._waiting.get(place):
+            self._waiting[place] = ticket
+            heappush(self._line, ticket)
+
+    def _end_wait(self, place: Place) -> None:
+        self._waiting.pop(place, None)
+        self._waiting_for.drop(place)
+
+    def _call_back(self, lun: str) -> None:
+        """Put the lowest ticket that stands aside for this LUN into the line again."""
+        if aside := self._aside.get(lun):
+            heappush(self._line, heappop(aside))
+            if not aside:
+                del self._aside[lun]
+
+    def _first(self) -> _Ticket | None:
+        """Bring the lowest ticket whose LUN is free to the head of the line."""
+        while self._line:
+            ticket = self._line[0]
+            lun = ticket.place.resource.lun
+            if lun in self._running:
+                heappush(self._aside.setdefault(lun, []), heappop(self._line))
+            elif ticket is self._waiting.get(ticket.place):
+                return ticket
+            else:
+                heappop(self._line)
+                self._call_back(lun)
+        return None
 
     def _begin_next(self) -> None:
+        for resource in self._changed():
+            for place in self._waiting_for.of(resource):
+                self._rank(place, self._waiting[place].number)
         places = 1 if self._callers else AT_ONCE
-        while self._waiting and (taken := sum(each.left_s > 0 for each in self._running.values())) < 2 * AT_ONCE:
-            ready = [each for each in self._waiting if each.resource.lun not in self._running]
-            first = next((each for each in ready if self._awaited(each.resource)), None)
-            if first is None and taken < places:
-                first = min(ready, key=lambda each: each.last, default=None)
-            if first is None:
+        while first := self._first():
+            taken = len([each for each in self._running.values() if each.left_s > 0])
+            if taken >= (places if first.ordinary else 2 * AT_ONCE):
                 return
-            del self._waiting[first]
-            self._running[first.resource.lun] = first
-            first.begun.set()
+            place = heappop(self._line).place
+            self._end_wait(place)
+            self._running[place.resource.lun] = place
+            place.begun.set()
 
     async def _age(self) -> None:
         loop = asyncio.get_running_loop()

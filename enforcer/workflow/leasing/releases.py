@@ -74,7 +74,8 @@ class Releases:
         self._pauses_s: dict[ResourceId, float] = {}  # of those that have failed: the pause after the next failure
         self._not_before_s: dict[ResourceId, float] = {}  # on the loop's clock; an event ends that
         self._writing_off: asyncio.Task[None] | None = None
-        self.queue = ReleaseQueue(self._is_awaited)
+        self._wished = ledger.wished  # as the queue knows them
+        self.queue = ReleaseQueue(self._is_awaited, self._take_unranked)
 
     def look_soon(self, resources: Iterable[ResourceId] | None) -> None:
         """Have :meth:`run` look whether these leases can go. ``None``: all of them."""
@@ -101,7 +102,7 @@ class Releases:
                     self._writing_off = asyncio.create_task(self._write_off_and_rest())
                 ended = self._held.keys() | self._ledger.reservations.left_by_earlier_boots()
                 all_at = next_tick(ALL_S)
-            async for resource in in_portions(ended - self._giving.keys()):
+            async for resource in in_portions(ended.difference(self._giving)):
                 if self._has_files(resource):
                     self._held[resource].kept = None
                     self._end_pause(resource)
@@ -141,6 +142,15 @@ class Releases:
     def _is_awaited(self, resource: ResourceId) -> bool:
         held = self._held.get(resource)
         return held is not None and (held.for_one_process or resource in self._ledger.wished)
+
+    def _take_unranked(self) -> set[ResourceId]:
+        """Name the resources for which :meth:`_is_awaited` may have changed since the last call."""
+        unranked = self._held.unranked
+        self._held.unranked = set()
+        if self._wished is not self._ledger.wished:
+            unranked |= self._wished ^ self._ledger.wished
+            self._wished = self._ledger.wished
+        return unranked
 
     async def _give_back(self, resource: ResourceId) -> None:
         """Give one lease back in the background, if nothing uses it. Raises nothing."""

@@ -15,7 +15,7 @@ from lab_node import ME, PART, SECOND, B, Node, disk, run
 from lab_waiting import HANG_S, pass_s, until
 
 from enforcer.model.kept import Cause
-from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.lease import Claim, Handover, HeldLease, Liveness
 from enforcer.model.request_clock import wait_s
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.volumes import WISHES
@@ -121,6 +121,23 @@ def test_a_lease_that_another_node_waits_for_goes_before_the_others(node: Node) 
         await until(lambda: store.begun == AT_ONCE)
         node.store.hold(ResourceId(WISHES, ("x",)), mode=Mode.CW, facts={"awaited": str(last.resources[0])})
         await node.leases.refresh()
+        store.answer(1)
+        await until(lambda: store.begun > AT_ONCE)
+        assert last.dev in dict(node.probed)
+        store.answer(3 * AT_ONCE)
+        await releasing
+
+    run(scenario())
+
+
+@pytest.mark.usefixtures("disks_answer")
+def test_a_lease_that_gets_a_hand_over_while_it_waits_goes_before_the_others(node: Node) -> None:
+    async def scenario() -> None:
+        *_, last = await unused(node, 3 * AT_ONCE)
+        store = SlowStore(node)
+        releasing = asyncio.create_task(node.leases.release_unused())
+        await until(lambda: store.begun == AT_ONCE)
+        node.leases._held.tighten(Claim(last.resources[0], handover=Handover("node-2", "boot-2", "qemu:1")))
         store.answer(1)
         await until(lambda: store.begun > AT_ONCE)
         assert last.dev in dict(node.probed)
