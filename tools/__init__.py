@@ -12,6 +12,7 @@ Used only in a checkout:
     run/         make run
     test/        the test runner and lint
     lab/         virtual machines, lease stores and a SAN, for tests and benchmarks
+    rig/         a made-up node without a kernel, for unit tests and benchmarks
     chaos/       random faults in the lab
     model/       the model checker
     mutants/     deliberate faults that a test must catch

@@ -24,7 +24,7 @@ import released_program_0_2 as program
 from lab_cluster import GFS_CLUSTERD, Cluster, until
 from lab_court import Court
 from lab_daemon import Lab
-from lab_machine import Machine, naa, page83
+from lab_machine import Machine, naa, page83  # the released versions have no tools.rig
 from lab_node import make_node
 from lab_volumes import Shared, X, Y
 

@@ -21,7 +21,8 @@ from enforcer.daemon.service import Service
 from enforcer.kernel import abi
 from enforcer.lost.files import read_deadline
 from enforcer.revoker import serving
-from tools.scaling.no_kernel import DictTable, NoKernel
+from tools.rig.gate import FakeGate
+from tools.rig.tables import DictTable
 
 
 class Deadlines(DictTable):
@@ -37,7 +38,7 @@ class Deadlines(DictTable):
 
 def daemon(file: str) -> None:
     chosen = settings.load(Path(file))
-    gate, run_dir = NoKernel(), Path(chosen.paths.run_dir)
+    gate, run_dir = FakeGate(), Path(chosen.paths.run_dir)
     gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]  # stands in for the kernel's table
     service = Service(Start(chosen, pinned=False, root=run_dir.parent / "root"), gate.in_force())
 

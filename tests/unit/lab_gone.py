@@ -3,12 +3,8 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-from pathlib import Path
 
-from lab_disks import LabDisks
-from lab_machine import Machine, naa, page83
 from lab_waiting import LONG_S
 
 from enforcer.kernel import abi
@@ -27,10 +23,11 @@ from enforcer.workflow.leasing.kept_leases import LeftoverMounts
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.reservations.lease_reservations import Reservations
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine
+from tools.rig.tables import DictTables
 
 SAN = Rule("san", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("wwn-*", "eui.*", "nvme-*")))
-TARGET = "sys/devices/pci0/host0/target0:0:0"
 
 
 class Host(Machine):
@@ -45,9 +42,7 @@ class Host(Machine):
         self.disks = LabDisks(root)
         self.policy = CurrentPolicy(Policy(rules=(SAN,), defaults=Defaults(), generation=1))
         self.run_dir = root / "run"
-        for each in ("run", TARGET, "sys/bus/scsi/devices"):
-            (root / each).mkdir(parents=True)
-        self._link(root / "sys/bus/scsi/devices/target0:0:0", root / TARGET)
+        self.run_dir.mkdir()
         self.process(1, "systemd", 1)
 
     def start(self):
@@ -70,17 +65,18 @@ class Host(Machine):
         self.look()
 
     def look(self):
-        for name, directory in self.dirs.items():
+        for name in self.dirs:
             if name not in self.numbers:
-                self.numbers[name] = DevNum.parse((directory / "dev").read_text())
+                self.numbers[name] = self.number(name)
                 self.disks.write(self.numbers[name], 0, b"")
         self.devices.reclassify()
 
     def disk(self, name, lun="a"):
-        number = f"8:{16 * (ord(name[-1]) - ord('a'))}"
-        device = self.scsi(name, number, vpd83=page83(naa("6" + lun * 31))).parents[1]
-        (device / "driver").mkdir()
-        self._link(self.root / "sys/bus/scsi/devices" / device.name, device)
+        self.lun(name, DevNum(8, 16 * (ord(name[-1]) - ord("a"))), "6" + lun * 31)
+
+    def number(self, name):
+        """Also of a device that has gone."""
+        return self.numbers.get(name) or super().number(name)
 
     def device(self, name):
         return self.devices.known[self.numbers[name]].device
@@ -104,15 +100,10 @@ class Host(Machine):
 
     def leave_sysfs(self, name):
         """The first half of a deletion: the disk is gone, and its requests are not. Returns its hardware."""
-        directory = self.dirs[name]
-        hardware = directory.parents[1]
-        (self.root / "sys/bus/scsi/devices" / hardware.name).unlink(missing_ok=True)
-        for each in [each for each, there in self.dirs.items() if there.is_relative_to(directory)]:
-            (self.root / f"sys/dev/block/{self.numbers[each]}").unlink()
-            (self.root / "sys/block" / each).unlink(missing_ok=True)
-            self.disks.remove(self.numbers[each])
-            self.devices.forget(self.numbers[each])
-        shutil.rmtree(directory)
+        hardware = self.dirs[name].parents[1]
+        for dev in self.unlist(name):
+            self.disks.remove(dev)
+            self.devices.forget(dev)
         return hardware
 
     def delete(self, *names):
@@ -123,16 +114,6 @@ class Host(Machine):
         """Try to give everything back, and count what is left in the store."""
         await self.leases.release_unused()
         return len(await self.store.leases())
-
-    def process(self, pid, comm, namespace, *mounted):
-        """Make a process whose mount namespace has these devices, or change its mounts."""
-        lines = (f"{pid}{n} 1 {self.numbers[x]} / /{x} rw - ext4 /dev/{x} rw\n" for n, x in enumerate(mounted))
-        self.write(f"proc/{pid}/mountinfo", "".join(lines))
-        self.write(f"proc/{pid}/comm", os.fsencode(comm) + b"\n")
-        if not (links := Path(self.root, f"proc/{pid}/ns")).exists():
-            links.mkdir()
-            (links.parent / "fd").mkdir()
-            (links / "mnt").symlink_to(f"mnt:[{namespace}]")
 
     async def leak(self, name, comm="node_exporter"):
         """The host mounts a device, the process 77 copies that mount, and the host unmounts it."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Labels and lists as md and ZFS write them. The cases in ``tests/vm/lives`` read the real ones."""
+"""Labels and lists as ZFS writes them. The cases in ``tests/vm/lives`` read the real ones."""
 
 from __future__ import annotations
 
@@ -51,8 +51,3 @@ def zfs_label(guid, name=b"tank", *, txg=4, state=0):
 
 
 SPARE = xdr({b"version": 5000, b"state": 3, b"guid": 99})
-
-
-def md_label(uuid, name=b"any:books", at=4096):
-    """A superblock of version 1, for that place in bytes."""
-    return struct.pack("<II8x16s32s80xQ", 0xA92B4EFC, 1, uuid, name, at // 512)

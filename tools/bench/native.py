@@ -19,8 +19,9 @@ from enforcer.daemon.loop import Loop
 from enforcer.model.resource import DevNum
 from tools.bench.figures import Figure
 from tools.lab.etcd import EtcdServer
+from tools.rig.gate import AskingGate
+from tools.rig.group import map_of
 from tools.scaling import first_uses
-from tools.scaling.made_up_group import map_of
 from tools.scaling.meter import Cost, Meter
 
 _MOUNTS = 25
@@ -61,7 +62,7 @@ async def _cpu_times(server: EtcdServer, where: Path, mounts: int) -> list[Figur
     return [_figure(firsts), _figure(refusals)]
 
 
-async def _mount(gate: first_uses.AskingGate, dev: DevNum, expected: int) -> None:
+async def _mount(gate: AskingGate, dev: DevNum, expected: int) -> None:
     found = await gate.mount(dev)
     assert found == expected, f"the mount of {dev} has ended with errno {found} instead of {expected}"
     await asyncio.sleep(_AFTER_S)

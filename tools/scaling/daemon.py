@@ -29,9 +29,10 @@ from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Claim, Granted
 from enforcer.model.resource import ResourceId
-from tools.scaling import machine
+from tools.rig import many_luns
+from tools.rig.disks import Disks
+from tools.rig.gate import FakeGate
 from tools.scaling.curve import Curve
-from tools.scaling.no_kernel import NoKernel
 
 SIZES = (100, 300, 1000, 3000)
 RUNS = 3
@@ -110,14 +111,14 @@ async def measured(luns: int, where: Path, watch: Watch, settle_s: float = SETTL
 
     ``settle_s``: how long it takes until what follows a start is over.
     """
-    machine.make(where / "root", luns, mounted=luns)
+    many_luns.make(where / "root", luns, mounted=luns)
     for each in ("run", "state", "log", "policy.d"):
         (where / each).mkdir()
     (where / "policy.d/50-san.toml").write_text(POLICY)
     (where / "enforcer.toml").write_text(SETTINGS.format(where=where))
     await _lease_all(luns, where)
-    gate = NoKernel()
-    for dev in machine.numbers(luns):
+    gate = FakeGate()
+    for dev in many_luns.numbers(luns):
         gate.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
         gate.tables.supers.put(dev.to_kernel() << 32, abi.Super(dev=dev.to_kernel(), since_ns=1))
     asyncio.get_running_loop().set_default_executor(Workers())
@@ -125,13 +126,13 @@ async def measured(luns: int, where: Path, watch: Watch, settle_s: float = SETTL
         settings.load(where / "enforcer.toml"),
         pinned=False,
         root=where / "root",
-        disks=machine.BlankDisks(root=where / "root"),
+        disks=Disks(where / "root"),
     )
     async with AsyncExitStack() as stack:
         async with watch.phase("a restart: everything is leased again"):
             with kept_for_good():
                 parts = await put_together(start, gate.in_force(), Tasks(), stack)
-            while not all(_live(gate, dev.to_kernel()) for dev in machine.numbers(luns)):  # noqa: ASYNC110, none tells
+            while not all(_live(gate, dev.to_kernel()) for dev in many_luns.numbers(luns)):  # noqa: ASYNC110, none tells
                 await asyncio.sleep(0.05)
         await asyncio.sleep(settle_s)
         await _work(parts, watch, where)
@@ -148,7 +149,7 @@ async def _work(parts: Parts, watch: Watch, where: Path) -> None:
         await parts.devices.look_again()
 
 
-def _live(gate: NoKernel, dev: int) -> bool:
+def _live(gate: FakeGate, dev: int) -> bool:
     entry = gate.tables.guard.get(dev)
     return entry is not None and entry.state == GuardState.LIVE
 
@@ -158,7 +159,7 @@ async def _lease_all(luns: int, where: Path) -> None:
     store = SqliteStore(holder("node-1", where / "run"), where / "state/leases.sqlite")
     await store.open()
     for number in range(luns):
-        granted = await store.acquire(frozenset({Claim(ResourceId(machine.name(number)))}), {}, budget_s=60)
+        granted = await store.acquire(frozenset({Claim(ResourceId(many_luns.name(number)))}), {}, budget_s=60)
         assert isinstance(granted, Granted), granted
     await store.close()
 

@@ -13,7 +13,7 @@ from statistics import median
 
 from enforcer.model.lease import Granted
 from tools.bench.figures import Figure, interval
-from tools.scaling import machine
+from tools.rig import many_luns
 from tools.scaling.fleet import LUNS, box, two_calls_s
 from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of
 
@@ -37,10 +37,10 @@ def figure() -> Figure:
 async def _leases(site: Site) -> list[tuple[float, float]]:
     """(seconds for a lease, seconds for two bare calls), in turns."""
     member = Member(site, "node-0001")
-    await member.join(frozenset(machine.name(number) for number in range(LUNS)))
+    await member.join(frozenset(many_luns.name(number) for number in range(LUNS)))
     daemon, taken = daemon_of(member, site), []
     await daemon.reconciler.once()
-    for request, dev in enumerate(machine.numbers(LUNS), 1):
+    for request, dev in enumerate(many_luns.numbers(LUNS), 1):
         bare_s, began = await two_calls_s(member, site), time.perf_counter()
         device = daemon.devices.known[dev].device
         granted = await daemon.leases.acquire(device, request, {}, budget_s=WITHIN_S)

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
-import itertools
 import math
 import os
 import sys
@@ -35,17 +33,17 @@ from enforcer.cluster.identity import holder, write_session
 from enforcer.daemon.assembly import Start, put_together
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.tasks import Tasks
-from enforcer.kernel import abi, events
+from enforcer.kernel import abi
 from enforcer.lost.files import Beat, read_promises, write_beat
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Claim, Granted, Holder
-from enforcer.model.resource import DevNum
 from tools.lab.etcd import EtcdServer
+from tools.rig.disks import Disks
+from tools.rig.gate import AskingGate
+from tools.rig.group import make_group, map_of, place_of
 from tools.scaling import daemon
-from tools.scaling.made_up_group import GroupDisks, map_of, place_of
-from tools.scaling.no_kernel import DictTable, NoKernel
 
 T = TypeVar("T")
 _TTL_S = 600  # nobody renews a session here
@@ -159,69 +157,6 @@ def _calls_counted(work: Work | None) -> Iterator[None]:
         sys.setprofile(before)
 
 
-class _Guard(DictTable):
-    def __init__(self) -> None:
-        super().__init__()
-        self.written = asyncio.Event()
-
-    def put(self, key: int, value: Any) -> None:
-        super().put(key, value)
-        self.written.set()
-
-
-class AskingGate(NoKernel):
-    """Asks the daemon, and counts the uses that it permits."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._numbers = itertools.count(1)
-        self._guard = _Guard()
-        self.tables.guard = cast(Any, self._guard)
-
-    async def serve(self, answers: Any, handle: Any, *, lost: Callable[[str], None]) -> None:
-        self._requests = answers
-        self._tell = handle
-
-    def answer(self, unique: int, value: bytes) -> None:
-        self._answer.set_result(value)
-
-    async def open(self, dev: DevNum) -> None:
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1, unpermitted=1))
-        assert not (await self._ask(abi.Op.FILE_OPEN, dev)).verdict, f"{dev} was refused"
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
-
-    async def mount(self, dev: DevNum) -> int:
-        """Mount an ext4. Returns the errno, or 0."""
-        fstype = (ctypes.c_ubyte * abi.FSTYPE_BYTES)(*b"ext4")
-        reply = await self._ask(abi.Op.SB_MOUNT, dev, fstype=fstype, flags=abi.AskFlag.REQUIRES_DEV)
-        if not reply.verdict:
-            self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
-            done = abi.Event(kind=abi.EventKind.MOUNT_DONE, dev=dev.to_kernel(), intent=reply.intent)
-            self._tell(events.decode(bytes(done)))
-        return -int(reply.verdict)
-
-    async def _ask(self, op: abi.Op, dev: DevNum, **fields: object) -> abi.Reply:
-        number = next(self._numbers)
-        pid = os.getpid()
-        self._answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        ask = abi.Ask(op=op, intent=number, tid=pid, tgid=pid, dev=dev.to_kernel(), asked_ns=boot_ns(), **fields)
-        self.tables.asks.put(pid, ask)
-        self._requests.asked(pid, number)
-        return abi.Reply.from_buffer_copy(await self._answer)
-
-    async def close(self, dev: DevNum) -> None:
-        """End a use, and wait until its lease has gone."""
-        self.tables.ledger.put(dev.to_kernel(), abi.Ledger())
-        self._tell(events.decode(bytes(abi.Event(kind=abi.EventKind.USE_END, dev=dev.to_kernel()))))
-        await self.until(dev, abi.GuardState.FREE)
-
-    async def until(self, dev: DevNum, state: abi.GuardState) -> None:
-        async with asyncio.timeout(_WITHIN_S):
-            while (entry := self._guard.get(dev.to_kernel())) is None or entry.state != state:
-                self._guard.written.clear()
-                await self._guard.written.wait()
-
-
 async def _first_uses(url: str, where: Path, count: int, elsewhere: int) -> tuple[list[Work], Work]:
     loop = cast(_CountingLoop, asyncio.get_running_loop())
     with loop.counting_requests():
@@ -261,7 +196,8 @@ def _machine(where: Path, store: str, volumes: int) -> Start:
         (where / each).mkdir(parents=True)
     (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
     (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where) + store)
-    disks = GroupDisks(where / "root", volumes)
+    disks = Disks(where / "root")
+    make_group(disks, volumes)
     return Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
 
 

@@ -29,7 +29,7 @@ from enforcer.cluster.etcd.api import Etcd, get, get_prefix, put
 from enforcer.cluster.etcd.records import Layout
 from enforcer.daemon.rounds.reconcile import EVERY_S
 from tools.lab.etcd import EtcdError, EtcdServer
-from tools.scaling import machine
+from tools.rig import many_luns
 from tools.scaling.curve import Curve
 from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of
 from tools.scaling.meter import Cost, Meter, a_second
@@ -106,7 +106,7 @@ async def _rounds(members: Sequence[Member], site: Site, meter: Meter, fleet: Fl
     fleet.costs.append(await meter.cost(QUIET, len(some) * ROUNDS, clients, quiet))
     busy = []
     for _ in range(ROUNDS):
-        await other.use(machine.name(LUNS))
+        await other.use(many_luns.name(LUNS))
         await asyncio.sleep(0.02)  # until every member of etcd has written it down
         busy.append(await meter.cost(BUSY, len(some), clients, once))
     fleet.costs.append(_mean(busy))
@@ -135,9 +135,9 @@ async def _lease_by_calls(member: Member, site: Site) -> float:
     ratios = []
     for number in range(LEASES):
         bare_s, began = await two_calls_s(member, site), time.perf_counter()
-        token = await member.take(machine.name(LUNS + number))
+        token = await member.take(many_luns.name(LUNS + number))
         ratios.append((time.perf_counter() - began) / bare_s)
-        await member.give(machine.name(LUNS + number), token)
+        await member.give(many_luns.name(LUNS + number), token)
     return median(ratios)
 
 
@@ -157,7 +157,7 @@ async def _joined(nodes: int, site: Site, say: Callable[[str], None]) -> AsyncIt
     """All nodes while they live."""
     members = [Member(site, f"node-{number:04}") for number in range(nodes)]
     say(f"{nodes:,} nodes join")
-    luns = frozenset(machine.name(number) for number in range(LUNS))
+    luns = frozenset(many_luns.name(number) for number in range(LUNS))
     try:
         for at in range(0, nodes, AT_ONCE):
             await asyncio.gather(*(member.join(luns) for member in members[at : at + AT_ONCE]))
@@ -173,7 +173,7 @@ def box() -> Iterator[tuple[EtcdServer, Path]]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 8 * SIZES[-1])), hard))
     with tempfile.TemporaryDirectory(prefix="enforcer-fleet-") as place:
-        machine.make(Path(place) / "root", LUNS, mounted=0)
+        many_luns.make(Path(place) / "root", LUNS, mounted=0)
         server = EtcdServer(Path(place), 3)
         try:
             server.start()

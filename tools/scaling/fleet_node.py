@@ -34,8 +34,8 @@ from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.reservations.lease_reservations import Reservations
-from tools.scaling.machine import BlankDisks
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import Disks
+from tools.rig.tables import DictTables
 from tools.scaling.traffic import CountingClient
 
 TTL_S = 600  # one process plays all nodes, and is not back in time for a session of 30 s
@@ -49,7 +49,7 @@ class Site:
 
     endpoints: tuple[str, ...]
     cluster: str
-    root: Path  # what every node sees of its disks (tools/scaling/machine.py)
+    root: Path  # what every node sees of its disks (tools/rig/many_luns.py)
 
 
 class Node:
@@ -101,7 +101,7 @@ class Daemon(NamedTuple):
 
 def daemon_of(member: Node, site: Site) -> Daemon:
     """With all that these parts need."""
-    tables, disks = DictTables(), BlankDisks(root=site.root)
+    tables, disks = DictTables(), Disks(site.root)
     policy = CurrentPolicy(Policy(rules=(ALL,), defaults=Defaults(), generation=1))
     devices = Devices(
         tables,

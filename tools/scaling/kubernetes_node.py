@@ -14,7 +14,7 @@ from enforcer.cluster.kubernetes.store import KubernetesStore
 from enforcer.model.lease import Granted, Holder
 from enforcer.settings import Store, StoreKind
 from tools.lab.kubernetes.control_plane import ControlPlane
-from tools.scaling import machine
+from tools.rig import many_luns
 from tools.scaling.fleet_node import WITHIN_S, Node, Site, daemon_of
 from tools.scaling.traffic import Traffic
 
@@ -48,8 +48,8 @@ class KubernetesNode(Node):
     def __init__(self, plane: ControlPlane, number: int, place: Path) -> None:
         name = f"node-{number:04}"
         root, pem, first = place / name, str(plane.kubelet_identity(name)), 1 + number * (VOLUMES + 1)
-        machine.make(root, VOLUMES + 1, mounted=0, named=[*range(first, first + VOLUMES), COMMON])
-        self.spare = machine.name(first + VOLUMES)  # a LUN that nobody holds
+        many_luns.make(root, VOLUMES + 1, mounted=0, named=[*range(first, first + VOLUMES), COMMON])
+        self.spare = many_luns.name(first + VOLUMES)  # a LUN that nobody holds
         access = Store(StoreKind.KUBERNETES, endpoints=(plane.url,), ca=str(plane.ca), cert=pem, key=pem, ttl_s=TTL_S)
         self.holder, self.client = Holder(name, name.rjust(36, "0"), name.rjust(32, "0")), CountingApi(access)
         self.session = KubernetesSession(self.client, access, self.holder, root / "run", root / "state")
@@ -64,7 +64,7 @@ class KubernetesNode(Node):
         await self.client.send("POST", "/api/v1/nodes", _node_object(self.holder))
         await self.session.open()
         await self.round()
-        for request, dev in enumerate(machine.numbers(VOLUMES), 1):
+        for request, dev in enumerate(many_luns.numbers(VOLUMES), 1):
             device = self._daemon.devices.known[dev].device
             granted = await self._daemon.leases.acquire(device, request, {"fstype": "ext4"}, budget_s=WITHIN_S)
             assert isinstance(granted, Granted), granted
@@ -88,7 +88,7 @@ def _node_object(holder: Holder) -> Json:
     said = {"status": "False", "lastHeartbeatTime": then, "lastTransitionTime": then, "message": "all is well " * 4}
     kinds = ("NetworkUnavailable", "MemoryPressure", "DiskPressure", "PIDPressure", "Ready")
     images = [f"registry.example.org/team/service-{n}" for n in range(IMAGES)]
-    volumes = [f"kubernetes.io/csi/san.example.org^{machine.name(n)}" for n in range(VOLUMES)]
+    volumes = [f"kubernetes.io/csi/san.example.org^{many_luns.name(n)}" for n in range(VOLUMES)]
     return {
         "metadata": {"name": name, "labels": labels, "annotations": {f"example.org/{n}": "x" * 80 for n in range(8)}},
         "status": {

@@ -8,7 +8,8 @@ import asyncio
 import pytest
 
 from enforcer.model.lease import Granted
-from tools.scaling import fleet, machine
+from tools.rig import many_luns
+from tools.scaling import fleet
 from tools.scaling.fleet_node import WITHIN_S, Member, Site, daemon_of
 
 KIB = 1024
@@ -34,11 +35,11 @@ def test_a_first_lease_takes_two_calls() -> None:
 
     async def requests() -> int:
         member = Member(site, "node-0001")
-        await member.join(frozenset({machine.name(0)}))
+        await member.join(frozenset({many_luns.name(0)}))
         daemon = daemon_of(member, site)
         await daemon.reconciler.once()
         before = member.client.requests
-        device = daemon.devices.known[machine.numbers(1)[0]].device
+        device = daemon.devices.known[many_luns.numbers(1)[0]].device
         assert isinstance(await daemon.leases.acquire(device, 1, {}, budget_s=WITHIN_S), Granted)
         taken = member.client.requests - before
         await member.client.close()

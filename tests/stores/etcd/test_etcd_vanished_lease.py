@@ -24,10 +24,12 @@ from enforcer.daemon.assembly import Start, put_together
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.tasks import Tasks
 from enforcer.kernel import abi
-from tools.scaling import daemon, machine
-from tools.scaling.first_uses import AskingGate
+from tools.rig import many_luns
+from tools.rig.disks import Disks
+from tools.rig.gate import AskingGate
+from tools.scaling import daemon
 
-(DISK,) = machine.numbers(1)
+(DISK,) = many_luns.numbers(1)
 ROUNDS = 2  # the first one may have seen a use that just ends
 
 
@@ -41,7 +43,7 @@ class Daemon:
 
     @classmethod
     async def start(cls, cluster, where, stack):
-        machine.make(where / "root", 1, mounted=0)
+        many_luns.make(where / "root", 1, mounted=0)
         (where / "policy.d").mkdir()
         (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
         store = f'[store]\nkind = "etcd"\ncluster = "{cluster.cluster}"\nendpoints = ["{cluster.where}"]\nttl = "600s"'
@@ -52,7 +54,7 @@ class Daemon:
         write_session(where / "run", await session.open())
         gate = AskingGate()
         gate.tables.deadline.put(0, abi.Deadline(deadline_ns=session.deadline_ns))
-        disks = machine.BlankDisks(root=where / "root")
+        disks = Disks(where / "root")
         start = Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
         found = asyncio.get_running_loop().create_future()
 
@@ -86,7 +88,7 @@ def test_two_rounds_get_the_lease_back_or_raise_the_alarm_on_both_nodes(etcd_clu
                 assert await two.gate.mount(DISK) == 0
             for each in both * ROUNDS:
                 await each.rounds.once()
-            holders = [held.lease.holder.node for held in await observer.store.leases(machine.name(0))]
+            holders = [held.lease.holder.node for held in await observer.store.leases(many_luns.name(0))]
             assert holders == ["node-2" if taken else "node-1"]
             assert bool(await one.gate.mount(DISK)) == taken
             assert await two.gate.mount(DISK)

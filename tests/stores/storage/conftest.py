@@ -12,9 +12,10 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "unit/storage"))
 
 from companion_disks import UUID, Disks
 from lab_images import sparse, tool
-from lab_machine import Machine, three_luns
+from lab_machine import three_luns
 
 from enforcer.model.resource import DevNum
+from tools.rig.machine import Machine
 
 
 @pytest.fixture

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 from companion_disks import NEW, NONE, RAW, UUID, A, B, C, D, Disks
-from lab_disks import Does
 from lab_images import sparse, tool
-from lab_machine import Machine
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import superblocks, sysfs
 from enforcer.storage.companions import Companions, companions
+from tools.rig.disks import Does
+from tools.rig.machine import Machine
 
 
 def test_btrfs_members_are_found_from_each_side(btrfs: Disks) -> None:

@@ -7,12 +7,12 @@ import struct
 from pathlib import Path
 
 from companion_disks import NONE, RAW, A, B, C, D, Disks
-from lab_disks import Does
 from lab_images import sparse, tool
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import superblocks
 from enforcer.storage.companions import Companions
+from tools.rig.disks import Does
 
 
 def test_ext4_with_an_external_journal(ext4: Disks) -> None:

@@ -10,12 +10,12 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine
 
 from enforcer.cli.find_device import find
 from enforcer.model.resource import DevNum
 from enforcer.storage import claims, sources, uevents
 from enforcer.storage.disk_access import DiskAccess
+from tools.rig.machine import Machine
 
 root_only = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for device nodes")
 

@@ -10,14 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lab_disks import LabDisks
 from lab_images import sparse, tool
-from lab_machine import Machine
 
 from enforcer.model.resource import DevNum
 from enforcer.settings import parse
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine
 
 VDB = DevNum(254, 16)
 #: LVM looks at the test's own loop device and at nothing else on this machine.

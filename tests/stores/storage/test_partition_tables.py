@@ -6,10 +6,10 @@ from __future__ import annotations
 import subprocess
 
 import pytest
-from lab_disks import LabDisks
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import parttable
+from tools.rig.disks import LabDisks
 
 DISK = DevNum(8, 0)
 

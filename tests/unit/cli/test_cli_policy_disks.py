@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from cli_samples import printed
 from lab_control import Daemon
-from lab_machine import Machine, designator, lv_uuid, naa, page83
 
 from enforcer.cli import this_node
 from enforcer.cli.main import main
 from enforcer.model.errors import Exit
+from tools.rig.machine import Machine, designator, lv_uuid, naa, page83
 
 DISK = "5000c50015ea71ac"
 SAN = "600140522d1d6a7a8d74f1cb9e2c3a4b"

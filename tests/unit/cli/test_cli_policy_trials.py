@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 from lab_day import BOTH, DAY, DB, FORGOTTEN, REPLIES, answer, enforcer, log_of, records
-from lab_machine import Machine, lv_uuid, naa, page83
 
 from enforcer.audit.line import decoder
 from enforcer.cli.node_down import fates
@@ -21,6 +20,7 @@ from enforcer.policy.engine import Facts, guards
 from enforcer.policy.match import Answer, match_device
 from enforcer.policy.words import spelling
 from enforcer.settings import FenceAgent, Fencing
+from tools.rig.machine import Machine, lv_uuid, naa, page83
 
 POLICY = (DAY / "10-site.toml").read_text()
 CIB = b"""<configuration><resources><primitive id="mail" class="ocf" provider="heartbeat" type="LVM-activate">

@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_machine import A, Machine, three_luns
+from lab_machine import A, three_luns
 
 from enforcer.cli.verbs import uses
 from enforcer.model.errors import EnforcerError
@@ -19,6 +19,7 @@ from enforcer.uses.owners import Kind as OwnerKind
 from enforcer.uses.owners import Owner
 from enforcer.uses.processes import Process
 from enforcer.uses.subject import Mounts, Subject
+from tools.rig.machine import Machine
 
 DB, WAL = DevNum(253, 1), DevNum(253, 2)
 MANUAL = Path(__file__).parents[3] / "docs/umount.md"

@@ -3,14 +3,11 @@
 
 from __future__ import annotations
 
-import struct
 from dataclasses import replace
 
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
-from lab_disks import Does, LabDisks
-from lab_machine import Machine, lv_uuid, naa, page83
 
 from enforcer.cli.proxmox_storage import LeftOut, Storage, parse
 from enforcer.cli.survey import Survey
@@ -18,7 +15,9 @@ from enforcer.cli.this_node import look
 from enforcer.model.resource import DevNum
 from enforcer.policy import generate
 from enforcer.policy.parse import parse as parse_policy
-from enforcer.storage.vetoes.lvm import crc
+from tools.rig.disks import Does, LabDisks
+from tools.rig.labels import lvm_head
+from tools.rig.machine import Machine, lv_uuid, naa, page83
 
 SAN = "lvm: san\n\tvgname guests\n\tshared 1\n"
 FILE = "etc/pve/storage.cfg"
@@ -86,11 +85,7 @@ class Node(Machine):
         self.write(FILE, SAN)
 
     def label(self, dev, group):
-        text = f"{group} {{\nseqno = 1\n}}\n".encode()
-        label = struct.pack("<I8s56xQQ", 32, b"LVM2 001", 4096, 4096).ljust(492, b"\0")
-        area = struct.pack("<16s20xQQ", b" LVM2 x[5A%r0N*>", 512, len(text)).ljust(508, b"\0")
-        self.disks.write(dev, 512, b"LABELONE" + struct.pack("<QI", 1, crc(label)) + label)
-        self.disks.write(dev, 4096, struct.pack("<I", crc(area)) + area + text)
+        self.disks.write(dev, 0, lvm_head({}, group=group))
 
     def generate(self, system=""):
         node = look(self.root / "nobody", self.root)

@@ -6,10 +6,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine
 
 from enforcer import settings
 from enforcer.cli.this_node import look  # the real one, before a fixture takes its place
+from tools.rig.machine import Machine
 
 
 @pytest.mark.parametrize(("store", "alone"), [("sqlite", True), ("external", False)])

@@ -5,19 +5,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
 from enforcer import settings
 from enforcer.daemon.assembly import Parts, Start, put_together
-from enforcer.daemon.gate import Gate
 from enforcer.daemon.tasks import Tasks
-from enforcer.model.errors import EnforcerError
-from enforcer.policy.rules import Policy
-from tools.scaling.no_kernel import DictTables
+from tools.rig.gate import FakeGate
 
 SETTINGS = """
 [node]
@@ -30,47 +26,6 @@ state_dir = "{where}/state"
 log_dir = "{where}/log"
 policy_dirs = ["{where}/policy.d"]
 """
-
-
-@dataclass
-class FakeGate:
-    """``fails``: at what the kernel refuses, "load", "serve" or "enforce"."""
-
-    fails: str = ""
-    adopted: bool = False
-    tables: DictTables = field(default_factory=DictTables)
-    lost: Callable[[str], None] | None = None
-    tells: Callable[[Any], None] | None = None  # takes events of the kernel
-    enforces: bool = False
-    ended: bool = False
-
-    @asynccontextmanager
-    async def in_force(self) -> AsyncIterator[Gate]:
-        self._try("load")
-        try:
-            yield cast(Gate, self)
-        finally:
-            self.ended = True
-
-    def _try(self, what: str) -> None:
-        if self.fails == what:
-            raise EnforcerError(f"cannot {what}")
-
-    def answer(self, unique: int, value: bytes) -> None: ...
-
-    async def serve(self, _answers: object, handle: Callable[[Any], None], *, lost: Callable[[str], None]) -> None:
-        self.lost, self.tells = lost, handle
-        self._try("serve")
-
-    async def enforce(self, _policy: Policy) -> None:
-        self._try("enforce")
-        self.enforces = True
-
-    async def watch(self) -> None:
-        await asyncio.Event().wait()
-
-    def status(self) -> dict[str, object]:
-        return {"enforcing": True, "kernel": {"programs": 12}}
 
 
 @dataclass

@@ -91,10 +91,9 @@ def _hang_up_when_read(file: Path) -> None:
 
 
 def _without_kernel(where: Path) -> None:
-    from lab_daemon import FakeGate
-
     from enforcer.daemon import signals, starting
     from enforcer.kernel import prerequisites
+    from tools.rig.gate import FakeGate
 
     @contextlib.asynccontextmanager
     async def in_force(*_: object, **__: object) -> AsyncIterator[object]:

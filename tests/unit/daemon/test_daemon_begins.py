@@ -10,13 +10,14 @@ from pathlib import Path
 
 import lab_daemon
 import pytest
-from lab_daemon import FakeGate, Lab
-from lab_machine import Machine, naa, page83
+from lab_daemon import Lab
 from lab_node import run
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import DevNum
+from tools.rig.gate import FakeGate
+from tools.rig.machine import Machine, naa, page83
 
 DISK = DevNum(8, 0)
 

@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
-from lab_group import DISK, LOCAL, SAN, Host, map_of, on_a_host
+from lab_group import DISK, LOCAL, SAN, Host, on_a_host
 
 from enforcer.kernel.abi import GuardState
 from enforcer.workflow.disks.new_maps import EVERY_S, QUIET_ROUNDS
 from enforcer.workflow.volumes.old_maps import COMMAND_NS
+from tools.rig.group import map_of
 
 AT_ONCE_S = 0.1
 QUIET_S = (QUIET_ROUNDS + 2) * EVERY_S

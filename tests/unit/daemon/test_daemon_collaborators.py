@@ -18,12 +18,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trustme
-from lab_daemon import SETTINGS, FakeGate, Lab
+from lab_daemon import SETTINGS, Lab
 
 from enforcer import settings
 from enforcer.daemon import assembly
 from enforcer.model.errors import EnforcerError
 from enforcer.settings import StoreKind
+from tools.rig.gate import FakeGate
 
 _STORES = {  # the lines below [store]; nothing connects to these places
     StoreKind.SQLITE: '[cluster]\nview = "pacemaker"',

@@ -17,10 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lab_group import BLANK, Host, map_of, on_a_host
+from lab_group import BLANK, Host, on_a_host
 
 from enforcer.kernel.abi import GuardState
 from enforcer.workflow.disks import new_maps
+from tools.rig.group import map_of
 
 FEW, MANY = 5, 100
 FILE_CALLS = [(os, name) for name in ("open", "stat", "lstat", "access", "listdir", "scandir", "readlink")]

@@ -10,8 +10,6 @@ from pathlib import Path
 import lab_daemon
 import pytest
 from lab_daemon import Lab
-from lab_disks import Does, LabDisks
-from lab_machine import Machine
 from lab_node import run
 from lab_waiting import until
 
@@ -27,7 +25,9 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.system import SystemDevices
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import Does, LabDisks
+from tools.rig.machine import Machine
+from tools.rig.tables import DictTables
 
 VDB, VDC = DevNum(254, 16), DevNum(254, 32)
 UUID = "11111111-2222-3333-4444-555555555555"

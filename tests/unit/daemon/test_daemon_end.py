@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lab_daemon import FakeGate, Lab
+from lab_daemon import Lab
 from lab_node import run
 
 from enforcer.cluster.sqlite_store import SqliteStore
@@ -20,6 +20,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.pending import PendingRequests
+from tools.rig.gate import FakeGate
 
 ENDS = {
     "control socket": (Control, "close"),

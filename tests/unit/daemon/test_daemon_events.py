@@ -24,7 +24,7 @@ from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Defaults, Policy
 from enforcer.storage import mounts
 from enforcer.workflow.disks.devices import Devices
-from tools.scaling.no_kernel import DictTable
+from tools.rig.tables import DictTable
 
 
 @pytest.fixture

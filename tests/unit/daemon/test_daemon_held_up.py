@@ -14,13 +14,13 @@ from types import SimpleNamespace
 
 import pytest
 from lab_daemon import Lab
-from lab_machine import Machine
 from lab_node import run
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 
 from enforcer.kernel.abi import EventKind
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
+from tools.rig.machine import Machine
 
 ROOT = Path(__file__).resolve().parents[3]
 

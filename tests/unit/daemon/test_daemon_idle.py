@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 from lab_daemon import Lab
-from lab_machine import Machine, naa, page83
 
 from enforcer.daemon.assembly import put_together
 from enforcer.daemon.mounted.mounts import Mounts
@@ -26,9 +25,10 @@ from enforcer.storage.dmtable import DmTarget
 from enforcer.storage.lvm import metadata
 from enforcer.workflow.volumes import groups, old_maps
 from enforcer.workflow.volumes.old_maps import OldMaps
+from tools.rig.disks import Disks
+from tools.rig.machine import Machine, naa, page83
+from tools.rig.tables import DictTable
 from tools.scaling.daemon import POLICY
-from tools.scaling.machine import BlankDisks
-from tools.scaling.no_kernel import DictTable
 
 GROUP, DISK = "g" * 32, "p" * 32
 VOLUME = """v{0} {{ id = "{0:032}" status = ["VISIBLE"]
@@ -84,7 +84,7 @@ def work_of_a_round(where: Path, volumes: int) -> Counter[str]:
 
     async def scenario():
         async with AsyncExitStack() as stack:
-            start = replace(lab.how(), root=root, disks=BlankDisks(root=root))
+            start = replace(lab.how(), root=root, disks=Disks(root))
             daemon = await put_together(start, lab.gate.in_force(), lab.tasks, stack)
             assert sum(known.guarding.guarded for known in daemon.devices.known.values()) == volumes + 1
             while len(parts) < 3:  # noqa: ASYNC110, the loops begin within a few turns

@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 from lab_daemon import Lab
-from lab_machine import Machine, naa, page83
 from lab_node import run
+
+from tools.rig.machine import Machine, naa, page83
 
 SAMPLES = Path(__file__).parents[1] / "released/samples"
 TALK = [talk for asked in json.loads((SAMPLES / "replies.json").read_text()).values() for talk in asked["talk"]]

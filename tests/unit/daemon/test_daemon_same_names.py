@@ -6,7 +6,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine
 from lab_node import OTHER, Node, run
 from lab_reconciling import Round
 
@@ -14,6 +13,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.disk_facts import read
 from enforcer.model.lease import NodeRecord
 from enforcer.model.resource import DevNum, ResourceId
+from tools.rig.machine import Machine
 
 SERIAL = "shared-database-disk"  # of shared-database-disk-1 and shared-database-disk-2
 NAME = ResourceId(f"virtio-{SERIAL}")

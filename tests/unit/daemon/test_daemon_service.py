@@ -8,12 +8,13 @@ import socket
 from pathlib import Path
 
 import pytest
-from lab_daemon import FakeGate, Lab
+from lab_daemon import Lab
 from lab_node import run
 from lab_waiting import until
 
 from enforcer.daemon.service import Service
 from enforcer.model.errors import EnforcerError
+from tools.rig.gate import FakeGate
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lab_machine import Machine, node_of_two
+from lab_machine import node_of_two
 from lab_node import ME, OTHER, Node, run
 from lab_reconciling import Round
 
@@ -31,6 +31,7 @@ from enforcer.model.resource import DevNum, ResourceId, UseKind
 from enforcer.policy.rules import Match, Rule, RuleMode
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.other_names import OtherNames
+from tools.rig.machine import Machine
 
 SAMPLE = json.loads((Path(__file__).parents[1] / "released/samples/stores/disks.json").read_text())
 OLD = NodeRecord(OTHER, SAMPLE["seen"]["policy"], tuple(SAMPLE["seen"]["luns"]), True)

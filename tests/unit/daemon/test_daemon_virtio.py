@@ -6,7 +6,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine, naa, page83
 from lab_node import OTHER, Node, run
 from lab_reconciling import Round
 
@@ -14,6 +13,7 @@ from enforcer.model.disk_facts import Published
 from enforcer.model.lease import NodeRecord
 from enforcer.model.resource import DevNum, ResourceId, UseKind
 from enforcer.policy.rules import Match, Rule
+from tools.rig.machine import Machine, naa, page83
 
 WWN, SERIAL = "wwn-0x5000c50015ea71ac", "virtio-data"
 SDA, VDB = DevNum(8, 0), DevNum(254, 16)

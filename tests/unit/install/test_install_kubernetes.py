@@ -19,7 +19,7 @@ from lab_day import enforcer, fits
 from lab_kubelet import V1, JoinedNode, Plugin, encoded
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
-from lab_machine import C, Machine, three_luns
+from lab_machine import C, three_luns
 
 from enforcer import settings
 from enforcer.cli import kubernetes, node_checks
@@ -27,6 +27,7 @@ from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.policy import generate, parse
+from tools.rig.machine import Machine
 
 AUTHORITY = trustme.CA()
 SERVER = "https://api.invalid:6443"

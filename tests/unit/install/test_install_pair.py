@@ -11,12 +11,13 @@ import pytest
 from lab_day import enforcer
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
-from lab_machine import A, C, Machine, three_luns
+from lab_machine import A, C, three_luns
 
 from enforcer import settings
 from enforcer.install.pair import disk, settings_file
 from enforcer.install.pair.services import Services, run_command
 from enforcer.model.errors import BadConfiguration, Exit, UsageError
+from tools.rig.machine import Machine
 
 WANTED = settings_file.of_pair("/dev/disk/by-id/x", 2, ["wwn-0x5*"])
 

@@ -12,12 +12,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "storage"))
-
-from lab_machine import Machine, node_of_two
-
 from enforcer.cluster.etcd_records import write_seen
 from enforcer.model.lease import Holder
+
+# Only now, so that ``enforcer`` is the released one, and ``tools`` is today's.
+sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "storage"))
+
+from lab_machine import node_of_two
+
+from tools.rig.machine import Machine
 
 TO = Path(__file__).resolve().parent / "samples/stores/disks.json"
 

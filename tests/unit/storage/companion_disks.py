@@ -6,10 +6,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab_disks import LabDisks
-
 from enforcer.model.resource import DevNum
 from enforcer.storage.companions import Companions, companions
+from tools.rig.disks import LabDisks
 
 A, B, C, D = (DevNum(8, minor) for minor in (0, 16, 32, 48))
 UUID = "11111111-2222-3333-4444-555555555555"

@@ -6,7 +6,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine, three_luns
+from lab_machine import three_luns
+
+from tools.rig.machine import Machine
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lab_machine import Machine, designator, naa, page83
 
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage.identity import Identities
+from tools.rig.machine import Machine, designator, naa, page83
 
 MAKES = ("hypervisor", "san", "enclosure", "one WWN for a batch", "nvme", "drbd")
 DRIVERS = ("virtio-blk", "virtio-scsi", "sata")

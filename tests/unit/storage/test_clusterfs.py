@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_disks import LabDisks
 from lab_marks import gfs2_superblock, ocfs2_superblock
 
 from enforcer.model.resource import DevNum
 from enforcer.policy.modes import ClusterFs
 from enforcer.storage import clusterfs
+from tools.rig.disks import LabDisks
 
 DEV = DevNum(8, 1)
 

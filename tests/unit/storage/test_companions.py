@@ -11,13 +11,13 @@ import pytest
 from companion_disks import NONE, A, B, C, Disks
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_disks import LabDisks
-from lab_machine import Machine
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import superblocks
 from enforcer.storage.companions import Companions, companions
 from enforcer.storage.mountdata import parse_number, parse_options
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine
 
 
 @pytest.mark.parametrize("fstype", ["vfat", "tmpfs", "gfs2", "", "fuseblk", "ext4 "])

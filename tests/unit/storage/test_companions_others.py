@@ -9,11 +9,11 @@ from __future__ import annotations
 import struct
 
 from companion_disks import NONE, RAW, A, B, C, D, Disks
-from lab_disks import Does
 
 from enforcer.storage import companions
 from enforcer.storage.companions import Companions
 from enforcer.storage.superblocks import BTRFS_AT
+from tools.rig.disks import Does
 
 
 def test_xfs_opens_its_devices_before_it_looks_at_the_superblock() -> None:

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import lab_dead_server
 import pytest
-from lab_machine import Machine
 from lab_waiting import HANG_S, wait_for
 
 from enforcer.model.files import cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage import stack
 from enforcer.storage.in_time import InTime
+from tools.rig.machine import Machine
 
 beside_a_dead_server = pytest.mark.skipif(not lab_dead_server.possible(), reason="users may not serve files here")
 

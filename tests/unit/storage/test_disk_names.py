@@ -7,10 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lab_machine import Machine, designator, naa, page83
 
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.constants import shipped_with
+from tools.rig.machine import Machine, designator, naa, page83
 
 GCE = "nvme.1ae0-6e766d655f636172642d7064-6e766d655f636172642d7064-0000000{}\n"
 VOLUME = "0c1bd682-ed8e-495a-8ee6-3351d59d0d82"

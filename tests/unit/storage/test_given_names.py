@@ -5,13 +5,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from lab_machine import A, C, Machine
+from lab_machine import A, C
 
 from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy.match import Answer, match_device
 from enforcer.policy.rules import Match, Rule
 from enforcer.storage.identity import Identities
 from enforcer.storage.sysfs import Unreadable
+from tools.rig.machine import Machine
 
 WHERE = "/etc/enforcer/enforcer.toml:12"
 

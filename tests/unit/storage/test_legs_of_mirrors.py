@@ -6,9 +6,10 @@ from __future__ import annotations
 import shutil
 
 import pytest
-from lab_machine import A, C, lv_uuid
+from lab_machine import A, C
 
 from enforcer.model.resource import DevNum
+from tools.rig.machine import lv_uuid
 
 
 def md(machine, *members, minor=0):

@@ -8,13 +8,14 @@ import shutil
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_disks import LabDisks
-from lab_machine import A, C, Machine, lv_uuid, naa, page83, three_luns
+from lab_machine import A, C, three_luns
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import inquiry, paths
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine, lv_uuid, naa, page83
 
 
 @pytest.fixture

@@ -13,11 +13,12 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lab_machine import Machine, designator, naa, node_of_two, page83
+from lab_machine import node_of_two
 
 from enforcer.model.resource import Device, UseKind
 from enforcer.policy.match import Answer, match_device
 from enforcer.policy.rules import Match, Rule
+from tools.rig.machine import Machine, designator, naa, page83
 
 # Also names that look like something else.
 NAMES = ("data", "mpatha", "mpathb", "vg", "lv", "dm-1", "sdb", "md0", "a-b", "p1", "5000c5", "serial", "web_1", "feed")

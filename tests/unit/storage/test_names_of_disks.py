@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lab_disks import Does, LabDisks
-from lab_machine import A, C, Machine
+from lab_machine import A, C
 from lab_marks import PV
 from lab_waiting import wait_for
 
@@ -25,6 +24,8 @@ from enforcer.storage.contents import HEAD_BYTES, read_marks
 from enforcer.storage.given_names import NamesOfDisks
 from enforcer.storage.identity import Identities
 from enforcer.storage.in_time import NOT_YET
+from tools.rig.disks import Does, LabDisks
+from tools.rig.machine import Machine
 
 SDA, SDB, SDC, VDA, VDB = (DevNum.parse(text) for text in ("8:0", "8:16", "8:32", "254:0", "254:16"))
 FS, OTHER = uuid.UUID(int=0x1234 << 64), uuid.UUID(int=5)

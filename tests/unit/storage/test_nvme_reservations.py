@@ -8,14 +8,14 @@ import contextlib
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_array import WE, WEAR, WERO, Array, NvmePath, nvme_report
-from lab_disks import LabDisks
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import ports
 from enforcer.storage.nvme_commands import parse_report
 from enforcer.storage.vetoes import medium, reservation
 from enforcer.storage.vetoes.marks import Mark
+from tools.rig.array import WE, WEAR, WERO, Array, NvmePath, nvme_report
+from tools.rig.disks import LabDisks
 
 DEV = DevNum(259, 0)
 KEYS = st.dictionaries(st.text("abc", min_size=1, max_size=8), st.integers(0, 2**64 - 1), min_size=1, max_size=5)

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import pytest
-from lab_machine import Machine, lv_uuid
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import gate_questions, mounts, usage
 from enforcer.storage.exports import ExportedDevices
 from enforcer.storage.gate_questions import Claimant
+from tools.rig.machine import Machine, lv_uuid
 
 SDC = DevNum(8, 32)
 SDC1 = DevNum(8, 33)

@@ -12,9 +12,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_disks import LabDisks
-from lab_machine import Machine, naa, page83
-from lab_pool_labels import SPARE, ZFS_LIST_AT, md_label, native, xdr, zfs_label
+from lab_pool_labels import SPARE, ZFS_LIST_AT, native, xdr, zfs_label
 
 from enforcer.model.errors import UsageError
 from enforcer.model.lease_names import name_of, resource_of
@@ -24,6 +22,9 @@ from enforcer.storage.pools import md, nvlist
 from enforcer.storage.pools.labels import Label, parse_label
 from enforcer.storage.pools.zfs import Config, read_command
 from enforcer.storage.system import SystemSearch
+from tools.rig.disks import LabDisks
+from tools.rig.labels import md_label
+from tools.rig.machine import Machine, naa, page83
 
 SIZE = (4 << 20) + 1536
 UUID = bytes(range(16))
@@ -143,7 +144,6 @@ def two_disks(tmp_path):
     machine = Machine(tmp_path)
     for name, number, end in (("sda", "8:0", "a"), ("sdb", "8:16", "b")):
         machine.scsi(name, number, vpd83=page83(naa(f"5000c50015ea71a{end}")))
-        machine.write(f"sys/class/block/{name}/dev", number)
     return machine
 
 

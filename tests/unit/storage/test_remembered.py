@@ -8,12 +8,12 @@ import os
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_machine import Machine, naa, page83
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import disk_access
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.lvm import metadata
+from tools.rig.machine import Machine, naa, page83
 
 SDA, SDC = DevNum(8, 0), DevNum(8, 32)
 

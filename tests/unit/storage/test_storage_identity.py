@@ -5,11 +5,12 @@ import os
 import shutil
 
 import pytest
-from lab_machine import A, C, D, Machine, designator, lv_uuid, naa, page83
+from lab_machine import A, C, D
 
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage import hardware, names, nodes, stack, sysfs
 from enforcer.storage.identity import MAX_DEPTH, Identities
+from tools.rig.machine import Machine, designator, lv_uuid, naa, page83
 
 
 def at(machine: Machine, number: str) -> Device:

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lab_machine import designator, naa, page, page83
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import dmtable, mounts, names, sysfs, uevents, vpd
 from enforcer.storage.dmtable import DmTableError, LowerDevice
+from tools.rig.machine import designator, naa, page, page83
 
 anything = st.binary(max_size=4096)
 

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lab_disks import Does, LabDisks
-from lab_machine import Machine, lv_uuid
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import caches, claims, mounts, nodes, sources, system, usage
@@ -17,6 +15,8 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.identity import Identities
 from enforcer.storage.mount_points import mount_points
 from enforcer.storage.system import system_devices
+from tools.rig.disks import Does, LabDisks
+from tools.rig.machine import Machine, lv_uuid
 
 ABSENT = DevNum(240, 4711 % 256)  # a local/experimental major with no driver
 
@@ -89,10 +89,7 @@ def test_given_paths_and_swap_areas_are_kept_too(san: Machine, monkeypatch: pyte
 
 def test_all_members_of_a_btrfs_root_are_system(san: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes_for(san, monkeypatch, sda1="8:1")
-    devices = san.root / "sys/fs/btrfs/uuid-1/devices"
-    devices.mkdir(parents=True)
-    for name in ("sda1", "sdc1"):
-        san._link(devices / name, san.dirs[name])
+    san.btrfs(bytes(16), "sda1", "sdc1")
     san.mountinfo(line(20, "0:30", "/", "btrfs", "/dev/sda1", "rw,subvol=/@"))
     found = system_devices(san.ids(), device_of=fake({b"/": "0:31"}))  # a subvolume's own number
     assert set(found.reasons) == {DevNum(8, n) for n in (0, 1, 32, 33)} and not found.unresolved
@@ -102,10 +99,7 @@ def test_mount_points_are_found_by_device_also_where_mountinfo_has_another_numbe
     san: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes_for(san, monkeypatch, sda1="8:1")
-    devices = san.root / "sys/fs/btrfs/uuid-1/devices"
-    devices.mkdir(parents=True)
-    for name in ("sda1", "sdc1"):
-        san._link(devices / name, san.dirs[name])
+    san.btrfs(bytes(16), "sda1", "sdc1")
     others = "".join(line(n, f"0:{n}", f"/run/{n}", "overlay", "o", "lowerdir=/8:33") for n in range(100, 120))
     btrfs = line(20, "0:30", "/srv/b", "btrfs", "/dev/sda1", "rw,subvol=/@")
     san.write("proc/1/mountinfo", others + btrfs + line(21, "8:32", "/srv/a", "ext4", "/dev/x"))

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 import pytest
 from companion_disks import A
-from lab_disks import LabDisks
 
 from enforcer.storage import disk_access, superblocks
+from tools.rig.disks import LabDisks
 
 DATA = bytes(range(256)) * 50 + b"end"
 

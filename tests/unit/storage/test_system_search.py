@@ -8,11 +8,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from lab_machine import Machine, lv_uuid
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import nodes, system
 from enforcer.storage.system import SystemSearch, system_devices
+from tools.rig.machine import Machine, lv_uuid
 
 SDA1, SDC1, SDD1 = DevNum(8, 1), DevNum(8, 33), DevNum(8, 49)
 SWAPS = "Filename Type Size Used Priority\n"

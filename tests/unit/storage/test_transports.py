@@ -6,7 +6,6 @@ from __future__ import annotations
 import shutil
 
 import pytest
-from lab_machine import designator, lv_uuid, naa, page83
 
 from enforcer.model.resource import TRANSPORTS, DevNum
 from enforcer.policy.engine import guards
@@ -14,6 +13,7 @@ from enforcer.policy.parse import parse
 from enforcer.storage import stack
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
+from tools.rig.machine import designator, lv_uuid, naa, page83
 
 DISK, HEAD = DevNum(8, 0), "virtual/nvme-subsystem/nvme-subsys1"
 

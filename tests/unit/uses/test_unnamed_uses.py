@@ -6,7 +6,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from lab_disks import LabDisks
 
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts
@@ -15,6 +14,7 @@ from enforcer.uses.namespaces import Namespace
 from enforcer.uses.processes import Found, Process
 from enforcer.uses.subject import Mounts, Spread
 from enforcer.uses.unnamed import Unnamed
+from tools.rig.disks import LabDisks
 
 MAP = DevNum(253, 3)
 READER = Process(7, devices=1)
@@ -43,7 +43,7 @@ def disks(tmp_path: Path) -> LabDisks:
 def test_openers_that_nobody_is_known_for_are_counted(
     disks: LabDisks, opens: int, mounted: object, processes: list[Process], kernel: list[KernelUse], unnamed: int
 ) -> None:
-    disks.opens[MAP] = opens
+    disks.mapper.opens[MAP] = opens
     table = mounts.parse(f"30 1 {mounted or '8:1'} / /srv rw - ext4 /dev/x rw\n".encode())
     look = Unnamed(Mounts((Namespace("mnt:[1]", 1, table),)), disks)
     said = list(look.uses(Spread(frozenset(), frozenset({MAP})), Found(processes), kernel))

@@ -4,19 +4,19 @@
 from __future__ import annotations
 
 from lab_court import TABLE
-from lab_machine import lv_uuid
 from lab_waiting import LONG_S
 
 from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.requests.cut_maps import refuse_dead_map
 from enforcer.workflow.requests.request import Request
+from tools.rig.machine import lv_uuid
+from tools.rig.mapper import Linear
 
 
 def partition(host):
-    host.part("sda", 1, "8:1")
+    host.part("sda", 1, "8:1", start=2048)
     host.disks.partition(host.numbers["sda"], 2048, 1024)
-    host.write(host.dirs["sda1"] / "start", "2048\n")
     return ("sda1",)
 
 
@@ -37,7 +37,7 @@ def crypt_on_volume(host):
 
 
 def multipath(host):
-    host.disks.multipath[host.dm(0, "mpatha", "mpath-36a", "sda")] = [host.numbers["sda"]]
+    host.disks.mapper.multipath[host.dm(0, "mpatha", "mpath-36a", "sda")] = [host.numbers["sda"]]
     return ("dm-0",)
 
 
@@ -49,7 +49,7 @@ def crypt_on_multipath(host):
 
 def piece(host):
     multipath(host)
-    host.disks.linear[host.dm(1, "mpatha1", "part1-mpath-36a", "dm-0")] = (2048, 2048)
+    host.disks.mapper.linear[host.dm(1, "mpatha1", "part1-mpath-36a", "dm-0")] = Linear(2048, 2048)
     host.look()
     for name in ("sda", "dm-0"):
         host.disks.partition(host.numbers[name], 2048, 2048)

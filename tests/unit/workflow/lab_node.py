@@ -11,7 +11,6 @@ from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
-from lab_disks import Does, LabDisks
 from lab_rosters import LabRosters
 from lab_waiting import LONG_S
 
@@ -36,7 +35,8 @@ from enforcer.workflow.leasing import releases, session_life
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.reservations.lease_reservations import Reservations
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import Does, LabDisks
+from tools.rig.tables import DictTables
 
 T = TypeVar("T")
 ME = Holder("node-1", "boot-1", "session-1")

@@ -7,9 +7,8 @@ import os
 from types import SimpleNamespace
 
 from lab_court import entry
-from lab_disks import SIZE
 from lab_node import DISK, ME, OTHER, SECOND, disk
-from lab_pool_labels import ZFS_LIST_AT, md_label, zfs_label
+from lab_pool_labels import ZFS_LIST_AT, zfs_label
 
 from enforcer.kernel.abi import GuardFlag, Op
 from enforcer.model.pools import Pool, PoolKind
@@ -25,6 +24,8 @@ from enforcer.workflow.requests import pool_judge
 from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.pool_stage import PoolStage
 from enforcer.workflow.requests.whole_pool import WholePool
+from tools.rig.disks import SIZE
+from tools.rig.labels import md_label
 
 BOOKS = Pool(PoolKind.MD, "07" * 16, "books")
 TANK = Pool(PoolKind.ZFS, "7", "tank")

@@ -14,8 +14,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
-from lab_array import Array, NvmePath, ScsiPath
-from lab_disks import LabDisks
 from lab_rosters import LabRosters
 from lab_waiting import LONG_S, pass_s, until
 
@@ -27,6 +25,8 @@ from enforcer.model.roster import Boot, Member, boot_of
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations.lease_reservations import MOVE_S, Reservations
 from enforcer.workflow.reservations.watch import Watch
+from tools.rig.array import Array, NvmePath, ScsiPath
+from tools.rig.disks import LabDisks
 
 T = TypeVar("T")
 LUN, P1, P2, P3 = (ResourceId("wwn-a", path) for path in ((), ("p1",), ("p2",), ("p3",)))
@@ -133,7 +133,7 @@ class Machine:
             self.plug()
         if by == "map":
             self.disks.write(MAP, 0, b"")
-            self.disks.multipath[MAP] = [path.dev for path in self.paths]
+            self.disks.mapper.multipath[MAP] = [path.dev for path in self.paths]
         self.returns()
         self.start(**settings)
 
@@ -190,7 +190,7 @@ class Machine:
 
     @property
     def table(self) -> list[DevNum]:
-        return self.disks.multipath.get(MAP, [self.paths[0].dev])
+        return self.disks.mapper.multipath.get(MAP, [self.paths[0].dev])
 
     @property
     def top(self) -> DevNum:
@@ -203,7 +203,7 @@ class Machine:
     async def load(self, paths: list[Device]) -> str:
         """Load a table for its map. Says why the gate refuses it."""
         if not (reason := await self.reservations.admit(MAP, paths)):
-            self.disks.multipath[MAP] = [path.dev for path in paths]
+            self.disks.mapper.multipath[MAP] = [path.dev for path in paths]
         return reason
 
     def writes(self, data: object = None) -> list[bool]:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import struct
 
 from lab_court import Court, mount
-from lab_disks import Does
 from lab_node import SECOND, B
 
 from enforcer.kernel.abi import AskFlag
@@ -14,6 +13,7 @@ from enforcer.workflow.disks.lent_flags import LentFlags
 from enforcer.workflow.requests.judge import PodStages
 from enforcer.workflow.requests.pod_stage import PodStage
 from enforcer.workflow.requests.replay_stage import ReplayStage
+from tools.rig.disks import Does
 
 
 class Snapshot:

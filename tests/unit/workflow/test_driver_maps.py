@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from lab_court import TABLE, refuses
-from lab_machine import Machine, lv_uuid, three_luns
+from lab_machine import three_luns
 from lab_node import DISK, SAN, SECOND, A, B, disk, run
 
 from enforcer.model.resource import DevNum
@@ -20,6 +20,7 @@ from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.requests import driver_maps
 from enforcer.workflow.requests.driver_maps import DriverMaps
 from enforcer.workflow.requests.judge import PodStages
+from tools.rig.machine import Machine, lv_uuid
 
 MAP = DevNum(253, 0)
 LINEAR = DmTarget(0, 2048, "linear", b"8:16 0")

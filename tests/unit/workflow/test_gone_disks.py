@@ -25,7 +25,6 @@ from lab_gone_stacks import (
     table,
     volume,
 )
-from lab_machine import lv_uuid
 from lab_node import ME, Store, run
 from lab_waiting import LONG_S
 
@@ -42,6 +41,7 @@ from enforcer.workflow.disks.known import widened
 from enforcer.workflow.disks.pool_members import PoolMember
 from enforcer.workflow.leasing import releases
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
+from tools.rig.machine import lv_uuid
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from enforcer.model.intent import Effect, Verdict
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.storage.blkpg import Change
 from enforcer.storage.dmtable import DmTable, DmTarget
+from tools.rig.mapper import Linear
 
 TABLE_HAS = (2048, 4096)  # start and size in sectors of the only partition
 LONGER = (2048, 8192)
@@ -123,7 +124,7 @@ def test_a_piece_of_a_multipath_map_stays_where_the_table_has_it(
     node.add(disk(PIECE, "dm-11", ResourceId(B.lun, ("p1",)), below=(MAP, SECOND), size_bytes=1))
     (node.sysfs / f"sys/dev/block/{PIECE}/dm").mkdir()
     (node.sysfs / f"sys/dev/block/{PIECE}/dm/uuid").write_text("part1-mpath-3600\n")
-    node.disks.linear[PIECE] = TABLE_HAS
+    node.disks.mapper.linear[PIECE] = Linear(*TABLE_HAS)
     node.disks.partition(MAP, *TABLE_HAS)
     node.map_of_table = PIECE
     node.count(PIECE, uses=int(in_use))

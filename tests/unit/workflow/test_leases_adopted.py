@@ -7,7 +7,6 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from lab_array import Array, ScsiPath
 from lab_node import A2, ME, PART2, SECOND, B, Node, run
 from lab_waiting import until
 
@@ -15,6 +14,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.resource import DevNum
 from enforcer.storage.reservations import key_of
+from tools.rig.array import Array, ScsiPath
 
 
 def test_the_next_daemon_goes_on(node: Node) -> None:

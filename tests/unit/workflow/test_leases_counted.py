@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 import pytest
-from lab_disks import Does
 from lab_node import ME, PART, SECOND, B, Node, run
 from lab_waiting import LONG_S
 
@@ -19,6 +18,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Denied, Lease
 from enforcer.model.resource import ResourceId
 from enforcer.storage.usage import Usage, Writer
+from tools.rig.disks import Does
 
 
 def test_a_leaked_count_is_written_off(node: Node) -> None:

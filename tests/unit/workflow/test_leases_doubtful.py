@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 import pytest
-from lab_disks import Does
 from lab_node import A1, DISK, ME, PART, PART2, SECOND, B, Node, run
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Guarantee, Lease, Standing
+from tools.rig.disks import Does
 
 
 def test_a_release_without_an_answer_stays_closing(node: Node) -> None:

@@ -9,13 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from lab_disks import Does
 from lab_node import A2, DISK, MAP, ME, OTHER, PART, PART2, PATH2, SECOND, A, B, Node, disk, multipath, run
 from lab_waiting import LONG_S, in_vain, until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import DevNum, ResourceId
+from tools.rig.disks import Does
+from tools.rig.mapper import Linear
 
 BUSY = OSError(errno.EBUSY, "busy")
 
@@ -220,7 +221,7 @@ def test_a_piece_of_a_map_is_compared_as_a_partition_is(node: Node) -> None:
         node.add(disk(piece, "dm-11", ResourceId(B.lun, ("p1",)), below=(MAP, SECOND, PATH2), size_bytes=1))
         (node.sysfs / f"sys/dev/block/{piece}/dm").mkdir()
         (node.sysfs / f"sys/dev/block/{piece}/dm/uuid").write_text("part1-mpath-3600\n")
-        node.disks.linear[piece] = (2048, 64)
+        node.disks.mapper.linear[piece] = Linear(2048, 64)
         node.disks.partition(MAP, 9999, 1)
         denied = await node.refused(node.there[piece])
         assert "dm-11 is not where the partition table on dm-9 has it" in denied.reason

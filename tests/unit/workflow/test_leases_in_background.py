@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
 import pytest
-from lab_disks import Does
 from lab_node import ME, PART, SECOND, B, Node, disk, run
 from lab_waiting import HANG_S, pass_s, until
 
@@ -23,6 +22,7 @@ from enforcer.workflow.leasing import release_queue
 from enforcer.workflow.leasing.release_queue import AT_ONCE
 from enforcer.workflow.leasing.shutdown import give_back
 from enforcer.workflow.volumes.wishes import Wishes
+from tools.rig.disks import Does
 
 
 async def unused(node: Node, count: int) -> list[Device]:

@@ -7,7 +7,6 @@ import errno
 from dataclasses import replace
 
 import pytest
-from lab_disks import Does
 from lab_node import DISK, MAP, ME, PATH2, SECOND, B, Node, disk, multipath, run
 from lab_waiting import LONG_S
 
@@ -18,6 +17,8 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.storage.usage import Usage
 from enforcer.workflow.requests.carriers import Carriers, Carries
+from tools.rig.disks import Does
+from tools.rig.mapper import Linear
 
 HELD = Usage(holders=("dm-9",))
 PIECE, B1 = DevNum(253, 10), ResourceId(B.lun, ("p1",))
@@ -108,7 +109,7 @@ def with_piece(node):
     uuid.parent.mkdir(parents=True)
     uuid.write_text("part1-mpath-x\n")
     node.disks.partition(MAP, 2048, 4096)
-    node.disks.linear[PIECE] = (2048, 4096)
+    node.disks.mapper.linear[PIECE] = Linear(2048, 4096)
     return node.add(disk(PIECE, "dm-10", B1, below=(MAP, SECOND, PATH2), carrier=True))
 
 

@@ -10,7 +10,6 @@ import subprocess
 from collections.abc import Awaitable, Callable
 
 import pytest
-from lab_disks import Does
 from lab_node import A1, DISK, PART, PART2, SECOND, A, B, Node, run, turn
 from lab_waiting import LONG_S, until
 
@@ -22,6 +21,7 @@ from enforcer.workflow.disks import use_counts
 from enforcer.workflow.disks.use_counts import MOMENT_NS, PROGRAM_NS
 from enforcer.workflow.leasing.leases import PERMIT_NS
 from enforcer.workflow.leasing.releases import REOPENED_POLL_S
+from tools.rig.disks import Does
 
 
 def test_what_is_unused_goes_by_way_of_closing(node: Node) -> None:

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_disks import Does
 from lab_marks import gfs2_superblock, ocfs2, ocfs2_superblock, sanlock
 from lab_node import ME, SECOND, B, Node, run
 from lab_waiting import LONG_S
@@ -23,6 +22,7 @@ from enforcer.model.resource import Mode
 from enforcer.storage import clusterfs
 from enforcer.workflow.leasing.sharing import EXCLUSIVE, Want
 from enforcer.workflow.requests import lease_mode
+from tools.rig.disks import Does
 
 SHARED = Want(Mode.CW)
 ASKER = Want(Mode.EX, counted=1)  # of file_open: the file that waits for the verdict is counted

@@ -12,7 +12,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from lab_disks import Does
 from lab_marks import PV, mmp
 from lab_node import A1, DISK, ME, OTHER, PART, PART2, SECOND, A, B, Node, disk, run
 from lab_waiting import LONG_S, in_vain
@@ -21,6 +20,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Denied, Holder, Standing
 from enforcer.model.resource import DevNum
 from enforcer.storage.vetoes.marks import Silence
+from tools.rig.disks import Does
 
 THEIRS, OURS, HOST = "node-2", ME.node, os.uname().nodename
 MAP = DevNum(254, 0)

@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from lab_disks import Does, LabDisks
 
 from enforcer.kernel import abi
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -19,7 +18,8 @@ from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.local_disks import LocalDisks
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import Does, LabDisks
+from tools.rig.tables import DictTables
 
 MIB = 1 << 20
 DISK = Device(DevNum(8, 0), "sda", (ResourceId("wwn-1"),), ("wwn-1",), size_bytes=16 * MIB, start=0)

@@ -6,7 +6,6 @@ from __future__ import annotations
 import time
 
 import pytest
-from lab_disks import Does
 from lab_marks import PV, mmp
 from lab_node import OTHER, SECOND, B
 from lab_reserving import story
@@ -16,6 +15,7 @@ from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.roster import Member, Role, boot_of
 from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.sharing import Want
+from tools.rig.disks import Does
 
 HOST = "db2.lab"
 

@@ -7,7 +7,6 @@ import errno
 import time
 
 import pytest
-from lab_disks import Does
 from lab_node import ME, SECOND, A, B, Node, run
 from lab_waiting import HANG_S, LONG_S, in_vain
 
@@ -15,6 +14,7 @@ from enforcer.model.lease import Lease
 from enforcer.storage.usage import Usage
 from enforcer.workflow.leasing import shutdown
 from enforcer.workflow.leasing.shutdown import give_back
+from tools.rig.disks import Does
 
 
 async def looked() -> None: ...

@@ -4,14 +4,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ctypes
 import shutil
 import threading
 
 import pytest
-from lab_disks import LabDisks
-from lab_machine import A, C, Machine, naa, page, page83, three_luns
+from lab_machine import A, C, three_luns
 from lab_node import ME, SAN, Store, run
 from lab_waiting import HANG_S, LONG_S, in_vain, until
 
@@ -19,9 +16,7 @@ from enforcer.daemon.workers import Workers
 from enforcer.model.lease import Denied, Granted
 from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Defaults, Policy
-from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.system import SystemDevices
-from enforcer.storage.vetoes.medium import SgIo
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks import path_checks
 from enforcer.workflow.disks.devices import Devices
@@ -31,45 +26,29 @@ from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.reservations.lease_reservations import Reservations
-from tools.scaling.no_kernel import DictTables
+from tools.rig.disks import LabDisks
+from tools.rig.machine import Machine, naa, page, page83
+from tools.rig.tables import DictTables
 
 SDA, SDB, SDD = DevNum(8, 0), DevNum(8, 16), DevNum(8, 48)  # the first two are paths of one LUN
 
 
-class Path(OpenDisk):
-    def __init__(self, disks, dev, below):
-        super().__init__(below.fd)
-        self.disks, self.dev, self.below, self.read = disks, dev, below, below.read
-
-    def ioctl(self, request, argument=0):
-        if not isinstance(argument, SgIo) or ctypes.string_at(argument.cmdp, 1) != b"\x12":
-            return self.below.ioctl(request, argument)
-        self.disks.asked.append(self.dev)
-        if self.dev in self.disks.silent:
-            self.disks.answers.wait(HANG_S)
-        code, name = ctypes.string_at(argument.cmdp, 3)[2], self.disks.behind.get(self.dev)
-        if self.dev not in self.disks.behind:
-            answer = (self.disks.root / f"sys/dev/block/{self.dev}/device/vpd_pg{code:x}").read_bytes()
-        elif name == "":
-            answer = page(code, b"")
-        elif name is None:
-            answer = b"\x7f\0\0\0"  # no logical unit
-        else:
-            answer = page83(naa(name.removeprefix("wwn-0x"))) if code == 0x83 else page(code, name.encode())
-        ctypes.memmove(argument.dxferp, answer, len(answer))
-        argument.resid = argument.dxfer_len - len(answer)
-        return 0
-
-
 class Array(LabDisks):
+    answers_inquiry = True
+
     def __init__(self, root):
         super().__init__(root)
         self.behind, self.silent, self.asked, self.answers = {}, set(), [], threading.Event()
 
-    @contextlib.contextmanager
-    def opened(self, dev, flags=0):
-        with super().opened(dev, flags) as disk:
-            yield Path(self, dev, disk)
+    def inquiry(self, dev, code):
+        self.asked.append(dev)
+        if dev in self.silent:
+            self.answers.wait(HANG_S)
+        if dev not in self.behind:
+            return super().inquiry(dev, code)
+        if (name := self.behind[dev]) is None:
+            return b"\x7f\0\0\0"  # no logical unit
+        return page83(naa(name.removeprefix("wwn-0x"))) if name and code == 0x83 else page(code, name.encode())
 
 
 class Host:

@@ -7,12 +7,12 @@ import asyncio
 import threading
 
 import pytest
-from lab_disks import Does
 from lab_node import DISK, PART, SECOND, Node, run
 from lab_waiting import HANG_S, LONG_S, in_vain
 
 from enforcer.storage import disk_access
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
+from tools.rig.disks import Does
 
 PATIENCE = Patience(LONG_S)
 

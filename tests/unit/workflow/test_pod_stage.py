@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 from lab_court import LOCAL, entry, mount, refuses
-from lab_disks import Does
 from lab_node import ME, SAN, SECOND, B, run
 
 from enforcer.audit import record
@@ -24,6 +23,7 @@ from enforcer.workflow.disks import lent_flags
 from enforcer.workflow.disks.lent_flags import LentFlags
 from enforcer.workflow.requests.judge import PodStages
 from enforcer.workflow.requests.pod_stage import PodStage
+from tools.rig.disks import Does
 
 PATH = "/var/lib/kubelet/plugins/kubernetes.io/volume"
 DB = Workload((Pod("shop", "db", "1"),), "shop/data")

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_disks import Does
 from lab_node import DISK, ME, SAN, SECOND, A, B, disk
 from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_pool_site import ADD_NEW_DISK, BOOKS, MIRROR, TANK, THIRD, C, Site
@@ -22,6 +21,7 @@ from enforcer.storage.pools import md
 from enforcer.storage.pools.zfs import Command, Config
 from enforcer.workflow.leasing.shutdown import give_back
 from enforcer.workflow.reservations import pool_evictions
+from tools.rig.disks import Does
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 from lab_court import refuses
-from lab_disks import SIZE, Does
 from lab_node import DISK, ME, SECOND, A, B, disk
 from lab_pool_site import BOOKS, MIRROR, TANK, THIRD, C, Site
 from lab_reserving import story
@@ -19,6 +18,7 @@ from enforcer.model.pools import pools_in
 from enforcer.model.resource import DevNum
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.pools.running_pools import running_pools
+from tools.rig.disks import SIZE, Does
 
 
 @pytest.fixture

@@ -4,12 +4,10 @@
 from __future__ import annotations
 
 import shutil
-import struct
 from dataclasses import replace
 
 import pytest
 from lab_court import mount, refuses
-from lab_disks import SIZE, Does
 from lab_node import A1, DISK, ME, OTHER, PART, SAN, SECOND, A, B, disk
 from lab_pool_site import ADD_NEW_DISK, BOOKS, TANK, THIRD, C, Site
 from lab_reserving import story
@@ -22,6 +20,8 @@ from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum, Mode, ResourceId
 from enforcer.storage.companions import Companions
 from enforcer.workflow.leasing.sharing import Want
+from tools.rig.disks import SIZE, Does
+from tools.rig.labels import BTRFS_AT, btrfs_label
 
 NAMED = {str(BOOKS.resource): "books"}
 TREES = Pool(PoolKind.BTRFS, "05" * 16)
@@ -171,9 +171,8 @@ async def test_an_array_that_runs_takes_a_disk_while_another_node_has_a_removed_
 
 
 def make_btrfs(s, *devices):
-    block = bytes(32) + bytes.fromhex(TREES.id) + struct.pack("<QQ8s64xQ", 65536, 0, b"_BHRfS_M", len(devices))
     for dev in devices:
-        s.node.disks.write(dev, 65536, block)
+        s.node.disks.write(dev, BTRFS_AT, btrfs_label(bytes.fromhex(TREES.id), len(devices)))
     s.court.beside = Companions(devices[1:])
 
 

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_disks import Does
 from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, B, Node, run
 
 from enforcer.cluster.claims import exclusive_only
@@ -24,6 +23,7 @@ from enforcer.storage.companions import Companions
 from enforcer.storage.usage import Usage
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.reservations.lease_reservations import Reservations
+from tools.rig.disks import Does
 
 BESIDE = replace(SAN, read_beside_writer=True)
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 import pytest
 from lab_court import entry, refuses
-from lab_disks import Does
 from lab_node import OTHER, SAN, SECOND, B, run
 from lab_snapshot import Snapshot
 
@@ -20,6 +19,7 @@ from enforcer.model.workload import Pod, Workload
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import journals
 from enforcer.workflow.requests import replay_stage
+from tools.rig.disks import Does
 
 PATH = "/var/lib/kubelet/plugins/kubernetes.io/volume"
 ONE_REPLAY = [(Mode.EX, False)]

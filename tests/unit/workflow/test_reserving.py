@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lab_array import WE, WEAR, WERO
 from lab_reserving import LUN, P1, P2, P3, TRANSPORTS, Machine, World, story
 
 from enforcer.model.errors import StoreUnavailable
@@ -24,6 +23,7 @@ from enforcer.model.roster import boot_of
 from enforcer.workflow.disks.lun_commands import Commands
 from enforcer.workflow.reservations import membership
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End
+from tools.rig.array import WE, WEAR, WERO
 
 everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from lab_array import WE, WEAR, WERO
 from lab_reserving import LUN, P1, Machine, World, story
 from lab_waiting import pass_s, until
 
@@ -17,6 +16,7 @@ from enforcer.daemon.reporting import status
 from enforcer.model.disk_facts import Published, read
 from enforcer.model.resource import ResourceId
 from enforcer.storage.initiators import of_host
+from tools.rig.array import WE, WEAR, WERO
 
 HOST_1 = of_host(b"node-1".ljust(16, b"\0"))
 

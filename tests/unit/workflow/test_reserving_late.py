@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 import pytest
-from lab_array import WE
 from lab_reserving import LUN, World, story
 from lab_waiting import HANG_S, pass_s, until
 
@@ -17,6 +16,7 @@ from enforcer.storage.reservations import new_key
 from enforcer.workflow.disks.lun_commands import Commands
 from enforcer.workflow.disks.reserved_luns import FILE
 from enforcer.workflow.reservations.lease_reservations import LOOK_S, UNANSWERED
+from tools.rig.array import WE
 
 
 @story

@@ -7,7 +7,6 @@ import asyncio
 import errno
 
 import pytest
-from lab_array import Array
 from lab_reserving import LUN, P1, TRANSPORTS, story
 from lab_waiting import LONG_S, pass_s, until
 
@@ -15,6 +14,7 @@ from enforcer.cluster.claims import refusal
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.reservations import membership
+from tools.rig.array import Array
 
 whole_or_part = pytest.mark.parametrize("resource", [LUN, P1], ids=["WERO", "WEAR"])
 
@@ -37,7 +37,7 @@ def fails():
 def switch(node, *numbers, up):
     for number in numbers:
         node.links[number].down = not up
-        (node.disks.failed.discard if up else node.disks.failed.add)(node.paths[number].dev)
+        (node.disks.mapper.failed.discard if up else node.disks.mapper.failed.add)(node.paths[number].dev)
 
 
 @whole_or_part
@@ -98,7 +98,7 @@ async def test_a_failed_path_leaves_its_map_while_the_store_hangs(world):
 @story
 async def test_a_failed_path_that_answers_and_has_its_key_is_left_to_multipathd(world):
     node = await writer(world)
-    node.disks.failed.add(node.paths[0].dev)
+    node.disks.mapper.failed.add(node.paths[0].dev)
     world.array.commands.clear()
     await node.round()
     assert len(node.table) == 3 and {command for _, command in world.array.commands} == {"read"}
@@ -187,6 +187,6 @@ async def test_a_path_that_leads_to_no_lun_does_not_hide_the_others(world):
     node = await writer(world)
     first = node.paths.index(node.reservations.member(LUN.lun).ports.paths()[0])
     node.links[first].array = Array(unknown={"read", "ask"})
-    node.disks.failed.add(node.paths[first].dev)
+    node.disks.mapper.failed.add(node.paths[first].dev)
     await node.round()
     assert node.writes() == [True, True]

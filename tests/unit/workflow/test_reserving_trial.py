@@ -9,7 +9,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from lab_array import WE, WERO, Array, ScsiPath
 from lab_node import A1, DISK, OTHER, PART, A, turn
 from lab_reserving import LUN, TRANSPORTS, story
 from lab_waiting import LONG_S, until
@@ -20,6 +19,7 @@ from enforcer.model.lease import Granted, Guarantee
 from enforcer.policy.rules import RuleMode
 from enforcer.workflow.reservations import trial
 from enforcer.workflow.reservations.trial import Trial
+from tools.rig.array import WE, WERO, Array, ScsiPath
 
 everywhere = pytest.mark.parametrize("by", TRANSPORTS)
 

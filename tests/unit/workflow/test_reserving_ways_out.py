@@ -13,7 +13,6 @@ from types import SimpleNamespace
 import pytest
 from lab_control import Daemon
 from lab_day import fits
-from lab_disks import Does
 from lab_reserving import LUN, MAP, P1, P2, TRANSPORTS, World, story
 
 from enforcer.cli.clear_keys import ClearKeys
@@ -28,6 +27,7 @@ from enforcer.settings import parse
 from enforcer.storage.reservations import new_key
 from enforcer.storage.usage import Usage
 from enforcer.ways_out.leftovers import Leftovers
+from tools.rig.disks import Does
 
 every_transport = pytest.mark.parametrize("by", TRANSPORTS)
 

@@ -16,10 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import lab_array
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_disks import Does
 from lab_node import DISK, ME, OTHER, PART, SAN, SECOND, A, B, turn
 from lab_pool_labels import SPARE, ZFS_LIST_AT
 from lab_reserving import P1, TRANSPORTS, World, story
@@ -38,6 +36,8 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.named_leases import NamedLeases, Wish
 from enforcer.workflow.leasing.owner_process import same
 from enforcer.workflow.reservations.lun_ports import LOOK_S
+from tools.rig.array import Array
+from tools.rig.disks import Does
 
 SLOW_S = 16  # longer than any limit of its own, and shorter than the default deadline
 
@@ -126,7 +126,7 @@ async def test_a_lun_is_reserved_whichever_command_is_slow(tmp_path: Path, monke
         holds = Holds(number)
         world = World(tmp_path / str(number))
         node = world.node("node-1", by)
-        monkeypatch.setattr(lab_array.Array, "serving", _after(holds))
+        monkeypatch.setattr(Array, "serving", _after(holds))
         assert await holds.during(_on_the_clock(node.mount())) == "", number
         assert world.holders() == {"node-1": "reservation"} and all(node.writes())
         if not holds.held:
@@ -134,7 +134,7 @@ async def test_a_lun_is_reserved_whichever_command_is_slow(tmp_path: Path, monke
     assert number > 5
 
 
-def _after(holds: Holds, serving: Any = lab_array.Array.serving) -> Any:
+def _after(holds: Holds, serving: Any = Array.serving) -> Any:
     return lambda *what: holds.passes() or serving(*what)
 
 

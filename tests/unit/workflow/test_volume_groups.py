@@ -7,13 +7,13 @@ import errno
 from dataclasses import replace
 
 import pytest
-from lab_disks import Does, LabDisks
 from lab_marks import PV
 from lab_node import run
 
 from enforcer.model.resource import DevNum
 from enforcer.workflow.disks import volume_groups
 from enforcer.workflow.disks.volume_groups import group_of
+from tools.rig.disks import Does, LabDisks
 
 DISK, OTHER = DevNum(8, 16), DevNum(8, 32)
 

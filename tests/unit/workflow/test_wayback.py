@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from lab_court import TABLE
-from lab_disks import Does
 from lab_node import DISK, MAP, PART, SECOND, Node, make_node, multipath, run
 from lab_waiting import in_vain
 
@@ -25,6 +24,7 @@ from enforcer.workflow.disks import cut_recovery
 from enforcer.workflow.disks.cut_recovery import WayBack
 from enforcer.workflow.requests.cut_maps import CutMaps
 from enforcer.workflow.requests.request import Request
+from tools.rig.disks import Does
 
 
 @pytest.mark.parametrize(

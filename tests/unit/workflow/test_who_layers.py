@@ -8,8 +8,6 @@ import time
 from dataclasses import replace
 
 import pytest
-from lab_array import WE, Array, ScsiPath
-from lab_disks import Does, LabDisks
 from lab_marks import mmp
 from lab_node import ME, OTHER, B, disk, run
 from lab_waiting import LONG_S
@@ -20,6 +18,8 @@ from enforcer.model.resource import DevNum, Mode
 from enforcer.workflow.inspection import readers
 from enforcer.workflow.inspection.layers import HOST, Key, Layers, Sign, compare
 from enforcer.workflow.inspection.readers import Looking
+from tools.rig.array import WE, Array, ScsiPath
+from tools.rig.disks import Does, LabDisks
 
 
 def held(holder: Holder, token: int, liveness: Liveness = Liveness.LIVE, **facts: str) -> HeldLease:

@@ -24,6 +24,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import Grip, Hold, covers, most_specific
 from enforcer.workflow.disks.guarded_swap import FILE
 from enforcer.workflow.disks.known import Known
+from tools.rig.tables import DictTable, DictTables
 
 LUNS = ("wwn-a", "wwn-b")
 resources = st.builds(
@@ -33,28 +34,14 @@ grips = st.dictionaries(resources, st.builds(Grip, st.sampled_from(Hold), st.int
 POLICY = Policy(generation=9)
 
 
-class Guards:
+class Guards(DictTable):
     """The guard table."""
 
-    def __init__(self) -> None:
-        self.entries: dict[int, abi.Guard] = {}
-        self.writes = 0
-
-    def get(self, key: int) -> abi.Guard | None:
-        return self.entries.get(key)
+    writes = 0
 
     def put(self, key: int, value: abi.Guard) -> None:
-        self.entries[key] = value
+        super().put(key, value)
         self.writes += 1
-
-    def delete(self, key: int) -> bool:
-        return self.entries.pop(key, None) is not None
-
-
-class Tables:
-    def __init__(self) -> None:
-        self.guard = Guards()
-        self.ledger: dict[int, abi.Ledger] = {}
 
 
 def none(**_: object) -> SystemDevices:
@@ -64,7 +51,8 @@ def none(**_: object) -> SystemDevices:
 def devices(
     system: Callable[..., SystemDevices] = none, *, deadline: bool = True, run_dir: Path | None = None
 ) -> Devices:
-    tables: object = Tables()
+    tables = DictTables()
+    tables.guard = Guards()
     identities = Identities(Path("/nonexistent"), node="node-1")
     return Devices(tables, identities, policy=CurrentPolicy(POLICY), system=system, deadline=deadline, run_dir=run_dir)
 
@@ -168,7 +156,7 @@ def test_the_table_never_lags_behind(steps: list[tuple[dict[ResourceId, Grip], f
     for held, others in steps:
         publish(table, held, others)
         for each in all_known:
-            assert bytes(guard.entries[each.device.dev.to_kernel()]) == bytes(table.table.entry(each))
+            assert bytes(guard[each.device.dev.to_kernel()]) == bytes(table.table.entry(each))
         writes = guard.writes
         publish(table, dict(held), others)
         assert guard.writes == writes
@@ -180,7 +168,7 @@ def test_forgotten_devices_leave_the_table() -> None:
     remember(table, one)
     table.forget(one.device.dev)
     guard: Guards = table.table._tables.guard
-    assert guard.entries == {} and table.known == {}
+    assert guard == {} and table.known == {}
 
 
 @pytest.mark.parametrize("counts", [abi.Ledger(uses=1), abi.Ledger(inflight=1)])
@@ -193,7 +181,7 @@ def test_a_device_that_is_gone_but_open_goes_on_to_count(counts: abi.Ledger) -> 
     table.table._tables.ledger[one.device.dev.to_kernel()] = counts
     table.forget(one.device.dev)
     guard: Guards = table.table._tables.guard
-    assert guard.entries == {} and table.counted_for(a) == [one.device.dev]
+    assert guard == {} and table.counted_for(a) == [one.device.dev]
 
 
 @given(grips)

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Files in memory in the place of disks, for whatever takes a ``DiskAccess``. A test can make them hang or fail."""
+"""Made-up disks, for whatever takes a ``DiskAccess``. No real disk is opened, whatever its number."""
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import os
 import struct
@@ -15,18 +16,18 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Protocol
 
-from lab_waiting import HANG_S
-
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.resource import DevNum
-from enforcer.storage import caches, dmtable, read_only
+from enforcer.storage import caches, read_only
 from enforcer.storage.disk_access import DiskAccess, OpenDisk
-from enforcer.storage.superblocks import decode_dev
 from enforcer.storage.vetoes.look import HEAD_BYTES
+from enforcer.storage.vetoes.medium import SgIo
+from tools.rig import HANG_S, labels
+from tools.rig.mapper import Mapper
 
 SIZE = 16 << 20  # bytes, all of them holes at first
 SECTOR = 512
-_TABLE_AT = 446  # in an MBR
+_INQUIRY = 0x12
 
 
 class Does(Enum):
@@ -48,21 +49,78 @@ class Target(Protocol):
     """What is behind a disk that knows reservations."""
 
     def ioctl(self, request: int, argument: Any) -> int:
-        """The answer to an ioctl that the disk itself does not know (``lab_array.py``)."""
+        """The answer to an ioctl that the disk itself does not know (``array.py``)."""
 
 
-class LabDisks(DiskAccess):
-    """``root``: where the made-up /sys and /proc are."""
+class Disks(DiskAccess):
+    """Disks that need no descriptor. Every number is a disk, which is empty behind its entry in ``heads``.
+
+    ``root``: where the made-up /sys and /proc are.
+    """
+
+    answers_inquiry = False
+
+    def __init__(self, root: Path) -> None:
+        super().__init__(root=root)
+        self.heads: dict[DevNum, bytes] = {}
+        self.targets: dict[DevNum, Target] = {}
+        self.mapper = Mapper()
+
+    @contextlib.contextmanager
+    def opened(self, dev: DevNum, flags: int = os.O_RDONLY) -> Iterator[OpenDisk]:
+        yield _Disk(self, dev)
+
+    @contextlib.contextmanager
+    def device_mapper(self) -> Iterator[OpenDisk]:
+        yield self.mapper
+
+    def read(self, dev: DevNum, offset: int, length: int) -> bytes:
+        """Answer a read of an open disk."""
+        return self.heads.get(dev, b"")[offset : offset + length].ljust(length, b"\0")
+
+    def ioctl(self, dev: DevNum, request: int, argument: Any) -> Any:
+        """Answer an ioctl of an open disk."""
+        if request == caches.BLKSSZGET:
+            return struct.pack("=i", SECTOR)
+        if request in (caches.BLKFLSBUF, caches.BLKRRPART, read_only.BLKROSET):
+            return 0
+        if self.answers_inquiry and isinstance(argument, SgIo):
+            command, _, code = ctypes.string_at(argument.cmdp, 3)
+            if command == _INQUIRY:
+                page = self.inquiry(dev, code)[: argument.dxfer_len]
+                ctypes.memmove(argument.dxferp, page, len(page))
+                argument.resid = argument.dxfer_len - len(page)
+                return 0
+        if (target := self.targets.get(dev)) is not None:
+            return target.ioctl(request, argument)
+        raise OSError(errno.ENOTTY, os.strerror(errno.ENOTTY))
+
+    def inquiry(self, dev: DevNum, code: int) -> bytes:
+        """Answer with the page of vital product data that sysfs has."""
+        return (self.root / f"sys/dev/block/{dev}/device/vpd_pg{code:x}").read_bytes()
+
+
+class _Disk(OpenDisk):
+    def __init__(self, disks: Disks, dev: DevNum) -> None:
+        super().__init__(-1)
+        self._disks = disks
+        self._dev = dev
+
+    def read(self, offset: int, length: int) -> bytes:
+        return self._disks.read(self._dev, offset, length)
+
+    def ioctl(self, request: int, argument: Any = 0) -> Any:
+        return self._disks.ioctl(self._dev, request, argument)
+
+
+class LabDisks(Disks):
+    """Files in memory, which other programs can read too. A test sees each access, and can make it hang or fail."""
 
     def __init__(self, root: Path = Path("/nonexistent")) -> None:
-        super().__init__(root=root)
+        super().__init__(root)
+        self.were_opened: list[DevNum] = []
         self.done: list[tuple[Does, DevNum]] = []
         self.first: dict[tuple[Does, DevNum], Callable[[], object]] = {}  # what happens before it is done
-        self.targets: dict[DevNum, Target] = {}
-        self.linear: dict[DevNum, tuple[int, int]] = {}  # maps of one piece: where it begins, how long it is
-        self.multipath: dict[DevNum, list[DevNum]] = {}  # maps, and their paths
-        self.failed: set[DevNum] = set()  # paths that their map has given up
-        self.opens: dict[DevNum, int] = {}  # maps, and how many times they are open
         self._files: dict[DevNum, int] = {}
         weakref.finalize(self, _close, self._files)
 
@@ -100,7 +158,7 @@ class LabDisks(DiskAccess):
 
     def partition(self, dev: DevNum, start: int, size: int, kind: int = 0x83) -> None:
         """An MBR with one partition, in sectors."""
-        self.write(dev, _TABLE_AT, struct.pack("<B3xB3xII", 0, kind, start, size).ljust(64, b"\0") + b"\x55\xaa")
+        self.write(dev, labels.MBR_AT, labels.mbr((start, size), kind=kind))
 
     def hang(self, what: Does, dev: DevNum) -> threading.Event:
         """Whoever does it waits in the kernel until the event is set."""
@@ -127,6 +185,7 @@ class LabDisks(DiskAccess):
 
     @contextlib.contextmanager
     def opened(self, dev: DevNum, flags: int = os.O_RDONLY) -> Iterator[OpenDisk]:
+        self.were_opened.append(dev)
         if dev not in self._files:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(dev))
         if flags & os.O_EXCL:
@@ -139,10 +198,6 @@ class LabDisks(DiskAccess):
                 self.does(Does.LIST, dev)
         finally:
             os.close(fd)
-
-    @contextlib.contextmanager
-    def device_mapper(self) -> Iterator[OpenDisk]:
-        yield _Mapper(self.linear, self.opens, self.multipath, self.failed)
 
 
 class _LabDisk(OpenDisk):
@@ -162,51 +217,13 @@ class _LabDisk(OpenDisk):
         if request == caches.BLKSSZGET:
             self.asked_size = True
             self.disks.does(Does.TABLE if self.direct else Does.COUNT, self.dev)
-            return struct.pack("=i", SECTOR)
-        if request == caches.BLKFLSBUF:
-            return self.disks.does(Does.DROP, self.dev)
-        if request == read_only.BLKROSET:
-            return self.disks.does(Does.SETRO if any(argument) else Does.SETRW, self.dev)
-        if request == caches.BLKRRPART:
-            return self.disks.does(Does.REREAD, self.dev)
-        if (target := self.disks.targets.get(self.dev)) is not None:
-            return target.ioctl(request, argument)
-        raise OSError(errno.ENOTTY, os.strerror(errno.ENOTTY))
-
-
-class _Mapper(OpenDisk):
-    """Device-mapper, which knows maps of one linear or multipath target (include/uapi/linux/dm-ioctl.h)."""
-
-    def __init__(
-        self,
-        linear: dict[DevNum, tuple[int, int]],
-        opens: dict[DevNum, int],
-        multipath: dict[DevNum, list[DevNum]],
-        failed: set[DevNum],
-    ) -> None:
-        super().__init__(-1)
-        self.linear, self.opens, self.multipath = linear, opens, multipath
-        self.failed = failed
-
-    def ioctl(self, request: int, argument: Any = 0) -> Any:
-        dev = decode_dev(struct.unpack_from("=Q", argument, 40)[0])
-        if request == dmtable.DM_DEV_STATUS and dev in self.opens:
-            struct.pack_into("=i", argument, 24, self.opens[dev])  # open_count
-            return 0
-        if request == dmtable.DM_TABLE_STATUS and dev in self.multipath:
-            struct.pack_into("=I", argument, 20, 1)
-            paths = " ".join(map(str, self.multipath[dev])).encode()
-            if not struct.unpack_from("=I", argument, 28)[0]:  # its status, and not its table
-                paths = "".join(f"{x} {'F' if x in self.failed else 'A'} 0 " for x in self.multipath[dev]).encode()
-            struct.pack_into("=QQiI16s200s", argument, 312, 0, SIZE // SECTOR, 0, 0, b"multipath", paths)
-            return 0
-        if request != dmtable.DM_TABLE_STATUS or dev not in self.linear:
-            raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
-        start, size = self.linear[dev]
-        struct.pack_into("=I", argument, 20, 1)  # target_count
-        struct.pack_into("=QQiI16s", argument, 312, 0, size, 0, 0, b"linear")
-        argument[352:376] = f"8:0 {start}".encode().ljust(24, b"\0")
-        return 0
+        elif request == caches.BLKFLSBUF:
+            self.disks.does(Does.DROP, self.dev)
+        elif request == read_only.BLKROSET:
+            self.disks.does(Does.SETRO if any(argument) else Does.SETRW, self.dev)
+        elif request == caches.BLKRRPART:
+            self.disks.does(Does.REREAD, self.dev)
+        return self.disks.ioctl(self.dev, request, argument)
 
 
 def _close(files: dict[DevNum, int]) -> None:

@@ -1,15 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A gate without a kernel, for whoever wants the daemon and no virtual machine: its tables are dictionaries."""
+"""The tables of the kernel, as dictionaries."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from typing import Any, cast
 
-from enforcer.daemon.gate import Gate
 from enforcer.kernel.tables import Tables
-from enforcer.policy.rules import Policy
 
 NAMES = (
     "guard",
@@ -75,27 +72,3 @@ class DictTables(Tables):
 
     def fstype_names(self) -> set[str]:
         return set(self.types)
-
-
-class NoKernel:
-    """Takes every verdict, and never asks for one."""
-
-    def __init__(self) -> None:
-        self.tables = DictTables()
-        self.adopted = False
-
-    @asynccontextmanager
-    async def in_force(self) -> AsyncIterator[Gate]:
-        """For ``assembly.put_together``."""
-        yield cast(Gate, self)
-
-    def answer(self, unique: int, value: bytes) -> None: ...
-
-    async def serve(self, _answers: object, _handle: object, *, lost: Callable[[str], None]) -> None: ...
-
-    async def enforce(self, _policy: Policy) -> None: ...
-
-    async def watch(self) -> None: ...
-
-    def status(self) -> dict[str, object]:
-        return {}

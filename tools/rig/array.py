@@ -15,9 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from lab_waiting import HANG_S, LONG_S
-
-from enforcer.storage import reservations
+from tools.rig import HANG_S
 
 WE, WERO, WEAR = 1, 5, 7
 CHANGES = frozenset({"register", "rekey", "reserve", "preempt", "abort", "reset"})
@@ -155,7 +153,7 @@ class Link:
         return not self.down and self.array.write(self.who, data, lies=lies)
 
     def reach(self) -> None:
-        assert self._free is None or self._free.wait(HANG_S + LONG_S)
+        assert self._free is None or self._free.wait(1.5 * HANG_S)
         if self.down:
             raise OSError(errno.ENXIO, "No such device or address")
 
@@ -235,10 +233,8 @@ class ScsiPath(Link):
 
     def _of_block_layer(self, request: int, argument: bytes) -> bool:
         one, other = struct.unpack_from("QQ", argument)
-        number, (word,) = (
-            request & 0xFF,
-            struct.unpack_from("I", argument, 8 if request == reservations.RESERVE else 16),
-        )
+        number = request & 0xFF
+        (word,) = struct.unpack_from("I", argument, 8 if number == 201 else 16)
         if number == 200:
             return self.array.register(self.who, None if word & 1 else one, other, self.array.can_persist)
         if number == 201:
@@ -264,7 +260,8 @@ class NvmePath(Link):
         self.reach()
         data = ctypes.string_at(argument.addr, argument.data_len)
         try:
-            answer = (self._admin if request & 0xFF == 0x41 else self._io)(argument.opcode, *argument.cdw[:2], data)
+            serve = self._admin if request & 0xFF == 0x41 else self._io
+            answer = serve(argument.opcode, argument.cdw[0], argument.cdw[1], data)
         except Unknown:
             return 0x4001
         if isinstance(answer, int):

@@ -1,0 +1,16 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A made-up node for the real daemon. The unit tests, the benchmarks and the simulation share it.
+
+tables.py      the kernel's tables
+gate.py        the gate, which asks the daemon and tells it events
+uevents.py     the socket of the kernel's uevents
+machine.py     /sys and /proc
+disks.py       the disks, for whatever takes a ``DiskAccess``
+mapper.py      device-mapper
+labels.py      the bytes of LVM, md, btrfs, ext4 and a partition table
+array.py       a storage array with persistent reservations
+many_luns.py   a whole machine with many LUNs
+group.py       a whole machine with a volume group
+"""
+
+HANG_S = 120.0  # a command that is made to hang goes on after so long, so that its thread ends

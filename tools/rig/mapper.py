@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Device-mapper, for maps of one linear or multipath target (include/uapi/linux/dm-ioctl.h)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from typing import Any, NamedTuple
+
+from enforcer.model.resource import DevNum
+from enforcer.storage import dmtable
+from enforcer.storage.disk_access import OpenDisk
+from enforcer.storage.superblocks import decode_dev
+
+_HEADER = struct.Struct("=3I3Ii3IQ128s129s7x")  # struct dm_ioctl
+_SPEC = struct.Struct("=QQiI16s")  # struct dm_target_spec
+_TABLE = 1 << 4  # DM_STATUS_TABLE_FLAG
+_INACTIVE = 1 << 12  # DM_QUERY_INACTIVE_TABLE_FLAG
+_MULTIPATH_SECTORS = 32768
+
+
+class Linear(NamedTuple):
+    """The sectors of a map on the device below."""
+
+    start: int
+    size: int
+    below: DevNum = DevNum(8, 0)
+
+
+class Mapper(OpenDisk):
+    """The control node. A map exists if one of the dictionaries has it. No map has an inactive table."""
+
+    def __init__(self) -> None:
+        super().__init__(-1)
+        self.names: dict[DevNum, tuple[str, str]] = {}  # name and uuid
+        self.linear: dict[DevNum, Linear] = {}
+        self.multipath: dict[DevNum, list[DevNum]] = {}  # the paths
+        self.opens: dict[DevNum, int] = {}
+        self.failed: set[DevNum] = set()  # paths that their map has given up
+
+    def remove(self, dev: DevNum) -> None:
+        for maps in (self.names, self.linear, self.multipath, self.opens):
+            maps.pop(dev, None)
+
+    def ioctl(self, request: int, argument: Any = 0) -> Any:
+        flags, _, _, number = _HEADER.unpack_from(argument)[7:11]
+        dev = decode_dev(number)
+        if not (dev in self.names or dev in self.linear or dev in self.multipath or dev in self.opens):
+            raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
+        live = request == dmtable.DM_TABLE_STATUS and not flags & _INACTIVE
+        target = self._target(dev, table=bool(flags & _TABLE)) if live else b""
+        name, uuid = self.names.get(dev, ("", ""))
+        answer = _message(dev, target, name, uuid, self.opens.get(dev, 0))
+        argument[: len(answer)] = answer
+        return 0
+
+    def _target(self, dev: DevNum, *, table: bool) -> bytes:
+        if dev in self.multipath:
+            paths = self.multipath[dev]
+            states = (f"{path} {'F' if path in self.failed else 'A'} 0" for path in paths)
+            return _spec(_MULTIPATH_SECTORS, b"multipath", " ".join(map(str, paths) if table else states))
+        return _linear(self.linear[dev]) if dev in self.linear else b""
+
+
+def table_load(dev: DevNum, table: Linear) -> bytes:
+    """The argument of DM_TABLE_LOAD, as a caller has it in its memory."""
+    return _message(dev, _linear(table))
+
+
+def _linear(table: Linear) -> bytes:
+    return _spec(table.size, b"linear", f"{table.below} {table.start}")
+
+
+def _spec(size: int, kind: bytes, params: str) -> bytes:
+    return _SPEC.pack(0, size, 0, 0, kind) + params.encode() + b"\0"
+
+
+def _message(dev: DevNum, target: bytes, name: str = "", uuid: str = "", opens: int = 0) -> bytes:
+    counts = _HEADER.size + len(target), _HEADER.size, bool(target), opens
+    return _HEADER.pack(4, 0, 0, *counts, 0, 0, 0, os.makedev(*dev), name.encode(), uuid.encode()) + target
