@@ -7,11 +7,11 @@ import contextlib
 import os
 
 from enforcer.model.resource import DevNum
-from enforcer.storage.uevents import Uevent
+from enforcer.storage.uevents import Uevent, UeventSocket
 
 
-class Uevents:
-    """Takes the place of ``UeventSocket``."""
+class Uevents(UeventSocket):
+    """For ``Start.uevents``."""
 
     def __init__(self) -> None:
         self._waiting: list[Uevent] = []

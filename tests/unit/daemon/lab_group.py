@@ -27,7 +27,6 @@ from lab_daemon import Lab
 from lab_waiting import wait_for
 
 from enforcer.daemon.assembly import Parts, put_together
-from enforcer.daemon.disks import hotplug
 from enforcer.daemon.loop import Loop
 from enforcer.kernel import abi
 from enforcer.model import clock
@@ -189,10 +188,9 @@ def on_a_host(where: Path, scenario: Callable[[Host], Awaitable[T]], *, policy: 
         patch.setattr(clock, "time", SimpleNamespace(**vars(time) | still))
         began_s = time.monotonic()
         patch.setattr(path_checks, "time", SimpleNamespace(monotonic=lambda: began_s + host.loop.now_s))
-        patch.setattr(hotplug, "UeventSocket", lambda: host.uevents)
         async with contextlib.AsyncExitStack() as stack:
             host.parts = await put_together(
-                replace(lab.how(), disks=host.disks), host.gate.in_force(), lab.tasks, stack
+                replace(lab.how(), disks=host.disks, uevents=host.uevents), host.gate.in_force(), lab.tasks, stack
             )
             await host.loop.settle()
             try:
