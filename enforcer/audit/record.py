@@ -68,6 +68,8 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
     )
     if intent.workload is not None:
         record.update((name, for_terminal(fact, 1024)) for name, fact in intent.workload.facts().items())
+    if verdict.waited is not None:
+        record["waited"] = {"step": for_terminal(verdict.waited.step), "us": verdict.waited.ns // 1000}
     if verdict.judged is not None:
         record["judged"] = _judged(verdict.judged, source_cut=intent.source_cut or source != intent.source)
     record["prev"] = ""

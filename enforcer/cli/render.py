@@ -15,11 +15,12 @@ from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
 from enforcer.cli import advice
 from enforcer.cli.narrow import NarrowTable
-from enforcer.cli.words import Explanation
+from enforcer.cli.words import Explanation, waiting_caller
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.plural import counted
 
 STYLES = {"permit": "green", "refuse": "bold red", "would-refuse": "yellow"}
+_MOST_WAITING = 3
 _LIVENESS = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
 _STATES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow"}
 
@@ -97,6 +98,7 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
     if counters:
         counts = (f"{name} {_plain(value)}" for name, value in mapping(data, "counters").items())
         grid.add_row("counters", cell(", ".join(counts)))
+    _add_waiting(grid, data)
     kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
     warnings = (
         *texts(data, "warnings"),
@@ -107,6 +109,15 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         *kept_leases,
     )
     return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
+
+
+def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:
+    """Add the callers that have waited longest."""
+    shown = mappings(data, "waiting")[:_MOST_WAITING]
+    for index, caller in enumerate(shown):
+        grid.add_row("" if index else "waiting", cell(waiting_caller(caller).lstrip(), "yellow"))
+    if shown and (more := number(mapping(data, "counters"), "waiting") - len(shown)) > 0:
+        grid.add_row("", cell(f"and {more} more", "yellow"))
 
 
 def _stranded(boot: Mapping[str, object]) -> str:

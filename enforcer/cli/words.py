@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Final
@@ -82,6 +83,15 @@ def milliseconds(micros: int) -> str:
     return f"{ms:.2f}" if ms < 1 else f"{ms:.1f}" if ms < 100 else f"{ms:.0f}"
 
 
+def waiting_caller(caller: Mapping[str, object]) -> str:
+    """Describe an entry of ``waiting`` in the daemon's status. An older daemon names no step."""
+    who = f"{loose.text(caller, 'comm')}[{loose.number(caller, 'pid')}]"
+    wants = f"{loose.text(caller, 'kind')} {loose.text(caller, 'device')}"
+    said = f"{loose.number(caller, 'waited_ms') / 1000:4.1f} s  {who}  {wants}"
+    step = loose.text(caller, "step")
+    return f"{said}, waits for {step}" if step else said
+
+
 def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None) -> Explanation:
     """Everything an administrator asks of one event, in the order in which it is asked."""
     if not record.effect:
@@ -97,6 +107,7 @@ def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None)
         ("rule", _rule(record, rule_place)),
         ("device", _device(record.device)),
         ("took", _took(record)),
+        ("waited", _waited(record)),
     ]
     if record.holder:
         rows.insert(7, ("holder", _holder(record.holder, record, zone)))
@@ -226,6 +237,13 @@ def _took(record: Record) -> str:
         return ""
     stages = ", ".join(f"{name} {milliseconds(us)}" for name, us in record.latency_us.items() if name != "total")
     return f"{milliseconds(total)} ms" + (f" ({stages})" if stages else "")
+
+
+def _waited(record: Record) -> str:
+    waited = loose.mapping(record.raw, "waited")
+    step = loose.text(waited, "step")
+    us = loose.number(waited, "us")
+    return f"{us / 1e6:.1f} s for {step}" if step and 0 <= us < 1 << 63 else ""
 
 
 def _next_steps(record: Record) -> tuple[str, ...]:

@@ -11,7 +11,7 @@ from enforcer.model.lease import HeldLease
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.model.workload import Workload
 
-__all__ = ["DENIED", "Caller", "Effect", "Intent", "Judged", "Source", "Verdict"]
+__all__ = ["DENIED", "Caller", "Effect", "Intent", "Judged", "Source", "Verdict", "Waited"]
 
 # The reason of a fail-mode verdict begins so if the kernel's upcall ended with EACCES.
 DENIED = "SELinux (or another security module) did not let the caller ask enforcerd"
@@ -79,6 +79,17 @@ class Judged:
     alone: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Waited:
+    """The step that has taken most of a request's time."""
+
+    step: str  # such as "the marks of sdb"
+    ns: int
+
+    def __str__(self) -> str:
+        return f"waited {self.ns / 1e9:.1f} s for {self.step}"
+
+
 @dataclass(slots=True, unsafe_hash=True)  # not frozen: a frozen one is slower to make, and callers wait
 class Verdict:
     """The answer and everything that explains it."""
@@ -104,3 +115,4 @@ class Verdict:
     told: bool = False  # its caller has just read the same refusal on its terminal
     left_to_kernel: bool = False  # no permit: the kernel decides and records, as it does without a daemon
     reader: bool = False  # a read-only mount of read-only devices
+    waited: Waited | None = field(default=None, compare=False)  # None for a quick request

@@ -4,14 +4,19 @@
 Code that waits has a limit of its own, and asks :func:`wait_s` for the real one. The clock belongs to the task that
 judges the request. Other tasks do not inherit it, so background work and shared work keep their own limits. A context
 variable would leak into them.
+
+The clock also carries the request's steps, so that code can name its wait without knowing the request.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+if TYPE_CHECKING:
+    from enforcer.model.steps import Step, Steps
 
 _T = TypeVar("_T")
 
@@ -19,6 +24,7 @@ _T = TypeVar("_T")
 class _Clock(NamedTuple):
     end_s: float  # on the loop's clock
     at_end: contextlib.ExitStack
+    steps: Steps | None
 
 
 _CLOCKS: dict[asyncio.Task[Any] | None, _Clock] = {}
@@ -36,12 +42,14 @@ def wait_s(own_s: float) -> float:
 
 
 @contextlib.contextmanager
-def running(for_s: float) -> Iterator[None]:
-    """Give all waits of this task so many seconds from now."""
+def running(for_s: float, steps: Steps | None = None) -> Iterator[None]:
+    """Give all waits of this task so many seconds from now. Without ``steps``, it keeps those that it has."""
     task = asyncio.current_task()
     before = _CLOCKS.get(task)
+    if steps is None and before is not None:
+        steps = before.steps
     with contextlib.ExitStack() as stack:
-        _CLOCKS[task] = _Clock(asyncio.get_running_loop().time() + for_s, stack)
+        _CLOCKS[task] = _Clock(asyncio.get_running_loop().time() + for_s, stack, steps)
         try:
             yield
         finally:
@@ -68,4 +76,32 @@ def start(work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
     if clock := _CLOCKS.get(asyncio.current_task()):
         _CLOCKS[task] = clock
         task.add_done_callback(_CLOCKS.pop)
+        if clock.steps is not None:
+            task.add_done_callback(clock.steps.begin)
     return task
+
+
+def own_steps() -> Steps | None:
+    """Return the steps of the request that this task works for, if any."""
+    clock = _CLOCKS.get(asyncio.current_task())
+    return clock.steps if clock else None
+
+
+def step(begun: Step) -> None:
+    """Name what this task waits for until its next step."""
+    task = asyncio.current_task()
+    if (clock := _CLOCKS.get(task)) and clock.steps:
+        clock.steps.begin(task, begun)
+
+
+async def during(inner: Step, work: Awaitable[_T]) -> _T:
+    """Name one wait inside a step. The outer step goes on afterwards."""
+    task = asyncio.current_task()
+    clock = _CLOCKS.get(task)
+    if clock is None or clock.steps is None:
+        return await work
+    outer = clock.steps.begin(task, inner)
+    try:
+        return await work
+    finally:
+        clock.steps.begin(task, outer)

@@ -20,7 +20,7 @@ import mmap
 import os
 import stat
 from collections import deque
-from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from enforcer.linux.run import run
 from enforcer.model.files import cached_stat
-from enforcer.model.request_clock import wait_s
+from enforcer.model.request_clock import during, wait_s
 from enforcer.model.resource import DevNum
 from enforcer.model.side_by_side import all_answers
 from enforcer.storage import gate_questions, sources
@@ -55,6 +55,7 @@ class Patience:
 
     within_s: float  #: for so many seconds, or for as long as the caller of a request can wait
     at_once: int = 1  #: so many threads for one disk
+    step: str = ""  #: names the wait of a request, with ``{}`` for the disk; otherwise the step around it does
 
 
 class Question(NamedTuple):
@@ -214,9 +215,9 @@ class DiskAccess:
         key = (patience, about)
         async with asyncio.timeout(wait_s(patience.within_s)):
             while len(before := self._asked.get(key, set())) >= patience.at_once:
-                await asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED)
+                await _named(*key, asyncio.wait(before, return_when=asyncio.FIRST_COMPLETED))
             task = self._in_thread(question, [key])
-            await asyncio.wait({task})
+            await _named(*key, asyncio.wait({task}))
         return task.result()
 
     async def ask_in_turn(self, questions: Sequence[Question], *, in_order: int | None = None) -> list[Any]:
@@ -264,7 +265,8 @@ class DiskAccess:
                 self._answered(key, task)
 
         async def slow() -> Any:
-            await asyncio.wait({task}, timeout=wait_s(questions[begun - 1].patience.within_s))
+            patience, about = keys[begun - 1]
+            await _named(patience, about, asyncio.wait({task}, timeout=wait_s(patience.within_s)))
             return answers[begun - 1] if len(answers) == begun else TimeoutError()
 
         return quick, slow if len(quick) < begun else None
@@ -313,6 +315,10 @@ class DiskAccess:
             yield node
         finally:
             node.unlink()
+
+
+def _named(patience: Patience, about: Hashable, wait: Awaitable[T]) -> Awaitable[T]:
+    return during((patience.step, about), wait) if patience.step else wait
 
 
 async def _or_error(ask: Callable[[], Coroutine[Any, Any, Any]]) -> Any:

@@ -16,6 +16,7 @@ from enforcer.audit.reading import Reading
 from enforcer.audit.unread import SAID
 from enforcer.audit.view import Record
 from enforcer.cli.client import Client
+from enforcer.cli.words import waiting_caller
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 
@@ -82,9 +83,7 @@ def _state(status: Mapping[str, object]) -> str:
 
 def _waiting(status: Mapping[str, object]) -> Iterator[str]:
     named = mappings(status, "waiting")
-    for x in named:
-        who = f"{text(x, 'comm')}[{number(x, 'pid')}]"
-        yield f"{number(x, 'waited_ms') / 1000:4.1f} s  {who}  {text(x, 'kind')} {text(x, 'device')}"
+    yield from map(waiting_caller, named)
     yield from ["a caller"] * (number(mapping(status, "counters"), "waiting") - len(named))
 
 

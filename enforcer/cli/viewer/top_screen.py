@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from textwrap import TextWrapper
 
 from enforcer.cli.viewer.columns import COLUMNS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
@@ -82,7 +83,7 @@ class Screen:
 
     def lines(self, now: Now, width: int, height: int | None) -> list[Words]:
         """So many, each exactly so wide; without a height, all there are, and no keys."""
-        above, below = _above(now), _below(now)
+        above, below = _above(now), _below(now, width)
         if height is not None and len(above) + len(below) + 5 > height:
             below = []
         rows = sorted(filter(self._fits, now.rows), key=list(_ORDERS.values())[self.order], reverse=self.inverted)
@@ -136,14 +137,16 @@ def _above(now: Now) -> list[Words]:
     return [Words(first, "heading"), *(Words(f"!! {each}", "bad") for each in warnings), Words("")]
 
 
-def _below(now: Now) -> list[Words]:
+def _below(now: Now, width: int) -> list[Words]:
+    # The step comes last in its line, so a cut would hide it.
+    fold = TextWrapper(max(width, 40), subsequent_indent=" " * 8, max_lines=3, break_on_hyphens=False).wrap
     refusals = (
         "  ".join(COLUMNS[name](x) for name in ("time", "event", "effect", "what", "why")) for x in now.refusals[::-1]
     )
     return [
         Words(""),
         Words(f"Waiting: {len(now.waiting)}", "heading"),
-        *(Words(each, "warning") for each in now.waiting[:_LISTED]),
+        *(Words(line, "warning") for each in now.waiting[:_LISTED] for line in fold(each)),
         Words("Latest refusals" if now.refusals else "Latest refusals: none", "heading"),
         *map(Words, refusals),
     ]

@@ -56,8 +56,11 @@ class Reactions:
         recorder: Recorder,
         store_name: str,
         look_soon: Callable[[DevNum], None],
+        *,
+        late: Callable[[int], Verdict | None] = lambda _: None,
     ) -> None:
-        """``look_soon(dev)``: a device has come or changed."""
+        """``look_soon(dev)``: a device has come or changed. ``late(number)``: why a request was left to the kernel."""
+        self._late = late
         self._devices, self._leases, self._policy = devices, leases, policy
         self._recorder, self._store, self._look_soon = recorder, store_name, look_soon
         self._protection = ProtectionRecords(recorder)
@@ -99,9 +102,7 @@ class Reactions:
             failed = f"; the mount itself failed (errno {-event.error})" if event.error else ""
             why = DENIED if event.intent in self._denied else "nobody answered"
             reason = f"{why}, and the device is not guarded or is leased here{failed}"
-            self._recorder.verdict(
-                replace(unanswered, dev=event.dev), self._verdict(Effect.PERMIT, 0, Source.FAIL_MODE, reason)
-            )
+            self._record(replace(unanswered, dev=event.dev), self._verdict(Effect.PERMIT, 0, Source.FAIL_MODE, reason))
         elif EventFlag.JOINED in event.flags and not event.error:
             numbered = self._intent(event, UseKind.MOUNT)
             self._recorder.verdict(
@@ -156,6 +157,14 @@ class Reactions:
             )
         if for_pool and not fail_mode and not blocking:
             verdict = replace(verdict, remedy=_POOL_REMEDY)
+        self._record(intent, verdict)
+
+    def _record(self, intent: Intent, verdict: Verdict) -> None:
+        """Record a verdict of the kernel. If this daemon was too late for it, add where its time went."""
+        late = self._late(intent.id)
+        if late is not None and late.waited is not None:
+            reason = f"{verdict.reason}; {late.waited}"
+            verdict = replace(verdict, reason=reason, waited=late.waited, stages_ns=late.stages_ns)
         self._recorder.verdict(intent, verdict)
 
     def _silence(self, event: KernelEvent) -> tuple[str, str]:
@@ -177,7 +186,7 @@ class Reactions:
         elif event.error:
             reason, remedy = self._silence(event)
             verdict = self._verdict(Effect.REFUSE, -event.error, Source.FAIL_MODE, reason)
-            self._recorder.verdict(intent, replace(verdict, remedy=remedy))
+            self._record(intent, replace(verdict, remedy=remedy))
         else:
             self._unanswered[event.intent] = intent
             while len(self._unanswered) > 1024:

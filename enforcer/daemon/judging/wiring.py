@@ -91,9 +91,9 @@ async def wired(
 
     with_pools = PoolJudge(judge, devices, leases, pools, disks, record)
     in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
-    reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
+    reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon, late=requests.late.get)
     try:
         yield Judging(
             requests=requests,

@@ -14,7 +14,6 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import FIRST_VERSION
-from enforcer.model.intent import Intent
 from enforcer.model.lease import Holder
 from enforcer.model.left_out import without_login
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -23,6 +22,7 @@ from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.pending import PendingRequests
+from enforcer.workflow.requests.request import Request
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.watch import Watch
 
@@ -113,11 +113,12 @@ def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, 
             "passed_without_upcall": int(stats.passed_types),
             **{f"audit_{key}": value for key, value in audit.counters().items()},
         },
-        "waiting": [_waiting(request.intent) for request in requests.longest_waiting(MOST_WAITING)],
+        "waiting": [_waiting(request) for request in requests.longest_waiting(MOST_WAITING)],
     }
 
 
-def _waiting(intent: Intent) -> Section:
+def _waiting(request: Request) -> Section:
+    intent = request.intent
     source = without_login(intent.source, cut=intent.source_cut)
     return {
         "comm": intent.caller.comm,
@@ -125,4 +126,5 @@ def _waiting(intent: Intent) -> Section:
         "kind": str(intent.kind),
         "device": source or (intent.device.name if intent.device else str(intent.dev or "")),
         "waited_ms": (boot_ns() - intent.asked_ns) // 1_000_000,
+        "step": request.steps.now() if request.steps else "",
     }

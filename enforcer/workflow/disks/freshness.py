@@ -24,7 +24,7 @@ from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
 from enforcer.workflow.disks.use_counts import Uses
 
-CACHES = Patience(8.0)
+CACHES = Patience(8.0, step="the cached blocks of {}")
 
 
 class Freshness:

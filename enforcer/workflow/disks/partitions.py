@@ -27,8 +27,9 @@ from enforcer.workflow.disks.grips import covers
 from enforcer.workflow.portions import in_portions
 
 log = logging.getLogger(__name__)
-TABLE = Patience(4.0)  # a disk that does not answer within this is looked at another time
-LIST = Patience(4.0)
+#: A disk that does not answer within this is looked at another time.
+TABLE = Patience(4.0, step="the partition table of {}")
+LIST = Patience(4.0, step="the partition table of {}")
 SELDOM_S = 60.0  # a table that cannot be read is tried less and less often, but so often
 Listing = dict[int, tuple[int, int]]  # number of a partition -> (start, size)
 

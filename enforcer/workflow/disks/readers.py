@@ -21,7 +21,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
 log = logging.getLogger(__name__)
-FLAG = Patience(2.0)
+FLAG = Patience(2.0, step="the read-only flag of {}")
 
 
 class Readers:

@@ -27,9 +27,10 @@ from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
-from enforcer.model.request_clock import own_limits
+from enforcer.model.request_clock import during, own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.roster import Role
+from enforcer.model.steps import STORE
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
 from enforcer.storage.vetoes import local, marks, medium, ocfs2, reservation
@@ -40,7 +41,7 @@ from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
-MARKS = Patience(4.0)  # each time that a disk is looked at
+MARKS = Patience(4.0, step="the marks of {}")  # each time that a disk is looked at
 WATCH_S = 2.0  # between two looks, where there are two
 _FRESH_S = 8.0  # marks that have waited longer for other answers are read again
 UNREADABLE = "unreadable"  # stands in for the layer
@@ -205,7 +206,7 @@ class Vetoes:
         if self._rosters is None:
             return []
         try:
-            rosters = await self._rosters.all()
+            rosters = await during(STORE, self._rosters.all())
         except EnforcerError:
             return []
         members = [member for lun in {r.lun for r in wanted} for member in rosters.get(lun, ())]
@@ -230,7 +231,7 @@ class Vetoes:
         """The store's fencing facts; without an answer none, and so the objection stands."""
         found = []
         with contextlib.suppress(EnforcerError):
-            for (node, _boot_id), text in (await self._store.fences()).items():
+            for (node, _boot_id), text in (await during(STORE, self._store.fences())).items():
                 with contextlib.suppress(ValueError):  # a time that is none
                     at = datetime.fromisoformat(text)
                     found.append((node, Silence(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), "it was fenced")))

@@ -16,7 +16,7 @@ from enforcer.storage.vetoes import lvm
 from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.storage.vetoes.marks import Damaged
 
-LABEL = Patience(2.0)
+LABEL = Patience(2.0, step="the LVM label of {}")
 _NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
 

@@ -156,6 +156,10 @@ class Fences:
             return denied
         return replace(denied, reason=f"{denied.reason}; {', '.join(said)}", remedy="; ".join(dict.fromkeys(remedies)))
 
+    def is_demanded(self, node: str) -> bool:
+        """Tell whether a node is being switched off because it is in a caller's way."""
+        return node in self._demanded
+
     # -- what is done ----------------------------------------------------------------------------------------------
 
     async def _in_the_way(self, node: str, *, alive: bool, demanded: bool) -> list[HeldLease]:

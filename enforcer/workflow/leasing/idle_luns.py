@@ -39,7 +39,7 @@ class IdleLuns:
         """Hold the lease of a whole disk. Raises EnforcerError if anybody may use it. It evicts nobody."""
         self._must_be_guarded(disk)
         luns = {r.lun for r in disk.resources}
-        async with self._ledger.turns.of(disk.resources):
+        async with self._ledger.turns.of(disk.resources, "a command that has borrowed the disk"):
             await self._must_be_unused(disk)
             outcome = await self._paths.against(disk, ASK_S) or await self._ledger.store.acquire(
                 frozenset(map(Claim, disk.resources)), facts, budget_s=ASK_S

@@ -133,7 +133,7 @@ class Leases:
         ``terms`` is asked when it is the LUN's turn. If it says None for a lease, nothing is changed.
         """
         asked_ns = boot_ns()
-        async with self._turns.of(resources):
+        async with self._turns.of(resources, "a change of a lease in the lease store"):
             live = [self._held[r] for r in resources if r in self._held and self._held[r].life.live]
             claims = frozenset(filter(None, map(terms, live)))
             if len(claims) < len(resources):

@@ -11,12 +11,46 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from dataclasses import dataclass
 
 from enforcer.cluster.store import LeaseStore
+from enforcer.model import request_clock
 from enforcer.model.lease import Claim, Denied, Granted, Standing
 from enforcer.model.resource import ResourceId
+from enforcer.model.steps import Steps
 
 LAST_TRY_S = 3.0  # with less left there is no point in asking a store that has just been silent
+_BEHIND = "its turn after {}"
+
+
+@dataclass(slots=True, eq=False)
+class _Turn:
+    """One turn on a LUN. It leads to the later ones, so whoever has waited can tell for whom."""
+
+    work: str
+    steps: Steps | None  # if it is a request's
+    began_ns: int
+    next: _Turn | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Ahead:
+    """Names the longest of the turns for which a request has waited."""
+
+    first: _Turn
+    waiter: Steps | None
+    now_ns: Callable[[], int]
+
+    def __str__(self) -> str:
+        took_ns: dict[_Turn, int] = {}
+        turn: _Turn | None = self.first
+        while turn is not None and (turn is self.first or turn.steps is not self.waiter):
+            took_ns[turn] = (turn.next.began_ns if turn.next else self.now_ns()) - turn.began_ns
+            turn = turn.next
+        longest = max(took_ns, key=took_ns.__getitem__)
+        if longest.steps is None:
+            return longest.work
+        return f"request {longest.steps.number}, which waited for {longest.steps.longest(but=_BEHIND).step}"
 
 
 class Turns:
@@ -25,19 +59,31 @@ class Turns:
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self.now_ns = now_ns
         self._locks: dict[str, asyncio.Lock] = {}
+        self._last: dict[str, _Turn] = {}
         self._waiting = Counter[str]()
         self._silences: dict[str, tuple[int, Denied]] = {}  # LUN -> when the store last knew nothing of it, and why
 
     @contextlib.asynccontextmanager
-    async def of(self, resources: Collection[ResourceId]) -> AsyncIterator[None]:
-        """Wait for the turn on every LUN of ``resources``, and have it."""
+    async def of(
+        self, resources: Collection[ResourceId], work: str = "other work on the same disk"
+    ) -> AsyncIterator[None]:
+        """Wait for the turn on every LUN of ``resources``, and have it. ``work`` names it to those who wait."""
         async with contextlib.AsyncExitStack() as stack:
             for lun in sorted({r.lun for r in resources}):
+                lock = self._locks.setdefault(lun, asyncio.Lock())
+                steps = request_clock.own_steps()
+                wait = stack.enter_async_context(lock)
+                if queued := lock.locked() or self._waiting[lun]:
+                    wait = request_clock.during((_BEHIND, _Ahead(self._last[lun], steps, self.now_ns)), wait)
                 self._waiting[lun] += 1
                 try:
-                    await stack.enter_async_context(self._locks.setdefault(lun, asyncio.Lock()))
+                    await wait
                 finally:
                     self._waiting[lun] -= 1
+                turn = _Turn(work, steps, self.now_ns())
+                if queued:
+                    self._last[lun].next = turn
+                self._last[lun] = turn
             yield
 
     def wanted(self, lun: str) -> bool:

@@ -233,7 +233,7 @@ class Releases:
 
     async def _try(self, resource: ResourceId, held: Held | None, place: Place | None) -> None:
         """Give back a lease that seemed unused. Without a ``place``, somebody waits for this call."""
-        turn = self._ledger.turns.of(frozenset({resource}))
+        turn = self._ledger.turns.of(frozenset({resource}), "the release of a lease of the same disk")
         if held is None:
             if not is_pool(resource.lun):
                 await self._ledger.reservations.end_earlier(resource.lun, turn, self._held)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Denied, Standing
-from enforcer.model.request_clock import wait_s
+from enforcer.model.request_clock import during, wait_s
 
 WAIT_S = 3.0  # for a keeper that has just started, where no caller waits
 
@@ -31,5 +31,5 @@ class SessionLife:
             if boot_ns() > end_ns:
                 why = "the keeper has not told the kernel until when this node's session lives"
                 return Denied(Standing.UNKNOWN, why, remedy="systemctl status enforcer-keeper")
-            await asyncio.sleep(0.05)
+            await during(("the keeper to renew this node's session", None), asyncio.sleep(0.05))
         return None

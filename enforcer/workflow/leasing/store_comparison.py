@@ -67,7 +67,7 @@ class StoreComparison:
 
     async def _reconcile(self, resource: ResourceId) -> None:
         """The store and we disagree about one resource of ours; the store is right, and the stricter side wins."""
-        async with self._turns.of(frozenset({resource})):
+        async with self._turns.of(frozenset({resource}), "a comparison with the lease store"):
             found = [
                 k.lease
                 for k in await self._store.leases(resource.lun)

@@ -17,6 +17,7 @@ from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease, Stand
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
+from enforcer.model.steps import STORE
 from enforcer.model.volumes import CHANGE
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import most_specific
@@ -142,7 +143,9 @@ class Taking:
         evicted = self._held.on(*filter(self._ledger.reservations.deposed, {r.lun for r in device.resources}))
         for resource in self._sharing.left_over(device.resources, want).union(evicted):
             with contextlib.suppress(EnforcerError, OSError), request_clock.own_limits():  # the request goes on
-                await self._releases.try_release(resource)
+                await request_clock.during(
+                    ("the release of an old lease of {}", device.dev), self._releases.try_release(resource)
+                )
 
     def _ours(self, wanted: frozenset[ResourceId], need: Need) -> Granted | None:
         """What is live here already needs neither the store nor the LUN's turn: whoever gives it back looks for the
@@ -179,12 +182,14 @@ class Taking:
         """Check that the paths still lead to the LUN. A use that has begun needs its lease anyway."""
         if need.in_use or need.ties:
             return None
+        request_clock.step(("the paths of {}", need.device.dev))
         return await self._paths.against(need.device, left_s)
 
     async def _look_at_reservations(self, disks: frozenset[ResourceId], need: Need) -> Denied | None:
         """Find out whether a writer's disks can be reserved, before its lease promises that."""
         if need.want.mode is Mode.PR:
             return None
+        request_clock.step(("the reservation of {}", need.device.dev))
         return await self._ledger.reservations.look(disks, in_use=need.in_use)
 
     async def _ask_and_evict(
@@ -202,8 +207,10 @@ class Taking:
         outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
         if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
             return outcome
+        request_clock.step(("the checks of {} before an eviction", need.device.dev))
         if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
             return denied
+        request_clock.step(("the eviction of the holder of {}", need.device.dev))
         if denied := await pool_evictions.evict(reservations, self._store, outcome, wanted, left_s()):
             return denied
         self._learn(outcome)  # the marks of these holders are excused when their leases have gone
@@ -222,6 +229,7 @@ class Taking:
         claims |= {Claim(pool.resource) for pool in need.pools}
         if need.in_use:
             claims = frozenset(replace(claim, in_use=True) for claim in claims)
+        request_clock.step(STORE)
         return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
 
     def _learn(self, denied: Denied) -> None:
@@ -253,12 +261,14 @@ class Taking:
 
     async def _reserve(self, disks: list[Lease], need: Need) -> Denied | None:
         """Have the storage refuse other nodes, where the leases promise that."""
+        request_clock.step(("the reservation of {}", need.device.dev))
         return await self._ledger.reservations.take(disks)
 
     async def _check_map(self, need: Need) -> Denied | None:
         """Run the caller's own check, which counts only under the lease."""
         if need.want.check is None:
             return None
+        request_clock.step(("the map of {}", need.device.dev))
         return await need.want.check()
 
     async def _freshen(self, granted: set[ResourceId], need: Need) -> Denied | None:
@@ -273,6 +283,7 @@ class Taking:
         # what is in use here already has marks of our own, and a refusal would prevent nothing
         look = self._vetoes.look(stale if not in_use and not want.raw else ())
         marks = list[object]()
+        request_clock.step(("the marks of {}", need.device.dev))
         for number, lun in enumerate(luns, 1):  # the marks are looked at when nothing is cached any more
             more = look.questions if number == len(luns) else ()
             trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)

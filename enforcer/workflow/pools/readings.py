@@ -16,8 +16,8 @@ from enforcer.storage.pools.zfs import Config
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 
-_LABEL = Patience(4.0, at_once=2)
-_ZFS = Patience(4.0, at_once=2)
+_LABEL = Patience(4.0, at_once=2, step="the pool label of {}")
+_ZFS = Patience(4.0, at_once=2, step="ZFS")
 
 
 class PoolReadings:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Verdict
+from enforcer.model.request_clock import step
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.request import Request
@@ -47,6 +48,7 @@ class Agreement:
                 continue
             refusal = reworded(request, answer.verdict)
             request.waited_for = refusal.reason
+            step(answer.step)
             if goes_soon is not None and boot_ns() < soon_ns(request) and await goes_soon(answer.verdict):
                 await asyncio.sleep(SOON_POLL_S)
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:

@@ -16,11 +16,14 @@ from dataclasses import replace
 from enforcer.kernel.abi import Op
 from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
+from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect, Source, Verdict
-from enforcer.model.resource import Device, UseKind
+from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.steps import Steps
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
+from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
@@ -29,6 +32,7 @@ from enforcer.workflow.requests.request import Request
 
 log = logging.getLogger(__name__)
 LEAST_S = 0.05  # the stages always get this long
+_SLOW_S = 1.0  # the record of a quicker request names no step
 _MOUNTS = (Op.SB_MOUNT, Op.SB_ALLOC)
 
 
@@ -54,18 +58,27 @@ class AnswerInTime:
             request.forget_found()
             request.waited_for = ""
         request.deadline_ns = request.entry.asked_ns + int(self._policy.now.defaults.deadline_s * 1e9)
+        steps = request.begin_steps(self._name_of)
+        if steps.verbose:
+            steps.tell(f"{request.caller.comm}[{request.caller.pid}] asks: {request.kind}")
         if request.kind is UseKind.UMOUNT:
-            return replace(await self.preparation.clearing.clear(request), store=self._store_name)
+            steps.begin(request, ("the users of the mount to stop", None))
+            verdict = await self.preparation.clearing.clear(request)
+            return replace(self._with_step(verdict, steps), store=self._store_name)
         try:
             left_s = (request.deadline_ns - boot_ns()) / 1e9
             async with asyncio.timeout(max(LEAST_S, left_s)):
-                with request_clock.running(left_s - ANSWER_S):
+                with request_clock.running(left_s - ANSWER_S, steps):
                     verdict = await self._prepared_and_judged(request)
         except TimeoutError:
             verdict = self._at_deadline(request)
         except Exception:
             log.exception("request %d: no verdict could be reached", request.number)
             verdict = self._unanswered(request, Source.POLICY, "an internal error, see the journal")
+        verdict = self._with_step(verdict, steps)
+        if verdict.left_to_kernel and verdict.source is Source.DEADLINE:
+            late = "request %d got no verdict in time; the kernel decides as without enforcerd; it %s"
+            log.warning(late, request.number, for_terminal(str(verdict.waited)))
         if request.waited_for and verdict.effect is not Effect.PERMIT and not verdict.blocking:
             # The last try may run out of time. The reason must still name the holder.
             verdict = replace(verdict, reason=f"{verdict.reason}; the try before was refused: {request.waited_for}")
@@ -73,12 +86,36 @@ class AnswerInTime:
         return replace(verdict, store=self._store_name)
 
     async def _prepared_and_judged(self, request: Request) -> Verdict:
-        began_ns = boot_ns()
-        verdict = await self.preparation.before(request)
-        took_ns = {"prepare": boot_ns() - began_ns} if request.prepared else {}
-        if verdict is None:
-            verdict = await self._judge.judge(request)
-        return replace(verdict, stages_ns=took_ns | verdict.stages_ns) if took_ns else verdict
+        request.time_as("prepare")
+        if (refusal := await self.preparation.before(request)) is not None:
+            return replace(refusal, stages_ns=request.stages_ns())
+        return await self._judge.judge(request)
+
+    def _with_step(self, verdict: Verdict, steps: Steps) -> Verdict:
+        """End the steps, and let the verdict of a slow request name the longest.
+
+        Most waits end shortly before the deadline, with a refusal of their own. That may blame a step that had no time
+        left. So each refusal in the second half of the time names the step, unless it tells of a holder or of its
+        preparation.
+        """
+        took_s = steps.end() / 1e9
+        late = took_s >= self._policy.now.defaults.deadline_s / 2
+        if late or took_s >= _SLOW_S or verdict.source is Source.DEADLINE:
+            waited = steps.longest()
+            reason = verdict.reason
+            told = verdict.blocking or verdict.source is Source.PREPARE
+            if verdict.source is Source.DEADLINE:
+                reason = f"{reason}: {waited}"
+            elif late and verdict.effect is not Effect.PERMIT and not told and reason != self_test.REASON:
+                reason = f"{reason}; {waited}"
+            verdict = replace(verdict, reason=reason, waited=waited)
+        if steps.verbose:
+            steps.tell(f"{'left to the kernel' if verdict.left_to_kernel else verdict.effect} ({verdict.source})")
+        return verdict
+
+    def _name_of(self, dev: DevNum) -> str:
+        known = self._devices.known.get(dev)
+        return known.device.name if known else str(dev)
 
     def caller_gone(self, request: Request) -> Verdict:
         """For the record of a request that nobody waits for any more."""
@@ -86,16 +123,17 @@ class AnswerInTime:
             Effect.REFUSE, errno.EINTR, Source.CALLER_GONE, "", generation=self._policy.now.generation
         )
         reason = "the caller was killed or gave up while it waited"
+        if request.verdict is None and request.steps is not None:
+            verdict = replace(verdict, stages_ns=request.stages_ns(), waited=request.steps.longest())
+        if verdict.waited is not None:
+            reason = f"{reason} for {verdict.waited.step}"
         return replace(verdict, effect=Effect.REFUSE, errno=errno.EINTR, source=Source.CALLER_GONE, reason=reason)
 
     def _at_deadline(self, request: Request) -> Verdict:
         """EAGAIN, try again, is only for mounts. To other callers it means something else."""
         reason = f"no answer within {self._policy.now.defaults.deadline_s:g} s"
         error = errno.EAGAIN if request.kind is UseKind.MOUNT else errno.EBUSY
-        verdict = self._unanswered(request, Source.DEADLINE, reason, error)
-        if verdict.left_to_kernel:
-            log.warning("request %d got no verdict in time; the kernel decides as without enforcerd", request.number)
-        return replace(verdict, default="on_deadline")
+        return replace(self._unanswered(request, Source.DEADLINE, reason, error), default="on_deadline")
 
     def _unanswered(self, request: Request, source: Source, reason: str, error: int = errno.EBUSY) -> Verdict:
         """Refuse the mount or open of a guarded device that lacks its lease, and leave all else to the kernel.
@@ -105,7 +143,13 @@ class AnswerInTime:
         dev = request.found.dev
         known = self._devices.known.get(dev) if dev is not None else None
         verdict = Verdict(
-            Effect.REFUSE, error, source, reason, generation=self._policy.now.generation, remedy="enforcer status"
+            Effect.REFUSE,
+            error,
+            source,
+            reason,
+            generation=self._policy.now.generation,
+            remedy="enforcer status",
+            stages_ns=request.stages_ns(),
         )
         if not request.unfinished:
             if known is None or not known.guarding.guarded or not self._lacks_lease(request.entry.op, known):

@@ -18,6 +18,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.files import cached_stat
 from enforcer.model.intent import Source
 from enforcer.model.lease import Denied, Standing
+from enforcer.model.request_clock import during
 from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.storage.in_time import InTime
 from enforcer.storage.nodes import number_of
@@ -44,19 +45,21 @@ class Consent:
 
     def __init__(self, view: ClusterView, leases: Leases) -> None:
         self._view, self._leases = view, leases
+        self._step = ("the cluster manager ({})", view.name)
 
     async def ask(self, request: Request) -> NotYet | None:
         """Write down the manager's opinion. An objection is a refusal that may be over soon."""
         opinion = request.opinion = await self._opinion(request)
         if not opinion.objects:
             return GO_ON
-        return NotYet(replace(request.refuse(Source.VIEW, opinion.reason, opinion.remedy), veto=self._view.name))
+        refusal = replace(request.refuse(Source.VIEW, opinion.reason, opinion.remedy), veto=self._view.name)
+        return NotYet(refusal, step=("the consent of {}", self._view.name))
 
     async def has_a_say(self, request: Request, volume: Device) -> bool:
         """True if the manager manages the volume or its group, or cannot tell."""
         left_s = (request.deadline_ns - boot_ns()) / 1e9
         use = Use(volume.dev, volume.resources, volume.aliases, request.kind, budget_s=left_s * SHARE)
-        opinion = await self._view.opinion(use)
+        opinion = await during(self._step, self._view.opinion(use))
         return opinion.stance is not Stance.NO_OBJECTION or bool(opinion.resource)
 
     async def _opinion(self, request: Request) -> Opinion:
@@ -67,7 +70,7 @@ class Consent:
         dev = request.found.dev
         left_s = (request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S
         use = Use(dev, device.resources, device.aliases, request.kind, tid=request.entry.tid, budget_s=left_s)
-        return await self._view.opinion(use)
+        return await during(self._step, self._view.opinion(use))
 
     async def take_in_use(self, device: Device) -> Denied | None:
         """The lease of what was in use before anybody asked; what speaks against it, if anything does.

@@ -6,11 +6,11 @@ docs/architecture.md follows one mount through them. Whatever is not clear to a 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Verdict
 from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests.agreement import Agreement
@@ -77,35 +77,68 @@ class Judge:
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
 
-        # The first column is the name under which the audit record tells how long these stages took.
-        self._stages: tuple[tuple[str, Stage], ...] = (
-            ("classify", self_test.answer),  # is it the daemon's own test?
-            ("classify", readers.settle if readers else _go_on),  # have readers gone?
-            ("classify", resolver.find),  # which devices does it touch?
-            ("classify", cut_maps),  # is it a table for a map that the revoker has cut?
-            ("classify", dead_maps),  # or for one in use whose lease has gone with its disks?
-            ("classify", resolver.await_path),  # do they have a live path?
-            ("classify", self_test.answer_scratch),  # is that the scratch device of "enforcer selftest"?
-            ("classify", paths),  # does it bring an unregistered path into the map of a reserved LUN?
-            ("classify", policy.pass_carrier),  # is it a multipath map that takes its paths?
-            ("classify", volumes.recognise),  # is it the table of a logical volume?
-            ("classify", pods.recognise),  # is it for a pod?
-            ("policy", policy.decide),  # what does the policy say?
-            ("policy", pods.probe),  # does a kubelet only look whether its node still uses the disk?
-            ("policy", partitions.judge),  # does it put a partition elsewhere than the table on the disk has it?
-            ("store", volumes.load),  # is that table what the group says, and is the volume in use?
-            ("store", volumes.change),  # is it LVM that changes a group?
-            ("store", agreement.possible),  # does the store have a name for it, and is it in use on one node at most?
-            ("store", pools),  # does it need the lease of an md array or a pool too?
-            ("store", lease_mode.choose),  # alone, or shared by a cluster filesystem?
-            ("store", partial(pods.replay, lease)),  # must a journal be replayed before the pod can read?
-            ("store", pods.share),  # does the pod's claim let nodes share it?
-            ("store", pods.join),  # do the pods of its other writers still exist?
-            ("store", pods.load),  # is it a driver's map on a volume that nodes share?
-            ("store", readers.judge if readers else _go_on),  # is it a reader? Then it goes through the last two there
-            ("store", volumes.use),  # is it the use of a volume, or a guest that moves here?
-            ("store", agreement.reach),  # does the cluster manager object, and does the store grant the lease?
-        )
+        # The keys are those of the record's latency_us. The words name a stage's step, with {} for the device.
+        stages: dict[str, tuple[tuple[Stage, str], ...]] = {
+            "classify": (
+                # Is it the daemon's own test?
+                (self_test.answer, "the check for a self-test"),
+                # Have readers gone?
+                (readers.settle if readers else _go_on, "the readers that have gone"),
+                # Which devices does it touch?
+                (resolver.find, "the identity of {}"),
+                # Is it a table for a map that the revoker has cut?
+                (cut_maps, "the check for a cut map"),
+                # Or for one in use whose lease has gone with its disks?
+                (dead_maps, "the check for a dead map"),
+                # Do they have a live path?
+                (resolver.await_path, "a live path to {}"),
+                # Is that the scratch device of "enforcer selftest"?
+                (self_test.answer_scratch, "the check for a scratch device"),
+                # Does it bring an unregistered path into the map of a reserved LUN?
+                (paths, "the registration of new paths"),
+                # Is it a multipath map that takes its paths?
+                (policy.pass_carrier, "the check for a multipath map"),
+                # Is it the table of a logical volume?
+                (volumes.recognise, "the name of its volume"),
+                # Is it for a pod?
+                (pods.recognise, "its pod and claim in Kubernetes"),
+            ),
+            "policy": (
+                # What does the policy say?
+                (policy.decide, "the policy"),
+                # Does a kubelet only look whether its node still uses the disk?
+                (pods.probe, "the check for a kubelet's probe"),
+                # Does it put a partition elsewhere than the table on the disk has it?
+                (partitions.judge, "the partitions of {}"),
+            ),
+            "store": (
+                # Is that table what the group says, and is the volume in use?
+                (volumes.load, "the check of a volume's table on {}"),
+                # Is it LVM that changes a group?
+                (volumes.change, "the volume group on {}"),
+                # Does the store have a name for it, and is it in use on one node at most?
+                (agreement.possible, "the names of {} in the lease store"),
+                # Does it need the lease of an md array or a pool too?
+                (pools, "the pool of {}"),
+                # Alone, or shared by a cluster filesystem?
+                (lease_mode.choose, "the lease mode of {}"),
+                # Must a journal be replayed before the pod can read?
+                (partial(pods.replay, lease), "the journal of {}"),
+                # Does the pod's claim let nodes share it?
+                (pods.share, "the access mode of its claim"),
+                # Do the pods of its other writers still exist?
+                (pods.join, "the other pods that write to {}"),
+                # Is it a driver's map on a volume that nodes share?
+                (pods.load, "the claim below a driver's map"),
+                # Is it a reader? Then it goes through the last two there
+                (readers.judge if readers else _go_on, "the readers of {}"),
+                # Is it the use of a volume, or a guest that moves here?
+                (volumes.use, "the users of {}"),
+                # Does the cluster manager object, and does the store grant the lease?
+                (agreement.reach, "the lease of {}"),
+            ),
+        }
+        self._stages = {key: [each for each in group if each[0] is not _go_on] for key, group in stages.items()}
 
     async def judge(self, request: Request) -> Verdict:
         """Ask one stage after the other. Raises what a stage raises; ``answer_in_time.py`` has an answer for that."""
@@ -119,12 +152,14 @@ class Judge:
                 self._resolver.let_load(request)
 
     async def _first_verdict(self, request: Request) -> Verdict:
-        took_ns: dict[str, int] = {}
-        began_ns = boot_ns()
-        for name, stage in self._stages:
-            verdict, ended_ns = await stage(request), boot_ns()
-            took_ns[name], began_ns = took_ns.get(name, 0) + ended_ns - began_ns, ended_ns
-            if verdict is not None:
-                carrier = verdict.carrier or request.found.no_use or request.volume is not None
-                return replace(verdict, stages_ns=took_ns, carrier=carrier)
+        steps = request.steps
+        task = asyncio.current_task()
+        for key, stages in self._stages.items():
+            request.time_as(key)
+            for stage, words in stages:
+                if steps is not None:
+                    steps.begin(task, (words, request.found.dev))
+                if (verdict := await stage(request)) is not None:
+                    carrier = verdict.carrier or request.found.no_use or request.volume is not None
+                    return replace(verdict, stages_ns=request.stages_ns(), carrier=carrier)
         raise AssertionError("the last stage always comes to a verdict")

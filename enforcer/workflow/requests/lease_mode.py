@@ -19,6 +19,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
+from enforcer.model.request_clock import step
 from enforcer.model.resource import Mode, UseKind
 from enforcer.policy import modes
 from enforcer.storage import clusterfs
@@ -29,7 +30,7 @@ from enforcer.workflow.requests import callers
 from enforcer.workflow.requests.mount_options import read_options
 from enforcer.workflow.requests.request import GO_ON, Request
 
-SUPERBLOCK = Patience(4.0)
+SUPERBLOCK = Patience(4.0, step="the superblock of {}")
 NR_MOUNT = 165
 
 
@@ -64,6 +65,7 @@ class LeaseMode:
         if stack is None:
             why = f"{shown.fstype}: nothing is known of the cluster stack {shown.stack!r}"
             return request.refuse(Source.CLUSTER, why)
+        step(("the cluster stack {}", shown.stack))
         state = await stack.state(shown.cluster)
         if state.trouble:
             named = shown.table or shown.cluster

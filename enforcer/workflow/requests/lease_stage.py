@@ -12,7 +12,9 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import FOR_A_READER, Denied, Granted, Liveness, Standing
 from enforcer.model.pools import is_pool, pools_in
+from enforcer.model.request_clock import during, step
 from enforcer.model.resource import Device, Mode, UseKind
+from enforcer.model.steps import Step
 from enforcer.model.volumes import volume_name
 from enforcer.policy import message
 from enforcer.policy.rules import RuleMode
@@ -29,6 +31,7 @@ from enforcer.workflow.requests.whole_pool import WholePool
 STALE_S = 2.0  # if the store takes longer than this, the cluster manager is asked again
 ANSWER_S = 0.5  # of the caller's time is kept for the answer
 LEAST_S = 0.1  # the store always gets this long
+_WRITERS = ("the answers of the other nodes that write", None)
 
 
 class LeaseStage:
@@ -84,7 +87,7 @@ class LeaseStage:
         if isinstance(outcome, Denied):
             return await self._denied(request, outcome)
         shares = any(lease.mode is Mode.CW for lease in outcome.leases)
-        if shares and request.ask_writers and (denied := await request.ask_writers()):
+        if shares and request.ask_writers and (denied := await during(_WRITERS, request.ask_writers())):
             self._leases.permit_over(request.permit_number)
             return await self._denied(request, denied)
         if request.found.no_use:
@@ -135,6 +138,7 @@ class LeaseStage:
 
     async def _denied(self, request: Request, denied: Denied) -> Verdict | NotYet:
         if denied.blocking and not request.holder_fenced:
+            step(("the fencings of the cluster manager", None))
             request.holder_fenced = await self._fencings.freed(denied.blocking)
             if request.holder_fenced:
                 return NotYet(self._refusal(request, denied), at_once=True)
@@ -142,7 +146,14 @@ class LeaseStage:
         if self._fences is not None and request.decision.mode is not RuleMode.AUDIT:
             denied = self._fences.on_demand(denied)
         refusal = self._refusal(request, denied)
-        return NotYet(refusal) if denied.standing is Standing.ELSEWHERE else refusal
+        return NotYet(refusal, step=self._awaited(denied)) if denied.standing is Standing.ELSEWHERE else refusal
+
+    def _awaited(self, denied: Denied) -> Step:
+        """Name the wait for the next try."""
+        node = denied.blocking[0].lease.holder.node if denied.blocking else "another use"
+        if self._fences is not None and self._fences.is_demanded(node):
+            return "the fence agent of {}", node
+        return "the lease that {} holds", node
 
     def _refusal(self, request: Request, denied: Denied) -> Verdict:
         source = Source.VETO if denied.veto else Source.STORE

@@ -32,6 +32,7 @@ TELL_S = 0.25  # how long a refused caller is kept so that it can be told why
 STALE_NS = 5_000_000_000  # a verdict that waited longer for its caller is reached anew
 KEPT_NS = 60_000_000_000  # how long a verdict waits for a caller that is stopped or frozen
 LOADS_NS = 1_000_000_000  # for so long, the table loads of one program share one reading of its build id
+_MOST_LATE = 1024
 COUNTED = {Effect.PERMIT: "permits", Effect.REFUSE: "refusals", Effect.WOULD_REFUSE: "would_refuse"}
 
 
@@ -65,6 +66,7 @@ class PendingRequests:
         self._by_read: dict[int, Request] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._loader: tuple[object, int, object] = None, 0, None  # who has loaded a table last, when, and its look
+        self.late: dict[int, Verdict] = {}  # left to the kernel, by the number under which its event will come
         self.counts = {"asks": 0, "joined": 0, "permits": 0, "refusals": 0, "would_refuse": 0}
 
     def asked(self, tid: int, read: int) -> None:
@@ -107,6 +109,8 @@ class PendingRequests:
     def _join(self, request: Request, entry: Entry, read: int, nonce: int) -> None:
         """The caller is back, in a new read. What was decided for it meanwhile holds for a while."""
         self.counts["joined"] += 1
+        request.asked_as = entry.number
+        log.debug("request %d: its caller is back", request.number)
         request.read, request.nonce, request.left_ns = read, nonce, None
         self._by_read[read] = request
         if request.verdict is None:
@@ -123,6 +127,7 @@ class PendingRequests:
         request = self._by_read.pop(read, None)
         if request is None:
             return
+        log.debug("request %d: a signal has taken its caller away", request.number)
         request.read, request.left_ns = None, boot_ns()
         self._start(self._watch_left(request, request.left_ns))
 
@@ -183,6 +188,10 @@ class PendingRequests:
         )
         self._by_read.pop(read, None)
         self._by_key.pop(request.entry.key, None)
+        if verdict.left_to_kernel:
+            self.late[request.asked_as or request.number] = verdict
+            if len(self.late) > _MOST_LATE:
+                del self.late[next(iter(self.late))]
         self._answer(read, b"" if verdict.left_to_kernel else bytes(reply))
 
     async def _record_and_tell(self, request: Request, verdict: Verdict) -> None:

@@ -78,13 +78,15 @@ class PoolJudge:
             return await self._judge.judge(request)
         if request.entry.dev is not None:
             return await self._remembered(request, request.entry.dev, driver)
+        request.time_as("classify")
+        request_clock.step(("the disks of its ZFS command", None))
         try:
             disks = await self._handed_to_zfs(request)
         except (OSError, ValueError) as error:
-            log.warning(
-                "request %d: the disks of a ZFS command cannot be told: %s", request.number, str(error) or "too late"
-            )
+            why = str(error) or (f"too late: {request.steps.longest()}" if request.steps else "too late")
+            log.warning("request %d: the disks of a ZFS command cannot be told: %s", request.number, why)
             return _LEFT_TO_GUARD
+        request.time_as("store")
         devices = list(enumerate((*disks.required, *disks.optional), 1))
         for group in (devices[:1], devices[1:]):
             parts = (self._part(request, number, dev, disks) for number, dev in group)
@@ -134,6 +136,7 @@ class PoolJudge:
         part = replace(request, entry=replace(request.entry, dev=dev))
         part.part = number
         part.deadline_ns = request.deadline_ns
+        part.steps = request.steps
         part.noticed = request.noticed
         part.waits = required
         # Without the store, only a disk that ZFS has open can pass, such as a spare. The next round ties it.
@@ -170,7 +173,7 @@ class PoolJudge:
     async def _returning(self, tid: int, name: bytes) -> _Disks:
         """Find the closed disks that a running pool may take back."""
         config = await self._readings.whole(name)
-        await self._watch.look()
+        await request_clock.during(("the list of running pools", None), self._watch.look())
         if config.pool is None or self._watch.is_outdated(config.pool):
             return _Disks()
         closed = partial(self._labelled, tid, only_closed=True)

@@ -20,6 +20,7 @@ from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.left_out import without_login
 from enforcer.model.programs import PREPARED_FOR
+from enforcer.model.request_clock import step
 from enforcer.model.resource import UseKind
 from enforcer.policy.engine import Decision, PolicyVerdict
 from enforcer.policy.prepare import NOWHERE, by_path, preparing
@@ -158,8 +159,15 @@ class Preparation:
     async def _wait(self, request: Request, prepared: Prepared) -> tuple[str, bool]:
         """Why the caller has to be refused, or ""; and whether it should try again."""
         assert prepared.task is not None
-        left_s = (request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S
-        await asyncio.wait({prepared.task}, timeout=max(0.0, left_s))
+        named = None
+        while True:
+            if named != (at := max(1, prepared.run.at)):
+                named = at
+                step(("step {} of its preparation", at))  # not by its command, which may hold a secret
+            left_s = (request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S
+            await asyncio.wait({prepared.task}, timeout=min(_POLL_S, max(0.0, left_s)))
+            if prepared.task.done() or left_s <= _POLL_S:
+                break
         if prepared.task.done():
             return prepared.run.failure, False
         return f"it is still being prepared: {prepared.run.where}; try again", True
@@ -173,6 +181,7 @@ class Preparation:
             needs = request.found.source.startswith("/dev/") and request.found.dev is None
             if not needs or boot_ns() > end_ns:
                 return
+            step(("its prepared device to appear", None))
             await asyncio.sleep(_POLL_S)
 
 

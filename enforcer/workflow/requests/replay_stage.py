@@ -37,7 +37,8 @@ from enforcer.workflow.requests.request import GO_ON, Request, Stage
 from enforcer.workflow.requests.volume_words import all_live
 
 log = logging.getLogger(__name__)
-_JOURNAL = Patience(4.0)  # for reads and replays, so a read waits for a replay whose caller has left
+#: For reads and replays, so a read waits for a replay whose caller has left.
+_JOURNAL = Patience(4.0, step="the journal of {}")
 _POLL_S = 0.5
 _NEXT_TRY_NS = 150_000_000_000  # a kubelet pauses for 122 s at most
 _DIRTY = "its journal must be replayed"

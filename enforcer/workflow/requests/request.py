@@ -11,15 +11,18 @@ import errno
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final
 
 from enforcer.cluster.view import Opinion
 from enforcer.kernel import abi
+from enforcer.model.clock import boot_ns
 from enforcer.model.escape import from_bytes
 from enforcer.model.intent import Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import Denied
 from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.steps import Step, Steps
 from enforcer.model.workload import Workload
 from enforcer.policy.engine import Decision
 from enforcer.policy.rules import RuleMode
@@ -158,8 +161,13 @@ class Request:
     verdict: Verdict | None = field(default=None, init=False)
     verdict_ns: int = field(default=0, init=False)  # boot clock
 
+    # Where its time goes.
+    steps: Steps | None = field(default=None, init=False)  # None until it is judged
+    _stages: list[tuple[str, int]] = field(default_factory=list, init=False)  # each with the boot clock at its start
+
     # Its caller, who sleeps in a read from FUSE until the answer comes.
     read: int | None = field(default=None, init=False)  # number of that read, None while the caller handles a signal
+    asked_as: int = field(default=0, init=False)  # the number that the kernel has given to a restarted call
     nonce: int = field(default=0, init=False)  # shows the kernel that the answer belongs to this read
     left_ns: int | None = field(default=None, init=False)  # boot clock at which a signal took the caller away
     noticed: object = field(default=None, init=False)  # what the recorder began to read while the caller waits
@@ -183,6 +191,24 @@ class Request:
         self.workload, self.claim_late = None, False
         self.pools = frozenset()
         self.ask_writers = None
+
+    def begin_steps(self, name_of: Callable[[DevNum], str]) -> Steps:
+        """Count its time anew, from the kernel's question on."""
+        self._stages.clear()
+        self.steps = Steps(self.number, self.entry.asked_ns, name_of)
+        return self.steps
+
+    def time_as(self, key: str) -> None:
+        """Count the time from now on under this key of the record's ``latency_us``."""
+        self._stages.append((key, boot_ns()))
+
+    def stages_ns(self) -> dict[str, int]:
+        """Add up the time under each key, until now."""
+        took_ns: dict[str, int] = {}
+        for (key, began_ns), (_, ended_ns) in pairwise([*self._stages, ("", boot_ns())]):
+            if key != "prepare" or self.prepared:
+                took_ns[key] = took_ns.get(key, 0) + ended_ns - began_ns
+        return took_ns
 
     @property
     def permit_number(self) -> int:
@@ -256,6 +282,7 @@ class NotYet:
 
     verdict: Verdict
     at_once: bool = False  # what was in the way has just gone
+    step: Step = ("the use that is in its way", None)  # names the wait for the next try
 
 
 GO_ON: Final = None  # what a stage says if the next one has to decide

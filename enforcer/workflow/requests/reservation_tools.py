@@ -21,8 +21,9 @@ from enforcer.kernel import abi
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import Holder
-from enforcer.model.request_clock import own_limits
+from enforcer.model.request_clock import own_limits, step
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.steps import STORE
 from enforcer.storage import guests, ports, reservations
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
@@ -30,7 +31,7 @@ from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import callers
 from enforcer.workflow.requests.request import GO_ON, Request
 
-HOLDER = Patience(3.0, at_once=2)
+HOLDER = Patience(3.0, at_once=2, step="the reservation of {}")
 # sg_persist(8) and mpathpersist(8) change nothing without --out or a batch file. Both take options in short forms.
 _READ_UNLESS_TOLD = ("sg_persist", "mpathpersist")
 _CHANGES = re.compile(r"--(o|ou|out|b.*)|-(?!-).*[of].*", re.DOTALL)
@@ -87,6 +88,7 @@ class ReservationTools:
         """
         store, luns = self._client.store, {r.lun for r in disk.resources}
         try:
+            step(STORE)
             others = [held for lun in luns for held in await store.leases(lun) if not self._client.is_mine(held)]
             nodes, fenced = await store.nodes() if kept else (), await store.fences()
             rosters = await store.rosters().all() if isinstance(store, HasRosters) else {}

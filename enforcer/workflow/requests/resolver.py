@@ -37,7 +37,7 @@ from enforcer.workflow.requests.request import GO_ON, Entry, Found, Request
 
 #: Longer than requests wait, as a rule: a path may be slow to fail. btrfs looks at every disk, and several btrfs may be
 #: mounted at once.
-SUPERBLOCKS = Patience(60.0, at_once=4)
+SUPERBLOCKS = Patience(60.0, at_once=4, step="the superblock of {}")
 
 #: A path may lead through the filesystem of a dead server. Who gives such a path is asked about again, once the kernel
 #: itself has found the device.
@@ -61,6 +61,7 @@ class Resolver:
     async def find(self, request: Request) -> Verdict | None:
         """Write down what the request touches now. A device that cannot be resolved is a problem for the next stage."""
         if request.entry.op is abi.Op.FILE_IOCTL:
+            request_clock.step(("its device-mapper table", None))
             request.found = await self._below_table(request)
         else:
             request.found = await self._device(request, request.found)
@@ -95,11 +96,13 @@ class Resolver:
         """The device of a mount or an open, and the others of its set."""
         entry, dev = request.entry, request.entry.dev
         if dev is None and request.kind is UseKind.MOUNT and abi.AskFlag.SOURCE_CUT not in entry.flags:
+            request_clock.step(("the lookup of its source path", None))
             dev = await self._behind(entry.tid, entry.source)
         if dev is None:
             needs = abi.AskFlag.REQUIRES_DEV in entry.flags
             # otherwise the superblock's own request and the guard stand behind this one
             return replace(found, problem="its block device could not be resolved" if needs else "")
+        request_clock.step(("the identity of {}", dev))
         async with self._looks.turn(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.find([dev])
         while NOT_YET in device.problem and request_clock.left_s() > _AGAIN_S:
@@ -172,6 +175,7 @@ class Resolver:
             # A new disk may not have been read yet. An array may just have started, or a volume got another table.
             outdated = known is None or known.device.problem or known.is_unstarted_array or volume_name(known.device)
             if dev is not None and (outdated or dev in self._devices.classifier.withheld):
+                request_clock.step(("the identity of {}", dev))
                 await self._devices.find([dev])
                 known = self._devices.known.get(dev)
             if known and known.device.lacks_disk and kinds == {"raid"} and mapped and dev in mapped.below:

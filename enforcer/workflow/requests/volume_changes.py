@@ -18,6 +18,7 @@ from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Effect, Source, Verdict
+from enforcer.model.request_clock import step
 from enforcer.model.resource import Device, ResourceId
 from enforcer.model.volumes import METADATA, inside, is_change
 from enforcer.storage import guests
@@ -139,6 +140,7 @@ class VolumeChanges:
             if all(boot_ns() - at_ns > SOON_S * 1e9 for at_ns in since.values()):
                 return  # the daemon that made such a wish may be dead
             await wishes.make(request.number, group)
+            step(("other nodes that want to change the volume group", None))
             await asyncio.sleep(SOON_POLL_S)
 
     async def _goes_soon(self, request: Request, group: str, refusal: Verdict) -> bool:

@@ -15,8 +15,10 @@ from itertools import compress
 from enforcer.cluster.claims import may_take_over, refusal
 from enforcer.model.lease import Denied, Granted, HeldLease, Liveness
 from enforcer.model.pools import Pool, PoolKind, is_pool
+from enforcer.model.request_clock import during
 from enforcer.model.resource import Device, ResourceId
 from enforcer.model.side_by_side import all_answers
+from enforcer.model.steps import STORE
 from enforcer.workflow.disks.pool_members import PoolMembers
 from enforcer.workflow.leasing.adoption import is_disk
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -65,7 +67,9 @@ class WholePool:
 
     async def _of_others(self, lun: str | None = None) -> list[HeldLease]:
         """List the leases that a request can neither take over, nor free by an eviction."""
-        theirs = (held for held in await self._client.store.leases(lun) if not self._client.is_mine(held))
+        theirs = (
+            held for held in await during(STORE, self._client.store.leases(lun)) if not self._client.is_mine(held)
+        )
         return [held for held in theirs if not may_take_over(held) and held.liveness is not Liveness.PREEMPTIBLE]
 
     async def _check(self, pool: Pool, device: Device) -> Denied | None:

@@ -12,9 +12,11 @@ from typing import TypeVar
 
 from enforcer.cluster.rosters import Rosters
 from enforcer.model.errors import EnforcerError
+from enforcer.model.request_clock import during
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Boot, Member, Role, Roster
+from enforcer.model.steps import STORE
 from enforcer.storage.key_notes import KeyNote
 from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
@@ -80,7 +82,7 @@ class Membership:
 
     async def read(self) -> Roster:
         """The roster now. Raises StoreUnavailable."""
-        return await self._rosters.change(self.lun, lambda roster: roster)
+        return await during(STORE, self._rosters.change(self.lun, lambda roster: roster))
 
     async def change(self, decide: Callable[[Roster], tuple[Roster, T]]) -> tuple[Roster, T]:
         """Change the roster, and return it with the rest of the decision. Raises StoreUnavailable."""
@@ -92,7 +94,7 @@ class Membership:
             return after
 
         self.known = False  # a write without an answer may have been done
-        roster = await self._rosters.change(self.lun, change)
+        roster = await during(STORE, self._rosters.change(self.lun, change))
         before, self.entry, self.known = self.entry, roster.member(self.me), True
         if before is None or self.entry is None or before.key != self.entry.key:
             self.registered = set()

@@ -17,8 +17,10 @@ from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, HeldLease, Liveness, Standing
 from enforcer.model.pools import is_pool
+from enforcer.model.request_clock import during
 from enforcer.model.resource import ResourceId
 from enforcer.model.roster import Roster, boot_of
+from enforcer.model.steps import STORE
 from enforcer.workflow.reservations.lease_reservations import Reservations
 
 
@@ -34,7 +36,9 @@ async def evict(
     try:
         if not reservations.wanted or not all([await _is_beaten(reservations, pool, wanted) for pool in pools]):
             return denied
-        members = [held for held in await store.leases() if any(_is_member(held, pool) for pool in pools)]
+        members = [
+            held for held in await during(STORE, store.leases()) if any(_is_member(held, pool) for pool in pools)
+        ]
         disks = (*(held for held in denied.blocking if held not in pools), *members)
         if unfit := tuple(held for held in disks if held.liveness is not Liveness.PREEMPTIBLE):
             return refusal(unfit)
@@ -46,7 +50,7 @@ async def evict(
             ):
                 return trouble
         for pool in pools:
-            await reservations.rosters.change(pool.lease.resource.lun, partial(_freeing, pool))
+            await during(STORE, reservations.rosters.change(pool.lease.resource.lun, partial(_freeing, pool)))
     except EnforcerError as error:
         return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
     return None
@@ -56,7 +60,7 @@ async def _is_beaten(reservations: Reservations, pool: HeldLease, wanted: Collec
     """Tell whether the holder may be evicted, or has been: a cluster manager evicts nodes that live."""
     if pool.liveness is Liveness.PREEMPTIBLE:
         return True
-    rosters = await reservations.rosters.all()
+    rosters = await during(STORE, reservations.rosters.all())
     members = (member for resource in wanted for member in rosters.get(resource.lun, ()))
     return any(member.deposed and member.boot == boot_of(pool.lease.holder) for member in members)
 

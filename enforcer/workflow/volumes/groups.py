@@ -24,7 +24,7 @@ from enforcer.storage.paths import readable
 from enforcer.storage.vetoes.marks import Damaged, Read
 from enforcer.workflow.disks.catalogue import KnownDevices
 
-METADATA = Patience(6.0, at_once=2)
+METADATA = Patience(6.0, at_once=2, step="the LVM metadata on {}")
 MOST_BYTES = 16 << 20  # of one text; 500 volumes take 170 kB
 SEARCH_AGAIN_NS = 30_000_000_000  # for a disk that is missing
 AT_ONCE = 4  # disks that a search reads, not counting those that are slow

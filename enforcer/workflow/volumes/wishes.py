@@ -14,8 +14,9 @@ from collections.abc import Iterable, Mapping
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, HeldLease, Lease, Liveness
-from enforcer.model.request_clock import own_limits, wait_s
+from enforcer.model.request_clock import during, own_limits, wait_s
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.steps import STORE
 from enforcer.model.volumes import AWAITED, WISHES, is_change
 from enforcer.workflow.leasing.lease_client import LeaseClient
 
@@ -41,7 +42,7 @@ class Wishes:
         if not self._tokens.setdefault(resource, 0):
             claims = frozenset({Claim(resource, Mode.CW)})
             facts = {FOR: what, GUEST: guest, **(more or {})}
-            outcome = await self._client.store.acquire(claims, facts, budget_s=wait_s(WRITE_S))
+            outcome = await during(STORE, self._client.store.acquire(claims, facts, budget_s=wait_s(WRITE_S)))
             self._tokens[resource] = outcome.token if isinstance(outcome, Granted) else 0
 
     async def end(self, request: int | str) -> None:
@@ -75,7 +76,7 @@ class Wishes:
         """The tokens of the wishes of other nodes for the same thing that are older than this request's."""
         try:
             with own_limits():  # the request goes on without an answer
-                found = self.of_others(await self._client.store.leases(WISHES))
+                found = self.of_others(await during(STORE, self._client.store.leases(WISHES)))
         except EnforcerError:
             return []
         mine = self._tokens.get(_resource(request))
@@ -99,7 +100,7 @@ class Wishes:
 
     async def _release(self, resource: ResourceId, token: int) -> None:
         with contextlib.suppress(EnforcerError):
-            await self._client.store.release(frozenset({resource}), token)
+            await during(STORE, self._client.store.release(frozenset({resource}), token))
 
 
 def _resource(request: int | str) -> ResourceId:

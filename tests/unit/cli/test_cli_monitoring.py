@@ -47,6 +47,18 @@ def test_top_shows_the_dead_holder_who_waits_and_who_was_refused(daemon):
     assert "REFUSE" in said.out and said.out.replace("\n", "").isprintable()
 
 
+@pytest.mark.parametrize("words", [["status"], ["top", "--file", ONE]], ids=["status", "top"])
+def test_a_long_step_is_shown_whole_and_as_text_and_an_older_daemon_names_none(daemon, words):
+    daemon.replies = REPLIES
+    said = enforcer("--socket", daemon.path, *words).out
+    assert "mount[" in said and "waits for" not in said
+    step = "its turn after request 69, which waited for the partition table of \x1b[2J sdb"
+    caller = REPLIES["status"]["waiting"][0] | {"device": f"/dev/disk/by-id/{DB}", "step": step}
+    daemon.replies = REPLIES | {"status": REPLIES["status"] | {"waiting": [caller]}}
+    said = enforcer("--socket", daemon.path, *words).out
+    assert "[2J sdb" in " ".join(said.split()) and "\x1b" not in said
+
+
 def commands(top, words=()):
     inner = [action for action in top._actions if isinstance(action, argparse._SubParsersAction)]
     for name, sub in inner[0].choices.items() if inner else ():

@@ -204,16 +204,20 @@ def test_a_caller_who_may_not_wait_is_told_what_is_being_done(court: Court, lab:
     assert refuses(verdict) and verdict.reason.endswith("fence_x is switching node-2 off")
 
 
-def test_a_caller_who_may_wait_gets_the_lease_when_the_node_is_off(court: Court, lab: Lab) -> None:
+def test_a_caller_who_may_wait_gets_the_lease_when_the_node_is_off(court: Court, lab: Lab, caplog) -> None:
+    caplog.set_level("DEBUG", "enforcer.model.steps")
     with_agents(court, lab)
     court.rules(replace(SAN, wait_s=3.0))
     verdict = court.judge(mount())[1]
     assert verdict.effect is Effect.PERMIT and verdict.token
+    assert "waits for the fence agent of node-2" in caplog.text
     assert lab.runs == [OTHER.node] and lab.facts() == [(OTHER.node, OTHER.boot_id)]
 
 
-def test_for_a_rule_that_only_watches_nobody_is_switched_off(court: Court, lab: Lab) -> None:
+def test_for_a_rule_that_only_watches_nobody_is_switched_off(court: Court, lab: Lab, caplog) -> None:
+    caplog.set_level("DEBUG", "enforcer.model.steps")
     with_agents(court, lab)
     court.rules(replace(SAN, mode=RuleMode.AUDIT, wait_s=0.6))
     assert court.judge(mount())[1].effect is Effect.WOULD_REFUSE
+    assert "waits for the lease that node-2 holds" in caplog.text
     assert lab.runs == []
