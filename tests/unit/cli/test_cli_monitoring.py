@@ -13,6 +13,8 @@ from lab_day import BOTH, DB, ONE, RELEASED, REPLIES, ROOT, SCHEMAS, TWO, answer
 from prometheus_client.parser import text_string_to_metric_families
 
 from enforcer.cli.arguments import parser
+from enforcer.cli.viewer.now import Now
+from enforcer.cli.viewer.top_screen import Screen
 
 
 def metrics(socket, file):
@@ -100,3 +102,9 @@ def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_told(daemon, t
     assert (said.code, said.out) == (1, enforcer("audit", "--json", *BOTH).out)
     assert re.search(r"node-2 is 3\d{3}\.\d s ahead", said.err)
     assert "node-3 is missing: no route" in said.err and "-oX is missing: that is no name" in said.err
+
+
+def test_top_folds_a_waiting_caller_so_that_its_step_fits_80_columns():
+    caller = f"19.0 s  mount[4711]  mount /dev/disk/by-id/{DB}, waits for the marks of sdb"
+    lines = Screen().lines(Now("node-1", "", waiting=[caller]), 80, 24)
+    assert "waits for the marks of sdb" in " ".join(each.text.strip() for each in lines)
