@@ -5,6 +5,8 @@ There is one record for each mount, so a mount costs one small write on a node w
 ``mount/NODE/`` with an empty id says that the node tells its mounts at all, and in which boot. Nodes of other versions
 never look at these records, and no round of the daemon reads them: only who asks for them does.
 
+Each write compares that record and puts it anew. So a write that arrives after a later one changes nothing.
+
 They have no TTL. What a node had mounted when it fell silent is what people want to know then. The node's next boot
 takes them away.
 """
@@ -13,13 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
-from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, put
-from enforcer.cluster.etcd.client import EtcdCaller
+from enforcer.cluster.etcd.api import Etcd, KeyValue, delete, if_modified_at, put
+from enforcer.cluster.etcd.client import EtcdCaller, Json
 from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import VERSION, Layout
 from enforcer.cluster.mount_board import NodeMounts
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Holder
 from enforcer.model.mounted import GuardedMount, read
 
@@ -34,6 +37,8 @@ class EtcdMountBoard:
         self._etcd, self._layout, self._holder = Etcd(client), Layout(cluster), holder
         self._everybodys = RecordCopy(self._etcd, self._layout, (self._layout.mounts,))
         self._told: Mapping[str, GuardedMount] | None = None  # what stands there of ours; None: that is not known
+        self._head = self._layout.mount(holder.node, "")
+        self._head_revision = 0
 
     async def post(self, mine: Mapping[str, GuardedMount]) -> None:
         node, told = self._holder.node, self._told
@@ -41,26 +46,32 @@ class EtcdMountBoard:
         self._told = None  # a write without an answer may have happened or not
         gone = there.keys() - {self._layout.mount(node, each) for each in ("", *mine)}
         gone |= {self._layout.mount(node, each) for each in (told or {}).keys() - mine.keys()}
-        if told is None:
-            await self._write([(self._layout.mount(node, ""), {"boot_id": self._holder.boot_id})], there)
         new = [
             (self._layout.mount(node, each), mount)
             for each, mount in mine.items()
             if (told or {}).get(each) is not mount
         ]
+        read_at = self._head_revision
         for at in range(0, len(new), BATCH):
-            await self._write([(key, mount.facts()) for key, mount in new[at : at + BATCH]], there)
+            values = {key: _dump(mount.facts()) for key, mount in new[at : at + BATCH]}
+            if ops := [put(key, value) for key, value in values.items() if there.get(key) != value]:
+                await self._write(ops)
+            await asyncio.sleep(0)
         for at in range(0, len(gone), BATCH):
-            ops = [delete(key) for key in sorted(gone)[at : at + BATCH]]
-            await self._etcd.write([], ops, budget_s=CALL_S)
+            await self._write([delete(key) for key in sorted(gone)[at : at + BATCH]])
+        if told is None and self._head_revision == read_at:
+            await self._write([])  # it voids the writes that are still on their way
         self._told = dict(mine)
 
-    async def _write(self, records: Iterable[tuple[str, Mapping[str, object]]], there: Mapping[str, bytes]) -> None:
-        """Those that do not stand there already."""
-        values = {key: _dump(value) for key, value in records}
-        if ops := [put(key, value) for key, value in values.items() if there.get(key) != value]:
-            await self._etcd.write([], ops, budget_s=CALL_S)
-        await asyncio.sleep(0)
+    async def _write(self, ops: Sequence[Json]) -> None:
+        """Write, unless another write of this node has come in between. Raises StoreUnavailable."""
+        head = put(self._head, _dump({"boot_id": self._holder.boot_id}))
+        answer = await self._etcd.write(
+            [if_modified_at(self._head, self._head_revision)], [head, *ops], budget_s=CALL_S
+        )
+        if not answer.succeeded:
+            raise StoreUnavailable("the list of this node's mounts has changed meanwhile", hint="it is written again")
+        self._head_revision = answer.revision
 
     def doubt(self) -> None:
         self._told = None
@@ -78,6 +89,7 @@ class EtcdMountBoard:
         records: Sequence[KeyValue] = (
             await RecordCopy(self._etcd, self._layout, (prefix,)).read(budget_s=CALL_S)
         ).below[prefix]
+        self._head_revision = next((pair.mod_revision for pair in records if pair.key == self._head), 0)
         return {pair.key: pair.value for pair in records}
 
 
