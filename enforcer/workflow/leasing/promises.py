@@ -34,7 +34,7 @@ from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.index import Index
 from enforcer.model.lease import Guarantee
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.model.volumes import METADATA, inside
+from enforcer.model.volumes import METADATA, WISHES, inside
 from enforcer.storage import sysfs
 from enforcer.storage.system import SWAP
 from enforcer.workflow.disks.catalogue import KnownDevices
@@ -91,7 +91,7 @@ class Promises:
 
     def _log_shortfall(self, luns: str, reason: str) -> None:
         """Log why a lease promises no cut. The status does not show past trouble, or trouble with a single disk."""
-        if boot_ns() >= self._quiet_until_ns.get(luns, 0):
+        if luns != WISHES and boot_ns() >= self._quiet_until_ns.get(luns, 0):
             log.warning("a lease of %s that is granted now promises no cut: %s", luns, reason)
             self._quiet_until_ns[luns] = boot_ns() + _QUIET_NS
 
