@@ -48,6 +48,9 @@ vm: series areas root packages-all tested ## Tests in virtual machines; AREA=NAM
 model: packages-build tested ## Every order of events for two nodes, one store and one disk; BREAK=NAME without an assumption
 	@exec $(VENV)/bin/python -m tools.model $(if $(BREAK),--break $(BREAK))
 
+simulate: tested ## Real daemons under seeded faults, without root or emulator; SEED=N SEEDS=N STORY=NAME TRACE=1
+	@exec $(VENV)/bin/python -m tools.simulation $(if $(SEED),--seed '$(SEED)') $(if $(SEEDS),--seeds '$(SEEDS)') $(if $(STORY),--story '$(STORY)') $(if $(filter-out 0 no,$(TRACE)),--trace)
+
 mutants: root packages-all tested ## Break one thing after the other and watch its test fail; MUTANTS="NAME..." for some
 	@exec $(VENV)/bin/python -m tools.mutants $(MUTANTS)
 
@@ -133,5 +136,5 @@ $(OBJECT): $(wildcard bpf/*.c bpf/*.h) tools/packaging/bpf.py
 	@echo "bpf: compiling $@"
 	@$(PYTHON) tools/packaging/bpf.py $@
 
-.PHONY: run unit test soak lint vm model mutants chaos bench build deb rpm install clean help ready tested series areas root \
+.PHONY: run unit test soak lint vm model simulate mutants chaos bench build deb rpm install clean help ready tested series areas root \
   python packages-build packages-rpm packages-all

@@ -12,8 +12,9 @@ Used only in a checkout:
     run/         make run
     test/        the test runner and lint
     lab/         virtual machines, lease stores and a SAN, for tests and benchmarks
-    rig/         a made-up node without a kernel, for unit tests and benchmarks
+    rig/         a made-up node without a kernel, for unit tests, simulation and benchmarks
     chaos/       random faults in the lab
+    simulation/  real daemons under seeded faults, in virtual time
     model/       the model checker
     mutants/     deliberate faults that a test must catch
     bench/       the benchmarks; path_length.py starts one of them

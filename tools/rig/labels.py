@@ -30,9 +30,9 @@ def md_label(uuid: bytes, name: bytes = b"any:books", at: int = MD_AT) -> bytes:
     return struct.pack("<II8x16s32s80xQ", 0xA92B4EFC, 1, uuid, name, at // 512)
 
 
-def btrfs_label(fsid: bytes, devices: int) -> bytes:
+def btrfs_label(fsid: bytes, devices: int, devid: int = 0) -> bytes:
     """A superblock, for ``BTRFS_AT``."""
-    return struct.pack("<32x16sQQ8s64xQ", fsid, BTRFS_AT, 0, b"_BHRfS_M", devices)
+    return struct.pack("<32x16sQQ8s64xQ57xQ", fsid, BTRFS_AT, 0, b"_BHRfS_M", devices, devid)
 
 
 def ext4_head(uuid: bytes = b"", *, mounts: int = 0, mounted_s: int = 0, needs_recovery: bool = False) -> bytes:

@@ -171,6 +171,10 @@ class Machine:
             self._link(self.dirs[upper] / "slaves" / each, self.dirs[each])
             self._link(self.dirs[each] / "holders" / upper, self.dirs[upper])
 
+    def restack(self, upper: str, *lower: str) -> None:
+        self._unstack(upper)
+        self.stack(upper, *lower)
+
     def dm(self, number: int, name: str, uuid: str, *lower: str, size: int = 2048) -> DevNum:
         """A map in sysfs. Its table is the matter of ``mapper.py``."""
         self.virtual(f"dm-{number}", f"253:{number}", dm__name=name + "\n", dm__uuid=uuid + "\n", size=f"{size}\n")
@@ -183,8 +187,7 @@ class Machine:
         if name not in self.dirs:
             self.virtual(name, f"9:{number}", md__level="raid1\n", md__metadata_version="1.2\n")
         self.write(self.dirs[name] / "md/uuid", f"{UUID(bytes=uuid)}\n")
-        self._unstack(name)
-        self.stack(name, *members)
+        self.restack(name, *members)
         listed = " ".join(f"{member}[{slot}]" for slot, member in enumerate(members))
         self._arrays[name] = f"{name} : active raid1 {listed}\n"
         self.show_mdstat()

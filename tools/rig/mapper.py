@@ -6,6 +6,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from enforcer.model.resource import DevNum
@@ -59,13 +60,17 @@ class Mapper(OpenDisk):
         if dev in self.multipath:
             paths = self.multipath[dev]
             states = (f"{path} {'F' if path in self.failed else 'A'} 0" for path in paths)
-            return _spec(_MULTIPATH_SECTORS, b"multipath", " ".join(map(str, paths) if table else states))
+            return _multipath(paths if table else states)
         return _linear(self.linear[dev]) if dev in self.linear else b""
 
 
-def table_load(dev: DevNum, table: Linear) -> bytes:
-    """The argument of DM_TABLE_LOAD, as a caller has it in its memory."""
-    return _message(dev, _linear(table))
+def table_load(dev: DevNum, table: Linear | list[DevNum]) -> bytes:
+    """The argument of DM_TABLE_LOAD, as a caller has it in its memory. A list has the paths of a multipath map."""
+    return _message(dev, _linear(table) if isinstance(table, Linear) else _multipath(table))
+
+
+def _multipath(paths: Iterable[object]) -> bytes:
+    return _spec(_MULTIPATH_SECTORS, b"multipath", " ".join(map(str, paths)))
 
 
 def _linear(table: Linear) -> bytes:

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One boot's block devices, and who has them open. These are the facts that the judges go by."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from enforcer.model.resource import DevNum
+from tools.rig import labels
+from tools.rig.machine import Machine
+from tools.rig.mapper import Linear, Mapper
+from tools.simulation.storage import SECTORS, Lun
+
+
+@dataclass(eq=False)
+class Device:
+    """A disk has a ``login`` at the array. Any other device has some ``below`` it. An array of md has no LUN."""
+
+    name: str
+    dev: DevNum
+    lun: Lun | None
+    start: int = 0
+    size: int = SECTORS
+    part: str = ""  # as a lease names it
+    login: str = ""
+    below: list[Device] = field(default_factory=list)
+    down: bool = False
+    gone: bool = False
+    cut: bool = False  # by the revoker
+    outdated: bool = False  # another node has written since its cache was dropped
+
+    @property
+    def whole(self) -> Device:
+        """The disk of a partition, or the device itself."""
+        return self.below[0] if self.part.startswith("p") else self
+
+    def disks(self) -> list[Device]:
+        return [self] if self.login else [disk for lower in self.below for disk in lower.disks()]
+
+    def paths(self) -> list[Device]:
+        """List its disks that take commands."""
+        return [disk for disk in self.disks() if not (disk.down or disk.gone)]
+
+    def writable(self) -> bool:
+        """Tell whether a write can reach the medium now."""
+        paths = [] if self.cut else self.paths()
+        return any(not path.cut and path.lun and path.lun.array.admits(path.login) for path in paths)
+
+    def overlaps(self, other: Device) -> bool:
+        meet = self.start < other.start + other.size and other.start < self.start + self.size
+        return meet and self.lun is other.lun is not None
+
+
+@dataclass(eq=False)
+class File:
+    """One open of a device: by the program ``pid``, or by a ``holder`` in the kernel."""
+
+    device: Device
+    pid: int = 0
+    holder: str = ""  # the type of a filesystem, or the name of the device above
+    exclusive: bool = False
+    key: int = 0  # in the gate's table; 0 if the gate has not counted it
+    writes: bool = False
+    dirty: bool = False  # it only reads, but keeps the unwritten pages of another file
+    mirror: bool = False
+    direct: bool = False  # it goes past the cache
+    unprotected: bool = False  # it is older than the gate, and has not had a lease yet
+    overtaken: str = ""  # the boot that has written here since this file began to
+
+
+class BlockLayer:
+    """Keeps the made-up sysfs in step. ``announce(action, device)`` stands for a uevent."""
+
+    def __init__(self, machine: Machine, announce: Callable[[str, Device], None]) -> None:
+        self.machine = machine
+        self.announce = announce
+        self.mapper = Mapper()
+        self.devices: dict[DevNum, Device] = {}
+        self.files: list[File] = []
+
+    def build(self, stack: str, luns: list[Lun], node: str) -> None:
+        """Make the devices that a boot finds."""
+        sessions = range(2 if stack == "multipath" else 1)
+        disks = [self.add_disk(lun, f"{node},i,0x{session}") for lun in luns for session in sessions]
+        disk = disks[0]
+        for number, (start, size) in enumerate(luns[0].partitions, 1):
+            self.machine.part(disk.name, number, f"8:{number}", start=start, size=size)
+            self.add(Device(f"sda{number}", DevNum(8, number), disk.lun, start, size, f"p{number}", below=[disk]))
+        for volume in range(2 if stack == "volumes" else 0):
+            table = Linear(labels.FIRST + labels.EXTENT * volume, labels.EXTENT, disk.dev)
+            device = Device(f"dm-{volume}", DevNum(253, volume), disk.lun, table.start, table.size, f"lv-{volume:032}")
+            self.mapper.linear[device.dev] = table
+            self._add_map(device, labels.volume_names(volume), disks)
+        if stack == "multipath":
+            device = Device("dm-0", DevNum(253, 0), disk.lun)
+            self.mapper.multipath[device.dev] = [each.dev for each in disks]
+            self._add_map(device, ("mpatha", f"mpath-3{luns[0].name.removeprefix('wwn-0x')}"), disks)
+        if stack == "md":
+            self.machine.show_mdstat()
+
+    def _add_map(self, device: Device, names: tuple[str, str], below: list[Device]) -> None:
+        self.mapper.names[device.dev] = names
+        self.machine.dm(device.dev.minor, *names, *(each.name for each in below), size=device.size)
+        device.below = list(below)
+        self.files += [File(each, holder=device.name, exclusive=True) for each in below]
+        self.add(device)
+
+    def add(self, device: Device) -> Device:
+        self.devices[device.dev] = device
+        self.announce("add", device)
+        return device
+
+    def add_disk(self, lun: Lun, login: str) -> Device:
+        """A disk gets the lowest number that is neither present nor still open."""
+        taken = {*self.devices, *(file.device.dev for file in self.files)}
+        slot = next(slot for slot in itertools.count() if DevNum(8, 16 * slot) not in taken)
+        disk = Device(f"sd{chr(ord('a') + slot)}", DevNum(8, 16 * slot), lun, login=login)
+        self.machine.lun(disk.name, disk.dev, lun.name, size=SECTORS)
+        return self.add(disk)
+
+    def remove(self, device: Device) -> None:
+        device.gone = True
+        del self.devices[device.dev]
+        self.machine.remove(device.name)
+        self.announce("remove", device)
+
+    def set_down(self, disk: Device, down: bool) -> None:
+        """Let a disk fail its commands, or take them again. md drops such a member, unless it is the last one."""
+        disk.down = down
+        (self.mapper.failed.add if down else self.mapper.failed.discard)(disk.dev)
+        self.machine.write(self.machine.dirs[disk.name] / "device/state", "transport-offline" if down else "running")
+        members = [file for file in self.files if file.holder == "md0" and file.writes]
+        if any(file.device.paths() for file in members):
+            for file in members:
+                file.writes = not file.device.down
+
+    def reread(self, disk: Device) -> bool:
+        """Read a disk's partition table again. False if a partition is open."""
+        parts = [each for each in self.devices.values() if each is not disk and each.whole is disk]
+        if disk.lun is None or any(file.device in parts for file in self.files):
+            return False
+        for part, (part.start, part.size) in zip(parts, disk.lun.partitions, strict=True):
+            self.announce("remove", part)
+            self.machine.write(self.machine.dirs[part.name] / "start", f"{part.start}\n")
+            self.machine.write(self.machine.dirs[part.name] / "size", f"{part.size}\n")
+            part.outdated = False
+            self.announce("add", part)
+        return True
+
+    def disks(self) -> list[Device]:
+        """List the disks that are present, in the order of their LUNs."""
+        return sorted((each for each in self.devices.values() if each.login), key=lambda x: x.lun.name if x.lun else "")
+
+    def is_open(self, device: Device) -> bool:
+        return any(device in (file.device, file.device.whole) for file in self.files)
+
+    def is_claimed(self, device: Device) -> bool:
+        """Tell whether an exclusive open would fail (bd_may_claim in block/bdev.c)."""
+        claimed = (file.device for file in self.files if file.exclusive)
+        return any(device in (each, each.whole) or each is device.whole for each in claimed)

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The promises that must hold. The judges look at open files, the array and etcd's keys, and never into a daemon."""
+
+from __future__ import annotations
+
+import itertools
+import time
+
+from tools.simulation import messages, network
+from tools.simulation.block import Device, File
+from tools.simulation.etcd import Etcd
+from tools.simulation.kernel import Kernel
+from tools.simulation.scheduler import world
+from tools.simulation.storage import Lun, Setup
+
+_OF_RENEWALS = (*network.FAULTS, "kill-keeper", "stop-keeper", "slow-state")
+
+
+class Judges:
+    """``boots``: the kernel of each boot so far."""
+
+    def __init__(self, setup: Setup, luns: list[Lun], etcd: Etcd) -> None:
+        self.boots: list[Kernel] = []
+        self._setup = setup
+        self._luns = luns
+        self._etcd = etcd
+        self._lapsed: set[str] = set()  # boots that have had a lease and no session
+
+    @property
+    def kernels(self) -> list[Kernel]:
+        return [kernel for kernel in self.boots if kernel.host.on]
+
+    def check(self) -> None:
+        """Judge the present moment. Call it when a use begins or ends, and when store, array or paths change."""
+        leases = self._etcd.records("res/")
+        sessions = {each["boot_id"] for each in self._etcd.records("node/").values()}
+        self._lapsed |= {each["boot_id"] for each in leases.values()} - sessions
+        files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
+        writers = [(kernel, file) for kernel, file in files if file.device.writable()]
+        for (kernel, file), (other, theirs) in itertools.product(writers, files):
+            if other is not kernel and (file.device.overlaps(theirs.device) or (file.mirror and theirs.mirror)):
+                theirs.overtaken = kernel.boot_id
+        events = next(world.numbers)
+        for kernel, file in writers:
+            self._of_writer(kernel, file, [key for key, each in leases.items() if each["boot_id"] == kernel.boot_id])
+            if file.mirror and file.device.lun:
+                file.device.lun.events = events
+        for kernel, file in files:
+            for path in file.device.paths() if file.device.lun else ():
+                if path.lun and not path.lun.array.admits(path.login):
+                    self.evicted(kernel, f"the array refuses its writes by {path.name}")
+
+    def _of_writer(self, kernel: Kernel, file: File, leases: list[str]) -> None:
+        device = file.device
+        if device.lun is None:
+            return
+        if file.overtaken:
+            world.wrong("two-writers", f"{kernel.boot_id} can write to {device.name}, beside or after {file.overtaken}")
+        if any(key.startswith((f"{device.lun.name}//", f"{device.lun.name}/{device.part}/")) for key in leases):
+            file.unprotected = False
+        elif not file.unprotected:
+            world.wrong("no-lease", f"{kernel.boot_id} can write to {device.name}, and etcd has no lease for that")
+        if f"{device.lun.name}/{device.part}" in self._etcd.records("clean/"):
+            world.wrong("false-record", f"{kernel.boot_id} writes to {device.name}, and etcd calls it released cleanly")
+        for other in self.kernels if not file.direct else ():
+            for cached in other.block.devices.values() if other is not kernel else ():
+                cached.outdated |= cached.overlaps(device)
+
+    def begins(self, kernel: Kernel, file: File) -> None:
+        """Judge a file that has just become a writer."""
+        device = file.device
+        if device.outdated and device.writable() and not file.direct:
+            world.wrong("old-cache", f"{kernel.boot_id} uses {device.name} with blocks from before another's writes")
+
+    def first_use(self, kernel: Kernel, lun: Lun) -> None:
+        """Judge a use of a LUN that no node had open or leased when the caller came."""
+        excused = self._had(kernel, "unreserved", messages.LAPSE)  # the warning has been judged
+        if self._setup.takeover == "reserve" and not (lun.array.type or excused):
+            world.wrong("unreserved", f"{kernel.boot_id} uses the free {lun.name} without a reservation")
+
+    def is_free(self, lun: Lun) -> bool:
+        files = (file for kernel in self.kernels for file in kernel.block.files if not file.holder.startswith("dm-"))
+        return all(file.device.lun is not lun for file in files) and not self._etcd.records(f"res/{lun.name}/")
+
+    def starts_mirror(self, kernel: Kernel, members: list[Device], refused: list[Device]) -> None:
+        """Without the product, the mirror would have got the ``refused`` disks too."""
+        newest = max(each.lun.events for each in members if each.lun)
+        for disk in (each for each in refused if each.lun and each.lun.events > newest):
+            world.wrong("old-half", f"{kernel.boot_id} starts an outdated half, because it was refused {disk.name}")
+
+    def evicted(self, kernel: Kernel, how: str) -> None:
+        if kernel.boot_id not in self._lapsed:
+            world.wrong("evicted", f"{kernel.boot_id} has kept its session, and {how}")
+
+    def cut(self, kernel: Kernel) -> None:
+        if not kernel.conditions.had(_OF_RENEWALS, self._setup.ttl_s):
+            world.wrong("evicted", f"{kernel.boot_id} cuts its disks, and nothing has disturbed its renewals")
+
+    def void_permit(self, kernel: Kernel, device: Device) -> None:
+        in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
+        if in_time and not device.gone and not self._had(kernel, "slow-callers", "repartition", messages.LAPSE):
+            world.wrong("void-permit", f"{kernel.boot_id} has permitted a use of {device.name}, and its guard refuses")
+
+    def refusal(self, kernel: Kernel, reason: str) -> None:
+        """Every writer here is a node of the cluster, so no veto may name a stranger."""
+        if any(words in reason for words in messages.FALSE_REFUSALS):
+            world.wrong("false-veto", f"{kernel.boot_id}: {reason}")
+
+    def warning(self, kernel: Kernel, text: str) -> None:
+        """A warning or an alarm needs a cause."""
+        causes = messages.causes(text)
+        anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
+        if not (self._had(kernel, *causes) or any(self._had(each, *anywhere) for each in self.boots)):
+            world.wrong("warning", f"{kernel.boot_id}: {text}")
+        if "no reservation is used" in text:
+            kernel.conditions.note("unreserved")
+
+    def _had(self, kernel: Kernel, *causes: str) -> bool:
+        lapsed = messages.LAPSE in causes and kernel.boot_id in self._lapsed
+        return lapsed or kernel.conditions.had(causes, messages.AFTER_S)
+
+    def left_over(self, *kinds: str) -> list[str]:
+        """List the array's keys, and etcd's records of these kinds. A node's list of mounts keeps its head."""
+        records = [f"{kind}/{key}" for kind in kinds for key in self._etcd.records(f"{kind}/") if key[-1] != "/"]
+        return records + [f"key/{lun.name}/{login}" for lun in self._luns for login in lun.array.keys]

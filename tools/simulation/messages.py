@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The warnings that a node may log, each with its causes: faults, or kinds of use. Any other warning fails a run."""
+
+from __future__ import annotations
+
+import re
+
+from tools.simulation import disks, network
+
+AFTER_S = 45  # for so long after its end, a fault explains something
+LAPSE = "lapse"  # this boot has had a lease and no session
+ANYWHERE = "anywhere "  # before a cause that may be on another node
+FALSE_REFUSALS = ("does not know has mounted", "none of ours", "the array has put", "an internal error")
+_HELD_UP = ("stop-daemon", "starve", "slow-state")
+_SESSION = ("boot", "kill-keeper", "stop-keeper", "expire")
+_STORE = (*network.FAULTS, *_HELD_UP, *_SESSION)
+_DISKS = (*disks.FAULTS, *_HELD_UP, "disk-down", "disk-gone")
+
+_CAUSES: dict[str, tuple[str, ...]] = {
+    "cannot be given back yet|is kept: (the lease store|its reservation)": _STORE,
+    "^not renewed: the lease store did not answer|^the session is lost: the node's session .* has expired": _STORE,
+    "^the lease store: (the lease store did not answer|this node has no live session)": _STORE,
+    "^a look at all processes takes longer": ("slow-look", *_HELD_UP),
+    "this node was evicted, so its uses there are stopped": (LAPSE,),
+    "is kept: .* is still claimed": ("repartition",),
+    "is not handed over to": (ANYWHERE + "migrate",),
+    "no reservation is used: it was in use here before": ("older-use", "unreserved"),
+    "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
+    "^a superblock without a live lease was refused": ("kill-daemon", "restart", "slow-callers", *_HELD_UP),
+    "^not given back within|got no verdict in time": (*_STORE, *_DISKS, "slow-look"),
+    "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
+}
+
+
+def causes(text: str) -> set[str]:
+    return {cause for pattern, some in _CAUSES.items() if re.search(pattern, text) for cause in some}

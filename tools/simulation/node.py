@@ -1,0 +1,250 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One boot of a node: a service manager that keeps the real daemon and the real keeper running."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import threading
+import traceback
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+from enforcer import settings
+from enforcer.audit.journal import Journal
+from enforcer.daemon.core import Start
+from enforcer.daemon.loop import Loop
+from enforcer.daemon.service import Service
+from enforcer.keeper.duties import Keeper
+from enforcer.lost import files
+from enforcer.model.clock import boot_ns
+from tools.rig.uevents import Uevents
+from tools.simulation.conditions import Conditions
+from tools.simulation.disks import Disks
+from tools.simulation.judges import Judges
+from tools.simulation.kernel import Kernel
+from tools.simulation.loop import VirtualLoop
+from tools.simulation.multipathd import Multipathd
+from tools.simulation.network import PORT, Network
+from tools.simulation.scheduler import Host, Process, sleep, world
+from tools.simulation.storage import Lun, Setup
+
+_SETTINGS = """
+node.name = "{place.name}"
+daemon.group = "no-such-group"
+[paths]
+run_dir = "{place}/root/run"
+bpffs = "{place}/root/sys/fs/bpf"
+state_dir = "{place}/state"
+log_dir = "{place}/log"
+policy_dirs = ["{place}/policy.d"]
+[store]
+kind = "etcd"
+cluster = "sim"
+endpoints = ["http://a.invalid:2379", "http://b.invalid:2379", "http://c.invalid:2379"]
+ttl = "{ttl_s}s"
+renew = "{renew_s}s"
+[lost]
+hypervisor_pauses = "no"
+"""
+_TAKEOVERS = {"none": "", "cut": 'cut = "3s"', "reserve": 'reservation = ["wwn-*"]'}
+_POLICY = """
+[[rule]]
+id = "san"
+on = ["mount", "swap", "write-open", "dm-load"]
+match = { device = "wwn-*" }
+mode = "enforce"
+"""
+_FILES = {
+    "proc/cpuinfo": "",
+    "proc/diskstats": "",
+    "proc/filesystems": "\text4\n\tbtrfs\nnodev\ttmpfs\n",
+    "proc/swaps": "Filename Type Size Used Priority\n",
+}
+
+
+class _DaemonLoop(Loop, VirtualLoop):
+    """The daemon's own loop, with its pool of threads."""
+
+
+class Node:
+    """The machine, with all that outlasts a boot."""
+
+    def __init__(self, place: Path, setup: Setup, luns: list[Lun], network: Network, judges: Judges) -> None:
+        self.name = place.name
+        self.place = place
+        self.setup = setup
+        self.luns = luns
+        self.network = network
+        self.judges = judges
+        self.conditions = Conditions()
+        self.starts = Counter[str]()
+        self.refusals: list[str] = []  # the reasons, as the journal has them
+        (place / "policy.d").mkdir(parents=True)
+        (place / "policy.d/50-san.toml").write_text(_POLICY + f'wait = "{setup.wait_s}s"' * bool(setup.wait_s))
+        text = _SETTINGS.format(place=place, ttl_s=setup.ttl_s, renew_s=setup.ttl_s // 6)
+        (place / "enforcer.toml").write_text(text + _TAKEOVERS[setup.takeover])
+        self.settings = settings.load(place / "enforcer.toml")
+        self.boot = Boot(self)
+
+    def power_off(self) -> None:
+        self.boot.judge_tasks()
+        self.boot.host.on = False
+        shutil.rmtree(self.boot.host.root)
+
+    def power_on(self) -> None:
+        self.boot = Boot(self)
+        self.boot.install()
+
+
+class Boot:
+    """``users``: the process whose threads use the disks. ``running``: daemon and keeper, by these names."""
+
+    def __init__(self, node: Node) -> None:
+        node.starts["boot"] += 1
+        self.node = node
+        self.id = f"{node.name}.{node.starts['boot']}"
+        self.host = Host(node.name, node.place / "root", world.now - world.dice(self.id).uniform(20, 40))
+        self.host.sync_s = partial(node.conditions.delay_s, "slow-state")
+        self.host.servers[PORT] = partial(node.network.connect, node.conditions)
+        self.kernel = Kernel(self.host, self.id, node.conditions, node.judges.void_permit)
+        self.kernel.block.build(node.setup.stack, node.luns, node.name)
+        own = {"proc/sys/kernel/random/boot_id": self.id, "sys/class/dmi/id/product_uuid": f"abcdef-{node.name}"}
+        for path, text in (_FILES | own).items():
+            self.kernel.machine.write(path, text)
+        self.kernel.machine.show_mounts(())
+        (self.host.root / "run").mkdir()
+        node.judges.boots.append(self.kernel)
+        self.multipathd = Multipathd(self.kernel, node.judges.check)
+        self.users = Process(self.id, self.host)
+        self.running: dict[str, Process] = {}
+        self.assembling = False
+        self._loops: dict[str, VirtualLoop] = {}
+        self._service: Service | None = None
+
+    def install(self) -> None:
+        """Start the product."""
+        self.node.conditions.note("boot")
+        self._start("keeper")
+        self._start("daemon")
+        if self.node.setup.takeover == "cut":
+            Process(f"{self.id} revoker", self.host).spawn(self._revoke)
+
+    def _start(self, program: str) -> None:
+        if self.host.on:
+            self.node.starts[program] += 1
+            self.running[program] = Process(f"{self.node.name} {program} {self.node.starts[program]}", self.host)
+            self.running[program].spawn(self._daemon if program == "daemon" else self._keeper)
+
+    def _keeper(self) -> None:
+        keeper = Keeper(
+            self.node.settings, root=self.host.root, open_tables=lambda _: self.kernel.gate.tables, watches=False
+        )
+        self._loops["keeper"] = VirtualLoop()
+        self._loops["keeper"].run_until_complete(keeper.run())
+
+    def _daemon(self) -> None:
+        def stop_uses(*_: object) -> None:
+            """The uses go on, because the array alone must keep them out."""
+            self.node.judges.evicted(self.kernel, "it stops its own uses")
+
+        loop = _DaemonLoop()
+        self._loops["daemon"] = loop
+        self.kernel.uevents = _Uevents(loop)
+        start = Start(
+            self.node.settings,
+            root=self.host.root,
+            disks=Disks(self.kernel, self.node.judges.check),
+            journal=_Journal(self),
+            uevents=cast(Any, self.kernel.uevents),
+            shut_down=stop_uses,
+            cut=stop_uses,
+            reconfigure_multipathd=self.multipathd.reconfigure,
+        )
+        self._service = Service(start, self.kernel.gate.in_force())
+        loop.run_until_complete(self._service.run())
+        self.kill("daemon", 0.2)
+
+    def kill(self, program: str, restart_s: float) -> None:
+        if process := self.running.pop(program, None):
+            self.judge_tasks()
+            self._loops.pop(program, None)
+            process.killed = True
+            world.say(process.name, "has ended")
+            world.after(restart_s, self._start, program)
+            if program == "daemon":
+                self._service = None
+                self.kernel.gate.hang_up()
+
+    def terminate(self) -> bool:
+        """Send the daemon SIGTERM. False if it does not run."""
+        if self._service is not None:
+            self._loops["daemon"].call_soon_threadsafe(self._service.stop)
+        return self._service is not None
+
+    def judge_tasks(self) -> None:
+        for error in (error for loop in self._loops.values() for error in loop.unheard()):
+            world.wrong("exception", f"a task on {self.id}: {''.join(traceback.format_exception(error))}")
+
+    def verb(self, verb: str, **request: object) -> dict[str, Any]:
+        """Ask the control socket. The answer is empty if the daemon does not give one."""
+        answer: dict[str, Any] = {}
+        done = threading.Event()
+
+        def answered(line: bytes) -> None:
+            answer.update(json.loads(line or "{}"))
+            done.set()
+
+        if loop := self._loops.get("daemon"):
+            loop.call_server(json.dumps({"verb": verb, **request}).encode() + b"\n", answered)
+            done.wait(10)
+        world.say(self.id, f"{verb}: {answer.get('error', 'done') if answer else 'no answer'}")
+        return answer
+
+    def _revoke(self) -> None:
+        """Stand in for the revoker: cut the disks that the daemon has promised, at the keeper's deadline."""
+        run_dir = self.host.root / "run"
+        block = self.kernel.block
+        files.write_beat(run_dir, files.Beat(boot_ns() + 10**15, 0, removes=True))
+        while True:
+            sleep(0.5)
+            used = any(file.writes for file in block.files)
+            deadline = files.read_deadline(run_dir) if used else None
+            due = used and (deadline is None or boot_ns() >= deadline.stop_ns)
+            promised = {name for each in files.read_promises(run_dir) for name in each.lowest} if due else ()
+            for device in block.devices.values():
+                if device.name in promised and not device.cut:
+                    world.say(self.id, f"{device.name} is cut")
+                    self.node.judges.cut(self.kernel)
+                written = any(file.writes and file.device.lun is device.lun for file in block.files)
+                device.cut = device.name in promised or (device.cut and written)
+
+
+class _Uevents(Uevents):
+    def __init__(self, loop: VirtualLoop) -> None:
+        super().__init__()
+        self._loop = loop
+
+    def wake(self) -> None:
+        self._loop.readable(self.fileno())
+
+
+class _Journal(Journal):
+    """Hears the refusals and notices of the audit log."""
+
+    def __init__(self, boot: Boot) -> None:
+        super().__init__()
+        self._boot = boot
+
+    def send(self, entry: Mapping[str, str]) -> None:
+        node = self._boot.node
+        if reason := entry.get("ENFORCER_REASON"):
+            world.say(f"{node.name} audit", f"{entry.get('ENFORCER_KIND')} {entry.get('OBJECT_PID', '')}: {reason}")
+            if entry.get("ENFORCER_EFFECT") == "refuse":
+                node.refusals.append(reason)
+                node.judges.refusal(self._boot.kernel, reason)
+            elif entry.get("ENFORCER_KIND") == "alarm":
+                node.judges.warning(self._boot.kernel, reason)

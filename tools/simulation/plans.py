@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Makes a plan from a seed.
+
+Steps at evenly random times seldom meet a window of milliseconds. So a plan is a row of scenes. Each begins with a use
+or a blow, and its other steps wait for cues: the moments at which a lease changes its state.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from tools.simulation import disks, network
+from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
+from tools.simulation.steps import Step
+from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
+
+_STORM_S = 60
+_PLAIN = ("mount", "mount", "fsconfig", "open")
+_MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
+_OF_READS = ("late-answers", "late-answers", "slow", "lossy")
+_OF_WRITES = ("late-answers", "late-writes", "stuck-writes", "overtaken-writes", "lost-answers", "repeats")
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    setup: Setup
+    steps: tuple[Step, ...]
+
+
+def make(seed: int, **fixed: Any) -> Plan:
+    """``fixed``: the fields of the setup that the seed does not choose."""
+    dice = random.Random(seed)
+    setup = Setup(
+        stack=dice.choice(STACKS),
+        takeover=dice.choice(TAKEOVERS),
+        nodes=dice.choice((2, 2, 2, 3)),
+        ttl_s=dice.choice((12, 12, 30)),
+        wait_s=dice.choice((0, 0, 0, 0, 3)),
+        install_s=dice.choice((0, 1)),
+    )
+    setup = replace(setup, **fixed)
+    return Plan(seed, setup, tuple(_Scenes(dice, setup).all()))
+
+
+class _Scenes:
+    """Each seed has only some kinds of fault, so that these meet each other often."""
+
+    def __init__(self, dice: random.Random, setup: Setup) -> None:
+        self._dice = dice
+        self._setup = setup
+        self._uses = (*_PLAIN, *_MORE_USES.get(setup.stack, ()))
+        self._delays = dice.sample(DELAYS, dice.randint(2, 5))
+        self._losses = LOSSES[:1] if setup.stack in ("partitions", "volumes") else LOSSES
+        blows = [blow for blow in BLOWS if blow != "expire" or setup.takeover != "cut"]  # a cut trusts etcd's clock
+        self._blows = dice.sample([*blows, *self._losses], dice.randint(1, 3))
+        self._cues = [
+            "grant",
+            "grant",
+            "release",
+            "release",
+            "flush",
+            "mounts",
+            "record",
+            "begin",
+            "inquiry",
+            "sectors",
+        ]
+        self._cues += ["reserve", "roster"] * 2 * (setup.takeover == "reserve")
+        self._steps: list[Step] = []
+        self._scene = Step("")  # its time, its node and its disk
+
+    def all(self) -> list[Step]:
+        setup = self._setup
+        scenes = [self._race] * 6 + [self._restart] * 2 + [self._silence] * (1 + (setup.takeover == "reserve"))
+        scenes += [self._split] * 3 * (setup.stack in (*MIRRORS, "multipath"))
+        scenes += [self._migration] * 2 * (setup.stack not in MIRRORS)
+        if setup.install_s:
+            self._installation()
+        at_s = READY_S
+        while at_s < _STORM_S:
+            self._scene = Step("", self._dice.randrange(setup.nodes), at_s=round(at_s, 3), disk=self._dice.randrange(2))
+            at_s += self._dice.choice(scenes)() * self._dice.uniform(0.5, 1.5)
+        self._noise()
+        return self._steps
+
+    def _noise(self) -> None:
+        """Single reads and renewals go wrong all the time, so that the rounds have old news."""
+        for at_s, node in itertools.product(range(0, _STORM_S, 2), range(self._setup.nodes)):
+            self._scene = Step("", node, at_s=round(at_s + self._dice.uniform(0, 2), 3))
+            cue = self._dice.choice(("read", "read", "read", "session"))
+            self._add(_OF_READS, (0.01,), cue, twist=cue, size_s=self._dice.choice((0.03, 0.1, 0.3, 1)))
+
+    def _add(
+        self,
+        kinds: Sequence[str],
+        lengths: Sequence[float],
+        cue: str = "",
+        lags: Sequence[float] = (0,),
+        elsewhere: float = 0.0,
+        **more: Any,
+    ) -> None:
+        """Add a step of one of these kinds. ``elsewhere``: the chance that it is on another node than the scene."""
+        dice = self._dice
+        scene = self._scene
+        away = dice.randrange(1, self._setup.nodes) if dice.random() < elsewhere else 0
+        step = scene._replace(
+            what=dice.choice(kinds),
+            node=(scene.node + away) % self._setup.nodes,
+            for_s=round(dice.choice(lengths) * dice.uniform(0.5, 1), 3),
+            at_s=round(scene.at_s + 0.01 * (not cue), 3),  # the others lie in wait by then
+            size_s=dice.choice((0.1, 0.3, 1, 1, 4, 8)),
+            cue=cue,
+            cue_node=scene.node if cue else 0,
+            lag_s=round(dice.choice(lags) * dice.uniform(0.5, 1), 3),
+        )
+        self._steps.append(step._replace(**more))
+
+    def _use(
+        self, lengths: Sequence[float], cue: str = "", lags: Sequence[float] = (0,), elsewhere: float = 0.0, **more: Any
+    ) -> None:
+        twist = self._dice.choice(("", "", "", "", "dirty", "dirty", "restart", "kill"))
+        disk = self._scene.disk ^ (self._dice.random() < 0.2)
+        self._add(self._uses, lengths, cue, lags, elsewhere, twist=twist, disk=disk, **more)
+
+    def _trouble(self, cue: str) -> None:
+        """Add faults at a cue. One aims at the very request or command, if the cue is one."""
+        dice = self._dice
+        if cue in (*network.WRITES, *disks.COMMANDS):
+            self._add(_OF_WRITES if cue in network.WRITES else disks.FAULTS, (0.01, 0.01, 0.01, 1, 5), cue, twist=cue)
+        if dice.random() < 0.5:
+            self._add(self._delays, (0.3, 1, 3), cue, (0, 0, 0.05), elsewhere=0.25)
+        if dice.random() < 0.1:
+            self._add(self._blows, (0.1, 1, 5), cue, (0, 0, 1), elsewhere=0.1, disk=dice.randrange(2))
+
+    # Each scene returns the usual time until the next one.
+
+    def _race(self) -> float:
+        """A short use meets faults, and other uses come at those moments."""
+        self._use((0.1, 1, 3))
+        for cue in dict.fromkeys(self._dice.sample(self._cues, 5)):
+            self._trouble(cue)
+            if self._dice.random() < (0.8 if cue in ("grant", "release") else 0.2):
+                self._use((0.01, 0.3, 2, 6), cue, (0, 0, 0.02, 1, 4), elsewhere=0.5)
+        return 3
+
+    def _installation(self) -> None:
+        """Uses begin before the gate counts, and before it enforces."""
+        for _ in range(self._dice.randint(1, 2)):
+            self._use((2, 8, 20))
+        for cue in ("attach", "start"):
+            if self._dice.random() < 0.6:
+                self._use((0.1, 3, 8), cue)
+        self._first_round()
+
+    def _restart(self) -> float:
+        """Callers come and go while a new daemon takes up its work."""
+        if self._dice.random() < 0.4:
+            self._use((1, 4, 8))
+        self._add(("kill-daemon", "kill-daemon", "restart", "power"), (0.1, 0.5), at_s=self._scene.at_s + 0.2)
+        self._use((0.1, 8, 8), "start", (0, 0, 2), until=self._dice.choice(("", "rewrite", "rewrite")))
+        self._first_round()
+        return 7
+
+    def _first_round(self) -> None:
+        if self._dice.random() < 0.7:
+            self._add(("slow-look",), (0.1,), "look", size_s=self._dice.choice((3, 4, 20)))
+        for cue in ("rewrite", "release"):
+            self._trouble(cue)
+        self._use((1, 4), "release", (0.02, 1, 2), elsewhere=0.2)
+
+    def _silence(self) -> float:
+        """A holder falls silent for longer than its session lasts, and other nodes want its disk."""
+        ttl_s = self._setup.ttl_s
+        if self._scene.at_s + 2 * ttl_s > _STORM_S + 5:
+            return 0
+        cue = self._dice.choice(("begin", "begin", "grant", "roster" if "roster" in self._cues else "flush"))
+        self._use((0,), for_s=round(ttl_s * self._dice.uniform(1.5, 2.3), 3))
+        for what in self._dice.sample(("away", "stop-keeper", "power", "stop-daemon"), self._dice.randint(1, 2)):
+            self._add((what,), (0,), cue, (0, 0, 1), for_s=round(ttl_s * self._dice.uniform(1.1, 2), 3))
+        holder = self._scene
+        for _ in range(3):
+            node = (holder.node + self._dice.randrange(1, self._setup.nodes)) % self._setup.nodes
+            self._scene = holder._replace(node=node, at_s=round(holder.at_s + ttl_s * self._dice.uniform(0.8, 1.8), 3))
+            self._race()
+        return ttl_s
+
+    def _split(self) -> float:
+        """A user loses one disk or path, and another node perhaps the other one."""
+        other = 1 - self._scene.disk
+        self._use((2, 5, 12))
+        self._add(self._losses, (1, 4, 10), self._dice.choice(("begin", "begin", "grant")), (0, 1, 3))
+        if self._dice.random() < 0.6:
+            self._add(self._losses, (4, 10), "begin", (0, 1), elsewhere=0.8, disk=other)
+        self._use((0.3, 2), "begin", (3, 6), elsewhere=1)
+        self._trouble("release")
+        self._use((0.3, 2), "release", (0.02, 1, 4), elsewhere=0.8)
+        return 6
+
+    def _migration(self) -> float:
+        """A guest moves, and other programs try to slip in."""
+        self._add(("guest",), (6, 12))
+        self._add(("migrate",), (1, 4), "begin", (0.1, 1), elsewhere=1)
+        self._add(("restore", "migrate", "open", "mount"), (1, 3), "begin", (1, 3, 5), elsewhere=0.7)
+        source = self._scene
+        for node in (source.node, self._steps[-2].node):
+            self._scene = source._replace(node=node, at_s=round(source.at_s + 1, 3))
+            for cue in ("grant", "release"):
+                self._trouble(cue)
+        return 6

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Plays steps on a site, and judges the calm after them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from tools.simulation import disks, network
+from tools.simulation.conditions import Fault
+from tools.simulation.node import Boot
+from tools.simulation.scheduler import TURN_S, Thread, sleep, until, world
+from tools.simulation.site import Site
+from tools.simulation.steps import Step
+from tools.simulation.storage import MIRRORS
+from tools.simulation.uses import USES, Use
+
+READY_S = 4.0  # a new cluster grants leases by then
+DELAYS = (*network.FAULTS, *disks.FAULTS, "slow-state", "slow-look", "slow-callers")
+BLOWS = ("kill-daemon", "kill-keeper", "stop-daemon", "stop-keeper", "restart", "starve", "power", "reload", "expire")
+LOSSES = ("disk-down", "disk-gone")
+_CUE_S = 10.0  # then a step is left out
+_CALM_S = 90.0
+_RECORDS = ("res", "conflict", "roster", "mount")
+
+
+def play(site: Site, steps: Iterable[Step]) -> None:
+    """Do these steps side by side, and wait until their faults have ended."""
+    for thread in [begin(site, step) for step in steps]:
+        thread.join()
+
+
+def begin(site: Site, step: Step) -> Thread:
+    return world.thread.process.spawn(_do, site, step)
+
+
+def calm(site: Site) -> None:
+    """Wait for the end of all uses. Then every lease, key and record must go, and each node must mount each disk."""
+    world.say("plan", "the faults have ended")
+    for node in site.nodes:
+        for thread in node.boot.users.threads:
+            thread.join()
+    until(lambda: not site.network.on_the_way, _CALM_S)
+    _nothing_stays(site, *_RECORDS)
+    for number, node in enumerate(site.nodes):
+        if site.setup.stack == "partitions":  # partx --update, which a refusal would ask for
+            node.boot.users.spawn(node.boot.kernel.block.reread, node.boot.kernel.block.disks()[0]).join()
+        for disk in range(1 if site.setup.stack in (*MIRRORS, "multipath") else 2):
+            step = Step("mount", number, disk=disk)
+            if not until(lambda: Use(site, step).worked(), _CALM_S, every_s=2):  # noqa: B023, it is called at once
+                world.wrong("stuck", f"{node.name} cannot mount the free disk {disk}: {node.refusals[-1:]}")
+        _nothing_stays(site, "res")
+        node.boot.judge_tasks()
+
+
+def _nothing_stays(site: Site, *kinds: str) -> None:
+    if not until(lambda: not site.judges.left_over(*kinds), _CALM_S):
+        left = site.judges.left_over(*kinds)
+        world.wrong(f"left-{left[0].partition('/')[0]}", f"{_CALM_S:g} s after the last use and fault: {left}")
+
+
+def _do(site: Site, step: Step) -> None:
+    sleep(step.at_s)
+    if step.cue:
+        if not site.nodes[step.cue_node].conditions.wait_for(step.cue, _CUE_S):
+            return
+        sleep(step.lag_s)
+    node = site.nodes[step.node]
+    if not node.boot.host.on:
+        return
+    if step.what in USES:
+        Use(site, step)
+        return
+    site.counts["faults"] += 1
+    world.say("plan", f"{node.name}: {step.what} {step.twist} for {step.for_s:g} s, size {step.size_s:g} s")
+    with node.conditions.under(Fault(step.what, step.size_s, step.twist)) as fault:
+        if step.what in DELAYS:
+            sleep(step.for_s)
+        elif step.what in LOSSES:
+            _lose_disk(site, node.boot, step)
+        else:
+            _strike(site, node.boot, step)
+    site.counts["delays that met nothing"] += step.what in DELAYS and not fault.hits
+
+
+def _lose_disk(site: Site, boot: Boot, step: Step) -> None:
+    """A disk fails its commands for a while, or is deleted and comes back as a new one."""
+    block = boot.kernel.block
+    present = block.disks()
+    disk = present[step.disk % len(present)] if present else None
+    if disk is None or disk.down or disk.lun is None:
+        return
+    world.say(boot.id, f"{disk.name} is {step.what.removeprefix('disk-')}")
+    block.set_down(disk, True)
+    if step.what == "disk-gone":
+        block.remove(disk)
+        boot.multipathd.paths_changed()
+    site.judges.check()
+    sleep(step.for_s)
+    if boot.host.on:
+        disk = block.add_disk(disk.lun, disk.login) if disk.gone else disk
+        block.set_down(disk, False)
+        world.say(boot.id, f"{disk.name} is back")
+        boot.multipathd.paths_changed()
+        site.judges.check()
+
+
+def _strike(site: Site, boot: Boot, step: Step) -> None:
+    what, _, program = step.what.partition("-")
+    process = boot.running.get(program or "daemon")
+    if what == "power":
+        boot.node.power_off()
+        sleep(step.for_s)
+        if step.disk:
+            other = site.nodes[step.node - 1].boot
+            other.users.spawn(lambda: other.verb("fence-confirm", node=boot.node.name, boot_id=boot.id))
+            sleep(1)
+        boot.node.power_on()
+    elif what == "kill":
+        boot.kill(program, step.for_s)
+        sleep(step.for_s)
+    elif what == "stop" and process:
+        process.stopped_until_s = world.now + step.for_s
+        sleep(step.for_s)
+    elif what == "starve" and process:
+        process.turn_s = 0.02
+        sleep(step.for_s)
+        process.turn_s = TURN_S
+    elif what == "restart" and process and boot.terminate():
+        if not until(lambda: not process.alive, _CALM_S):
+            world.wrong("no-end", f"{process.name} does not end")
+    elif what == "reload":
+        boot.verb("policy-reload")
+    elif what == "expire":
+        site.etcd.end_session(boot.node.name)

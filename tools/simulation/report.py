@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Runs seeds or a story, and prints what came of them. Each function returns the exit code."""
+
+from __future__ import annotations
+
+import contextlib
+from argparse import Namespace
+from collections import Counter
+
+from tools.simulation import plans, runs
+from tools.simulation.stories import STORIES
+
+
+def of_story(options: Namespace) -> int:
+    result = runs.run(*STORIES[options.story], options.seed or 0)
+    _show(options.story, result, trace=options.trace)
+    return int(bool(result.complaints))
+
+
+def of_seeds(seeds: range, options: Namespace) -> int:
+    total = Counter[str]()
+    cpu_s = 0.0
+    failed = []
+    with contextlib.closing(runs.run_plans(map(plans.make, seeds), options.jobs)) as results:
+        for plan, result in results:
+            setup = plan.setup
+            title = f"seed {plan.seed} ({setup.nodes} nodes, {setup.stack}, takeover {setup.takeover})"
+            _show(title, result, trace=options.trace)
+            total.update(result.counts, seeds=1)
+            cpu_s += result.cpu_s
+            if result.complaints:
+                failed.append((plan, next(iter(result.complaints))))
+                if not options.keep_going:
+                    break
+    counts = ", ".join(f"{name}: {count}" for name, count in sorted(total.items()))
+    print(f"{counts}, CPU seconds: {cpu_s:.0f}, failed: {len(failed)}", flush=True)
+    if failed and not (options.keep_going or options.no_shrink):
+        _show_shrunk(*failed[0])
+    return int(bool(failed))
+
+
+def _show(title: str, result: runs.Result, *, trace: bool) -> None:
+    if trace:
+        print(result.trace)
+    print(f"{title}: {'FAILED' if result.complaints else 'passed'}, digest {result.digest}", flush=True)
+    for judge, text in result.complaints.items():
+        print(f"  {judge} {text}", flush=True)
+
+
+def _show_shrunk(plan: plans.Plan, judge: str) -> None:
+    print(f"shrinking the {len(plan.steps)} steps of seed {plan.seed}; that may take a minute", flush=True)
+    plan = runs.shrink(plan, judge)
+    print(runs.run(runs.story_of(plan), plan.setup, plan.seed).trace)
+    print(f"These steps are enough for {judge}, with {plan.setup}:")
+    for step in plan.steps:
+        print(f"  {step!r}")

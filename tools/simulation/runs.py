@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Runs a story or a plan in a fork, so that it starts from the same state each time and leaves nothing behind."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import importlib
+import os
+import pickle
+import re
+import resource
+import signal
+import tempfile
+import traceback
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from tools.simulation import system
+from tools.simulation.plans import Plan
+from tools.simulation.play import calm, play
+from tools.simulation.scheduler import Host, Process, world
+from tools.simulation.site import Site
+from tools.simulation.storage import Setup
+
+_MOST_CPU_S = 120  # then some loop spins
+_MEMORY = "/dev/shm"
+
+for _name in ("access", "same_cluster", "session", "store"):  # the product loads them late: once, not in each fork
+    importlib.import_module(f"enforcer.cluster.etcd.{_name}")
+
+
+@dataclass
+class Result:
+    """``complaints``: by judge. ``told``: what the story has returned."""
+
+    seed: int
+    complaints: dict[str, str]
+    trace: str = ""
+    counts: Counter[str] = field(default_factory=Counter)
+    told: Any = None
+    cpu_s: float = 0.0
+
+    @property
+    def digest(self) -> str:
+        """Two runs with the same digest have done the same at the same times."""
+        return hashlib.sha256(self.trace.encode()).hexdigest()[:12]
+
+
+class _Fork:
+    """One run, which begins at once."""
+
+    def __init__(self, story: Callable[[Site], object], setup: Setup, seed: int) -> None:
+        self._seed = seed
+        self._place = tempfile.TemporaryDirectory(prefix="sim-", dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None)
+        self._file = Path(self._place.name, "result")
+        self._pid = os.fork()
+        if not self._pid:
+            try:
+                signal.signal(signal.SIGINT, signal.SIG_DFL)
+                resource.setrlimit(resource.RLIMIT_CPU, (_MOST_CPU_S, _MOST_CPU_S))
+                self._file.write_bytes(pickle.dumps(self._inside(story, setup)))
+            except BaseException:
+                traceback.print_exc()
+            finally:
+                os._exit(0)
+
+    def _inside(self, story: Callable[[Site], object], setup: Setup) -> Result:
+        result = Result(self._seed, world.complaints)
+
+        def tell() -> None:
+            site = Site(self._file.parent, setup)
+            result.counts = site.counts
+            result.told = story(site)
+
+        world.seed = self._seed
+        system.install()
+        world.run(Process("plan", Host("plan")).spawn(tell))
+        result.counts["seconds"] = int(world.now)
+        result.trace = re.sub("0{20,}", "..", "\n".join(world.trace).replace(self._place.name, ""))
+        return result
+
+    def result(self) -> Result:
+        _, status, used = os.wait4(self._pid, 0)
+        self._pid = 0
+        if status or not self._file.exists():
+            return Result(self._seed, {"simulation": "the run was killed, has spun, or has failed outside its threads"})
+        result: Result = pickle.loads(self._file.read_bytes())
+        return replace(result, cpu_s=used.ru_utime + used.ru_stime)
+
+    def close(self) -> None:
+        if self._pid:
+            os.kill(self._pid, signal.SIGKILL)
+            os.waitpid(self._pid, 0)
+        self._place.cleanup()
+
+
+def run(story: Callable[[Site], object], setup: Setup, seed: int = 0) -> Result:
+    """Call ``story`` in a simulated thread. The first complaint ends it."""
+    with contextlib.closing(_Fork(story, setup, seed)) as fork:
+        return fork.result()
+
+
+def story_of(plan: Plan) -> Callable[[Site], None]:
+    def story(site: Site) -> None:
+        play(site, plan.steps)
+        calm(site)
+
+    return story
+
+
+def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result], None, None]:
+    """Run so many plans at a time. The results come in their order."""
+    forks = deque[tuple[Plan, _Fork]]()
+    waiting = iter(plans)
+    try:
+        while True:
+            while len(forks) < jobs and (plan := next(waiting, None)):
+                forks.append((plan, _Fork(story_of(plan), plan.setup, plan.seed)))
+            if not forks:
+                return
+            yield forks[0][0], forks[0][1].result()
+            forks.popleft()[1].close()
+    finally:
+        for _, fork in forks:
+            fork.close()
+
+
+def shrink(plan: Plan, judge: str) -> Plan:
+    """Leave out ever shorter rows of steps, as long as this judge still complains."""
+    size = len(plan.steps)
+    while size > 1:
+        size = (min(size, len(plan.steps)) + 1) // 2
+        for end in range(len(plan.steps), 0, -max(size, 1)):
+            fewer = replace(plan, steps=plan.steps[: max(0, end - size)] + plan.steps[end:])
+            if judge in run(story_of(fewer), plan.setup, plan.seed).complaints:
+                plan = fewer
+    return plan

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The whole cluster of one run: nodes, LUNs, etcd and the judges."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from pathlib import Path
+
+from tools.simulation.block import File
+from tools.simulation.etcd import Etcd
+from tools.simulation.judges import Judges
+from tools.simulation.network import Network
+from tools.simulation.node import Node
+from tools.simulation.scheduler import Thread, world
+from tools.simulation.storage import Setup, make_luns
+
+
+class Site:
+    """``counts``: of what has happened, for the report."""
+
+    def __init__(self, place: Path, setup: Setup) -> None:
+        self.setup = setup
+        self.counts = Counter[str]()
+        self.guests: dict[File, Thread] = {}  # that run, by their disks
+        self.luns = make_luns(setup.stack)
+        self.etcd = Etcd(self._changed)
+        self.network = Network(self.etcd)
+        self.judges = Judges(setup, self.luns, self.etcd)
+        self.nodes = [
+            Node(place / f"node-{n}", setup, self.luns, self.network, self.judges) for n in range(setup.nodes)
+        ]
+        logging.logThreads = False
+        logging.basicConfig(level=logging.INFO, handlers=[_Log(self.judges)], force=True)
+        for number, node in enumerate(self.nodes):
+            world.after(0 if number else setup.install_s, node.boot.install)
+
+    def _changed(self, deleted: list[str]) -> None:
+        self.judges.check()
+        if any(key.startswith("res/") for key in deleted):
+            self.network.let_arrive("overtaken-writes")
+
+
+class _Log(logging.Handler):
+    def __init__(self, judges: Judges) -> None:
+        super().__init__()
+        self._judges = judges
+
+    def emit(self, record: logging.LogRecord) -> None:
+        process = world.thread.process
+        world.say(process.name, f"{record.levelname} {record.getMessage()}")
+        if record.exc_info:
+            world.wrong("exception", f"{process.name}: {self.format(record)}")
+        elif record.levelno >= logging.WARNING:
+            kernel = next(kernel for kernel in self._judges.kernels if kernel.host is process.host)
+            self._judges.warning(kernel, record.getMessage())

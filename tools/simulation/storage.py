@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The shared LUNs, and the labels and superblocks on them."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from dataclasses import dataclass
+
+from tools.rig import labels, many_luns
+from tools.rig.array import Array
+
+SECTORS = 32768
+MIRROR_UUID = bytes(range(1, 17))
+MIRRORS = ("md", "btrfs")
+STACKS = ("disks", "partitions", "volumes", "multipath", *MIRRORS)
+TAKEOVERS = ("none", "cut", "reserve")
+
+
+@dataclass(frozen=True)
+class Setup:
+    """The cluster of one run. ``install_s``: for so long, the first node runs without the product."""
+
+    stack: str = "disks"
+    takeover: str = "none"
+    nodes: int = 2
+    ttl_s: int = 30
+    wait_s: int = 0
+    install_s: float = 0.0
+
+
+class Lun:
+    """``labels`` has bytes by their offset. ``events`` grows while it is a working half of a mirror."""
+
+    def __init__(self, number: int) -> None:
+        self.name = many_luns.name(number)
+        self.array = Array()
+        self.labels: dict[int, bytes] = {}
+        self.partitions: list[tuple[int, int]] = []
+        self.events = 0
+        self._mounts = Counter[int]()  # of each ext4, by its first sector
+
+    def read(self, offset: int, length: int) -> bytes:
+        data = bytearray(length)
+        for at, label in self.labels.items():
+            if offset - len(label) < at < offset + length:
+                piece = label[max(0, offset - at) : offset + length - at]
+                data[max(0, at - offset) : max(0, at - offset) + len(piece)] = piece
+        return bytes(data)
+
+    def mark_ext4(self, start: int, *, mounted: bool) -> None:
+        self._mounts[start] += mounted
+        uuid = f"{self.name[-1]} {start}".encode()
+        head = labels.ext4_head(uuid, mounts=self._mounts[start], mounted_s=int(time.time()), needs_recovery=mounted)
+        self.labels[start * 512] = head
+
+    def partition(self, border: int) -> None:
+        """Make two partitions that meet at this sector."""
+        self.partitions = [(labels.FIRST, border - labels.FIRST), (border, SECTORS - border)]
+        self.labels = {labels.MBR_AT: labels.mbr(*self.partitions)}
+
+
+def make_luns(stack: str) -> list[Lun]:
+    luns = [Lun(number) for number in range(2 if stack in ("disks", *MIRRORS) else 1)]
+    if stack == "partitions":
+        luns[0].partition(SECTORS // 2)
+    elif stack == "volumes":
+        luns[0].labels[0] = labels.lvm_head({0: 0, 1: 1})
+    elif stack == "btrfs":
+        label_btrfs(luns[:1])
+    elif stack == "md":
+        for lun in luns:
+            lun.labels[labels.MD_AT] = labels.md_label(MIRROR_UUID)
+    return luns
+
+
+def label_btrfs(members: list[Lun]) -> None:
+    for devid, lun in enumerate(members, 1):
+        lun.labels[labels.BTRFS_AT] = labels.btrfs_label(MIRROR_UUID, len(members), devid=devid)
