@@ -38,6 +38,7 @@ class Hotplug:
         """``changed`` is called when devices come or change, ``looked_at`` after the look at them. Raises OSError."""
         self._devices, self._partitions, self._changed = devices, partitions, changed
         self._due: dict[DevNum, bool] = {}  # devices to be looked at -> whether the kernel has just read their table
+        self._heard_at: dict[DevNum, int] = {}  # by new map, the latest look that had begun at its last event
         self._everything = False
         self.looked_at = looked_at
         self._work = asyncio.Event()
@@ -53,7 +54,10 @@ class Hotplug:
     def look_soon(self, dev: DevNum, *, added: bool = False) -> None:
         """A device has come (``added``) or changed."""
         self._due[dev] = added or self._due.get(dev, False)
-        if dev not in self._devices.new_maps:
+        if dev in self._devices.new_maps:
+            self._heard_at[dev] = self._devices.scanner.looks
+        else:
+            self._heard_at.pop(dev, None)
             self._work.set()
 
     async def run(self) -> None:
@@ -80,12 +84,17 @@ class Hotplug:
             self.looked_at(self._devices.known)
         while due := list(islice((dev for dev in self._due if dev not in self._devices.new_maps), TOGETHER)):
             some = {dev: self._due.pop(dev) for dev in due}
-            await self._devices.look_at(some)
+            await self._devices.look_at([dev for dev in some if self._needs_look(dev)])
             self.looked_at(some)
             for dev in (dev for dev, added in some.items() if added):
                 known = self._devices.known.get(dev)  # of a new disk, or to make this part
                 for each in (dev, *(known.device.below[:1] if known is not None else ())):
                     self._partitions.forget(each)
+
+    def _needs_look(self, dev: DevNum) -> bool:
+        """False for a new map that a use has looked at since its last event."""
+        heard_at = self._heard_at.pop(dev, None)
+        return heard_at is None or not self._devices.scanner.has_found_since(dev, heard_at)
 
     def _hear(self) -> None:
         """Read the uevents at once, also in a burst: the next map gets the number of one that has just gone."""

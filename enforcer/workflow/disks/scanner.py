@@ -49,6 +49,18 @@ class Scanner:
         self._looks = 0
         self._renamed = False  # a disk has another name than when it was classified
 
+    @property
+    def looks(self) -> int:
+        """The number of the latest look that has begun."""
+        return self._looks
+
+    def has_found_since(self, dev: DevNum, look: int) -> bool:
+        """Tell whether a look that began after this one has found the device guarded, and without a problem."""
+        known = self._catalogue.known.get(dev)
+        if known is None or known.device.problem or not known.guarding.guarded or self._classifier.is_loading(dev):
+            return False
+        return self._catalogue.last_look.get(dev, 0) > look
+
     def find_system(self) -> set[DevNum]:
         """Find out anew what the system lives on. Devices of which that has changed: they are to be looked at.
 

@@ -103,6 +103,7 @@ class Resolver:
             # otherwise the superblock's own request and the guard stand behind this one
             return replace(found, problem="its block device could not be resolved" if needs else "")
         request_clock.step(("the identity of {}", dev))
+        self._devices.new_maps.note_use(dev)
         async with self._looks.turn(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.find([dev])
         while NOT_YET in device.problem and request_clock.left_s() > _AGAIN_S:

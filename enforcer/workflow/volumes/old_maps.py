@@ -56,10 +56,12 @@ class OldMaps:
         for dev in dict.fromkeys(dev for device in devices for dev in (device.dev, *device.below)):
             if dev in known and not lies_on_volumes(known[dev].device):
                 continue
+            found = known[dev].found if dev in known else None
             try:
                 table = await asyncio.to_thread(self._table, dev)
             except (OSError, EnforcerError) as error:
                 return Denied(Standing.UNKNOWN, f"the table of {dev} cannot be read: {error}", remedy="try again")
+            self._tables[dev] = found, table  # only for the regular look: each use reads the table anew
             if table is not None and (denied := await self.against_table(table)):
                 return denied
         return None
@@ -148,7 +150,7 @@ class OldMaps:
     def _read_tables(
         self, found: dict[DevNum, Device | None]
     ) -> dict[DevNum, tuple[Device | None, VolumeTable | None]]:
-        read = {dev: kept for dev, kept in self._tables.items() if dev in found and kept[0] is found[dev]}
+        read = {dev: kept for dev in found if (kept := self._tables.get(dev)) and kept[0] is found[dev]}
         for dev in found.keys() - read.keys():
             with contextlib.suppress(OSError, EnforcerError):
                 read[dev] = found[dev], self._table(dev)

@@ -154,6 +154,40 @@ async def test_a_use_does_not_wait_for_the_command_and_keeps_its_lease_after_the
     assert (host.state(map_of(0)), host.state(map_of(1))) == (GuardState.LIVE, GuardState.FREE)
 
 
+@hosted
+async def test_the_looks_wait_for_first_uses_but_not_for_a_caller_who_tries_again(host: Host) -> None:
+    with host.another_command():
+        await host.activate(0, 1, 2, 3)
+    host.write_group({})
+    for volumes, state in (((0, 1, 2), None), ((2, 2), GuardState.FREE)):
+        for volume in volumes:
+            assert not await host.mount(map_of(volume))
+            await host.pass_s(2 * EVERY_S)
+        assert host.state(map_of(3)) is state
+
+
+@hosted
+async def test_a_map_that_changes_after_the_look_for_its_use_is_looked_at_again(host: Host) -> None:
+    await host.activate(0)
+    assert await host.mount(map_of(0))
+    host.machine.write(host.machine.dirs["dm-0"] / "dm/name", "vg-renamed\n")
+    host.uevents.send("change", map_of(0))
+    await host.pass_s(QUIET_S)
+    assert "lv:vg/renamed" in host.parts.devices.known[map_of(0)].device.aliases
+
+
+@hosted
+async def test_a_map_that_its_use_could_not_resolve_is_looked_at_again(host: Host) -> None:
+    await host.activate(0)
+    size = host.machine.dirs["dm-0"] / "size"
+    sectors = size.read_text()
+    size.write_text("no number")
+    assert not await host.mount(map_of(0))
+    size.write_text(sectors)
+    await host.pass_s(QUIET_S)
+    assert not host.parts.devices.known[map_of(0)].device.problem
+
+
 def test_a_use_before_the_look_is_judged_by_the_rules_for_its_volume(tmp_path: Path) -> None:
     async def scenario(host: Host) -> None:
         await host.activate(0, 1)

@@ -15,12 +15,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from lab_group import BLANK, Host, on_a_host
 
 from enforcer.kernel.abi import GuardState
 from enforcer.workflow.disks import new_maps
+from enforcer.workflow.volumes import old_maps
 from tools.rig.group import map_of
 
 FEW, MANY = 5, 100
@@ -112,6 +114,20 @@ def test_each_later_activation_opens_no_disk_and_goes_to_a_thread_once(many: Cos
 def test_the_looks_after_a_burst_are_taken_together(few: Costs, many: Costs) -> None:
     assert few.looks.within(Work(sysfs=78, opens=0, threads=2))
     assert many.looks.within(Work(sysfs=1378, opens=0, threads=7))
+
+
+def test_volumes_that_are_used_at_once_are_not_read_again_in_the_background(tmp_path: Path) -> None:
+    async def scenario(host: Host) -> None:
+        with host.another_command():
+            await host.activate(*range(FEW))
+        mapper = host.disks.device_mapper = Mock(wraps=host.disks.device_mapper)
+        for volume in range(FEW):
+            assert await host.mount(map_of(volume))
+            await host.pass_s(new_maps.EVERY_S)
+        await host.pass_s(old_maps.EVERY_S)
+        assert mapper.call_count == 2 * FEW, "each use reads its table before and after the grant"
+
+    on_a_host(tmp_path, scenario)
 
 
 def test_the_first_mount_of_a_lun_does_little(many: Costs) -> None:
