@@ -21,6 +21,7 @@ import logging
 import os
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
+from functools import lru_cache
 from pathlib import Path
 
 from enforcer.linux import atomic_file
@@ -145,14 +146,16 @@ def read_promises(run_dir: Path) -> tuple[Promise, ...]:
     """What was promised. Raises ValueError, OSError."""
     try:
         body = json.loads((run_dir / PROMISED).read_text())["promised"]
-        return tuple(
-            Promise(str(b["dev"]), str(b["name"]), tuple(map(str, b["resources"])), tuple(map(str, b["lowest"])))
-            for b in body
-        )
+        return tuple(_promise(b["dev"], b["name"], tuple(b["resources"]), tuple(b["lowest"])) for b in body)
     except FileNotFoundError:
         return ()
     except (KeyError, TypeError) as error:
         raise ValueError(f"{run_dir / PROMISED} is damaged: {error!r}") from None
+
+
+@lru_cache(maxsize=1024)  # the revoker reads all promises again for each new one
+def _promise(dev: object, name: object, resources: tuple[object, ...], lowest: tuple[object, ...]) -> Promise:
+    return Promise(str(dev), str(name), tuple(map(str, resources)), tuple(map(str, lowest)))
 
 
 def write_beat(run_dir: Path, beat: Beat) -> None:

@@ -8,6 +8,7 @@ on machines; where each was seen stands beside it. What is missing here shows wh
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 from enforcer.storage.names import usable_serial
 
@@ -49,6 +50,11 @@ def shipped_with(value: str) -> str:
 
     A T10 identifier holds vendor, model and serial number in one text: its last word counts too.
     """
+    return _shipped_with(value)
+
+
+@lru_cache(maxsize=256)  # each look at a disk asks several times
+def _shipped_with(value: str) -> str:
     text = " ".join(value.split())
     if not usable_serial(text):
         return _UNNUMBERED

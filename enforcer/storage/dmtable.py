@@ -14,6 +14,7 @@ import os
 import re
 import struct
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from urllib.parse import unquote_to_bytes
 
@@ -334,6 +335,7 @@ def lower_devices(table: DmTable) -> tuple[LowerDevice, ...]:
     return tuple(found)
 
 
+@lru_cache(maxsize=64)
 def _device(word: bytes, carrier: bool) -> LowerDevice:
     """dm_get_device() takes ``major:minor`` or a path (drivers/md/dm-table.c)."""
     match = _NUMBER.fullmatch(word)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from functools import lru_cache
 from typing import NamedTuple
 
 #: Longest LUN name in characters; longer ones are cut and end in a digest of the whole.
@@ -80,6 +81,11 @@ class LvmUuid(NamedTuple):
 
 def lvm_uuid(uuid: str) -> LvmUuid | None:
     """Split a dm uuid of LVM2's, or None if it is none."""
+    return _lvm_uuid(uuid)
+
+
+@lru_cache(maxsize=256)  # each look at a volume asks several times
+def _lvm_uuid(uuid: str) -> LvmUuid | None:
     match = _LVM_UUID.fullmatch(uuid)
     return LvmUuid(match["vg"], match["lv"], match["layer"] or "") if match else None
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import lru_cache
 
 from enforcer.model.escape import from_bytes
 from enforcer.storage.lvm.label import MAX_AREAS as MAX_AREAS
@@ -78,6 +79,11 @@ def _group(start: int, size: int, read: Read) -> dict[bytes, bytes]:
 
 def values(text: bytes) -> dict[bytes, bytes]:
     """``system_id``, ``seqno`` and the like of the section that ``text`` begins with; b"" -> its name."""
+    return dict(_values(text))
+
+
+@lru_cache(maxsize=4)  # by the text, which each use reads from the disk
+def _values(text: bytes) -> dict[bytes, bytes]:
     lines = text.split(b"\n")
     name, opened, _ = lines[0].partition(b"{")
     if not opened or not name.strip():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import lru_cache
 from pathlib import Path
 
 from enforcer.kernel import abi
@@ -50,6 +51,11 @@ def syscall_name(number: int) -> str:
 
 def use_kind(op: int, syscall_nr: int) -> UseKind:
     """What the caller is about, from the gate that asked and the system call it is in."""
+    return _use_kind(op, syscall_nr)
+
+
+@lru_cache(maxsize=64)  # most stages of a request ask
+def _use_kind(op: int, syscall_nr: int) -> UseKind:
     if op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC):
         return UseKind.MOUNT
     if op == abi.Op.UMOUNT:

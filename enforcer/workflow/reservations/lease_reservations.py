@@ -85,7 +85,11 @@ class Reservations:
     @property
     def wanted(self) -> bool:
         """True if the settings name a LUN, or this node has reserved one under earlier settings."""
-        return (not self._luns.none or self._luns.noted) and isinstance(self._store, HasRosters)
+        return (not self._luns.none or self._luns.noted) and self._has_rosters
+
+    @cached_property
+    def _has_rosters(self) -> bool:
+        return isinstance(self._store, HasRosters)
 
     def member(self, lun: str) -> Membership:
         if lun not in self._members:
