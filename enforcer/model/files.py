@@ -16,6 +16,7 @@ from pathlib import Path
 _AT_FDCWD, _AT_NO_AUTOMOUNT, _AT_EMPTY_PATH, _AT_STATX_DONT_SYNC = -100, 0x800, 0x1000, 0x4000
 _STATX_TYPE, _STATX_INO = 0x1, 0x100  # include/uapi/linux/stat.h
 _STATX = struct.Struct("=28xH2xQ88xIIII112x")  # struct statx: mode, ino, rdev and dev
+_Buffer = ctypes.c_char * _STATX.size
 _libc = ctypes.CDLL(None, use_errno=True)
 
 #: These ask their server all the same, at least at times. The names are those of mountinfo, or begin them.
@@ -28,7 +29,7 @@ def cached_stat(file: Path | str | int) -> os.stat_result:
     No server is asked, but for ``ASK_THEIR_SERVER``. A path that leads *through* the filesystem of a dead server is a
     different matter: it waits.
     """
-    found = ctypes.create_string_buffer(_STATX.size)
+    found = _Buffer()
     flags = _AT_STATX_DONT_SYNC | _AT_NO_AUTOMOUNT
     directory, path = (file, b"") if isinstance(file, int) else (_AT_FDCWD, os.fsencode(file))
     if isinstance(file, int):

@@ -302,7 +302,7 @@ def under_guard(decision: Decision, guarding: Guarding, trouble: str = "") -> De
         )
     if decision.action is not PolicyVerdict.PERMIT and guarding.guarded and not guarding.audit:
         # another rule enforces on this device, so the guard will: the record has to say so
-        decision = replace(decision, mode=RuleMode.ENFORCE)
+        decision = decision if decision.mode is RuleMode.ENFORCE else replace(decision, mode=RuleMode.ENFORCE)
     if decision.action is PolicyVerdict.LEASE and trouble:
         decision = replace(decision, action=PolicyVerdict.REFUSE, reason=trouble)
     return decision

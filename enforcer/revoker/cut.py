@@ -188,13 +188,13 @@ class Revoker:
 
     def _learn_luns(self) -> None:
         """A name that is promised for other LUNs than before may be another device now, so it is opened anew."""
-        luns: dict[str, set[str]] = {}
+        resources: dict[str, list[str]] = {}
         for promise in self._promises:
             for name in promise.lowest:
-                luns.setdefault(name, set()).update(each.partition("/")[0] for each in promise.resources)
-        self._wanted = set(luns)
-        for name, found in luns.items():
-            now = tuple(sorted(found))
+                resources.setdefault(name, []).extend(promise.resources)
+        self._wanted = set(resources)
+        for name, found in resources.items():
+            now = tuple(sorted({each.partition("/")[0] for each in found}))
             if now != self._luns.get(name) and name in self._disks:
                 self._disks.pop(name).close()
             self._luns[name] = now

@@ -36,8 +36,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
 
 from enforcer.model.extents import Extents, union
 from enforcer.model.resource import OTHER_TRANSPORT, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
@@ -70,9 +72,8 @@ _RAID_LEG = re.compile(r"_rimage_\d+$")  # LVM reserves this name: lvmraid(7)
 Generation = tuple[str, str] | None
 
 
-@dataclass(frozen=True, slots=True)
-class _Found:
-    """One device, resolved with everything below it."""
+class _Found(NamedTuple):
+    """One device, resolved with everything below it. A frozen dataclass takes much longer to make and to copy."""
 
     layer: Layer | None
     resources: frozenset[ResourceId] = frozenset()
@@ -88,7 +89,7 @@ class _Found:
     renamed: tuple[tuple[str, str], ...] = ()  # LUN, and a name that other nodes may have for it
     backing: tuple[tuple[str, str], ...] = ()  # LUN, and one that it is made of
     start: int | None = None  # as in ``Device``
-    extents: Mapping[ResourceId, Extents] = field(default_factory=dict)  # of ``resources`` and ``former``
+    extents: Mapping[ResourceId, Extents] = MappingProxyType({})  # of ``resources`` and ``former``
     writes: bool = False  # by itself, right on a disk
     disk: hardware.Hardware | None = None  # of a device that names a LUN
     lun_unknown: bool = False  # as in ``Device``
@@ -284,7 +285,7 @@ class Identities:
                 try:
                     found = _placed(found, layer, lower, self.volumes)
                 except (OSError, sysfs.Unreadable) as error:
-                    found = replace(found, problem=found.problem or f"it cannot be told where it lies: {error}")
+                    found = found._replace(problem=found.problem or f"it cannot be told where it lies: {error}")
         walk.found[dev] = found
         return found
 
@@ -295,17 +296,17 @@ class Identities:
         if missing and _goes_on(layer, lower):
             return self._over(layer, list(map(_remains, lower)), walk)
         found = _of_disk(layer, walk.name(layer), lower) if named else _of_stack(layer, lower)
-        found = replace(found, missing=missing) if missing else found
+        found = found._replace(missing=missing) if missing else found
         if layer.gone:
             missing = f"{layer.gone[0]} below {layer.dm_name or layer.name} went away"
-            return replace(found, missing=missing, lun_unknown=True, transports=found.transports | {UNKNOWN_TRANSPORT})
+            return found._replace(missing=missing, lun_unknown=True, transports=found.transports | {UNKNOWN_TRANSPORT})
         if not names.is_multipath(layer.dm_uuid):
-            return replace(found, lun_unknown=True) if any(each.lun_unknown for each in lower) else found
+            return found._replace(lun_unknown=True) if any(each.lun_unknown for each in lower) else found
         if not lower and not found.resources:  # its paths had gone before any daemon saw them
-            found = replace(found, problem="", missing=found.problem)
+            found = found._replace(problem="", missing=found.problem)
         if self._memory and lower and lower[0].disk and found.resources and not (found.problem or missing):
             self._memory.note(layer, lower[0].disk)
-        return replace(found, lun_unknown=not found.resources)
+        return found._replace(lun_unknown=not found.resources)
 
 
 def _goes_on(layer: Layer, legs: list[_Found]) -> bool:
@@ -319,18 +320,18 @@ def _remains(leg: _Found) -> _Found:
     """Describe a leg without its vanished disks. It may still write to others."""
     if not leg.missing:
         return leg
-    return replace(leg, missing="", lun_unknown=False, transports=leg.transports - {UNKNOWN_TRANSPORT})
+    return leg._replace(missing="", lun_unknown=False, transports=leg.transports - {UNKNOWN_TRANSPORT})
 
 
 def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) -> _Found:
     """With its start and its extents. Raises OSError, Unreadable."""
     if layer.kind in _WHOLE:
-        return replace(found, start=0)
+        return found._replace(start=0)
     if layer.kind in (Kind.PARTITION, Kind.PIECE) and all(each.start == 0 for each in lower):
         piece = dmtable.linear(maps.disks, layer.dev) if layer.kind is Kind.PIECE else None
         start, size = piece or (sysfs.read_int(f"{layer.directory}/start") or 0, _sectors(layer))
         own = dict.fromkeys(found.resources | found.former, ((start, size),))
-        return replace(found, start=start, extents=own) if start and size else found
+        return found._replace(start=start, extents=own) if start and size else found
     below = [pair for each in lower for pair in each.extents.items() if layer.kind is not Kind.LV or is_volume(pair[0])]
     disks = [each for each in lower if each.start is not None]
     everywhere = (*found.resources, *found.former, *_by_hardware(found))
@@ -347,8 +348,7 @@ def _placed(found: _Found, layer: Layer, lower: list[_Found], maps: VolumeMaps) 
         (part,) = _part(layer.kind, layer.partition, layer.dm_uuid, lower, frozenset({resource}))
         extents[part] = union(extents.get(part, ()), there)
     unused = {resource for resource, there in extents.items() if not there}  # it is just getting or losing this disk
-    return replace(
-        found,
+    return found._replace(
         resources=found.resources - unused or found.resources,
         extents={resource: there for resource, there in extents.items() if there},
         writes=tables.writes_by_itself(targets),

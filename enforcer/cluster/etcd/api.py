@@ -13,7 +13,6 @@ belong to different clusters; tokens would fall, so that is no answer (StoreUnav
 from __future__ import annotations
 
 import asyncio
-import base64
 import binascii
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -279,7 +278,7 @@ class Etcd:
 
 def _b64(text: str | bytes) -> str:
     raw = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
-    return base64.b64encode(raw).decode("ascii")
+    return binascii.b2a_base64(raw, newline=False).decode("ascii")
 
 
 def _prefix_end(prefix: str) -> str:
@@ -340,7 +339,7 @@ def _bytes(container: Mapping[str, object], name: str) -> bytes:
     value = container.get(name, "")
     try:
         if isinstance(value, str):
-            return base64.b64decode(value, validate=True)
+            return binascii.a2b_base64(value, strict_mode=True)
     except (binascii.Error, ValueError):
         pass
     raise _nonsense(name)

@@ -198,7 +198,7 @@ class EtcdClient:
         it may have been carried out), EtcdRefused if etcd will never fulfil the request. Where no member can serve us
         or gets through a TLS handshake it says so at once.
         """
-        payload = json.dumps(body, separators=(",", ":")).encode("ascii")
+        payload = json.dumps(body, separators=(",", ":"), check_circular=False).encode("ascii")
         look_s, spare_s = min(LOOK_S, budget_s / 8), min(SPARE_S, budget_s / 8)
         end = asyncio.get_running_loop().time() + budget_s - look_s - spare_s
         request = "/v3" + path, payload, {**HEADERS, **(headers or {})}

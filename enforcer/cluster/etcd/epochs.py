@@ -98,4 +98,4 @@ def learnt(known: KnownCluster, seen: Sighting, past: Past) -> KnownCluster:
         return known
     if (known.id, known.epoch) != (seen.id, seen.epoch.base):
         return KnownCluster(seen.id, seen.revision, epoch=seen.epoch.base)
-    return replace(known, revision=max(known.revision, seen.revision))
+    return replace(known, revision=seen.revision) if seen.revision > known.revision else known

@@ -145,7 +145,7 @@ class SameCluster:
         now = self.known
         if now.epoch != known.epoch and now.epoch != seen.epoch.base:
             raise StoreUnavailable("the lease store has just been rebuilt", hint="try again")
-        past = compare(replace(known, set_back=now.set_back), seen)
+        past = compare(known if known.set_back == now.set_back else replace(known, set_back=now.set_back), seen)
         await self._remember(learnt(now, seen, past), believed=past in (Past.SAME, Past.NEWER))
         return past
 

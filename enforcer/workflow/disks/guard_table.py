@@ -118,11 +118,10 @@ class GuardTable:
         if not guarding.guarded and not (known.device.system and self._closing(known)):
             marks = GuardFlag.UNSTARTED if known.is_unstarted_array else _LOCAL if self._is_local(known) else 0
             return abi.Guard(state=GuardState.UNGUARDED, flags=marks, generation=self._policy.now.generation)
-        flags = (GuardFlag.AUDIT if guarding.audit else GuardFlag(0)) | (
-            GuardFlag.DEADLINE if self._deadline else GuardFlag(0)
-        )
-        flags |= GuardFlag.MAP if known.device.name.startswith("dm-") else 0
-        flags |= known.loops
+        flags = int(known.loops)  # plain numbers, because each operation on a flag takes three calls
+        flags |= int(GuardFlag.AUDIT) if guarding.audit else 0
+        flags |= int(GuardFlag.DEADLINE) if self._deadline else 0
+        flags |= int(GuardFlag.MAP) if known.device.name.startswith("dm-") else 0
         entry = abi.Guard(flags=flags, error=-(guarding.errno or 16), generation=self._policy.now.generation)
         wanted = known.device.resources
         grips = self.covering(known.device)

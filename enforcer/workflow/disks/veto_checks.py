@@ -240,8 +240,8 @@ class Vetoes:
     def _media(self, wanted: Collection[ResourceId]) -> list[list[Device]]:
         """What to look at: each entry is one medium, by all its paths; what is in use here leaves marks of our own."""
         media: dict[object, list[Device]] = {}
-        met = {self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
-        for device in sorted(met, key=lambda d: (len(d.below), d.dev), reverse=True):
+        met = {dev: self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
+        for device in sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True):
             if any(r.meets(mine) for r in device.resources for mine in wanted):
                 known = self._devices.known
                 on_same = any(b in known and known[b].device.resources == device.resources for b in device.below)

@@ -125,11 +125,11 @@ class Releases:
     def _has_files(self, resource: ResourceId) -> bool:
         """True if it is held, and programs or filesystems plainly have it open, or a pool keeps it."""
         held, devices = self._held.get(resource), self._devices.counted_for(resource)
-        if held is not None and self._for_pool(held):
-            return True
-        if held is not None and held.for_one_process:
-            return any(map(self._uses.permitted, devices))
-        return held is not None and any(self._uses.of(dev)[0] for dev in devices)
+        if held is None:
+            return False
+        if held.for_one_process:
+            return any(map(self._uses.permitted, devices)) or self._for_pool(held)
+        return any(self._uses.of(dev)[0] for dev in devices) or self._for_pool(held)
 
     def _for_pool(self, held: Held) -> bool:
         """True if a pool keeps the lease. Its own stays while a disk that belongs to it is leased."""
