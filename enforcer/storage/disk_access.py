@@ -102,11 +102,12 @@ class OpenDisk:
         return done.stdout.decode("ascii", "replace") if done.returncode == 0 else ""
 
     def _read(self, offset: int, length: int) -> bytes:
-        """Aligned reads into anonymous memory, which is aligned too."""
+        """Aligned reads into anonymous memory, which is aligned too. Shared memory would cost the kernel a file."""
         start = offset // _ALIGN * _ALIGN
         size = -(-(offset + length - start) // _ALIGN) * _ALIGN
         done = 0
-        with mmap.mmap(-1, size) as buffer, memoryview(buffer) as view:
+        with mmap.mmap(-1, size, mmap.MAP_PRIVATE) as buffer, memoryview(buffer) as view:
+            buffer.madvise(mmap.MADV_DONTFORK)  # a fork during the read could lose its data: O_DIRECT in open(2)
             while done < size:
                 with view[done:] as rest:
                     count = os.preadv(self.fd, [rest], start + done)

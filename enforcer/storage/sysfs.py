@@ -41,11 +41,15 @@ def read_bytes(path: Path | str, limit: int = LIMIT) -> bytes | None:
 
     Raises Unreadable on any other error and if it is longer than ``limit`` bytes.
     """
+    return _read(path, limit, in_pieces=True)
+
+
+def _read(path: Path | str, limit: int, *, in_pieces: bool) -> bytes | None:
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
         try:
-            data = b""
-            while chunk := os.read(fd, limit + 1 - len(data)):
+            data = os.read(fd, limit + 1)
+            while in_pieces and (chunk := os.read(fd, limit + 1 - len(data))):
                 data += chunk
         finally:
             os.close(fd)
@@ -85,7 +89,7 @@ def clean(data: bytes) -> str:
 
 def read_text(path: Path | str) -> str | None:
     """The attribute as printable ASCII without padding, or None if it does not exist. Raises Unreadable."""
-    data = read_bytes(path)
+    data = _read(path, LIMIT, in_pieces=False)  # one read gives all of a text: Documentation/filesystems/sysfs.rst
     return None if data is None else clean(data)
 
 
