@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 from enforcer.model.extents import Extents
@@ -75,7 +76,12 @@ class ResourceId:
 
     def wholes(self) -> list[ResourceId]:
         """All that it lies in: the LUN first, itself last."""
-        return [*(ResourceId(self.lun, self.path[:length]) for length in range(len(self.path))), self]
+        return [*_wholes(self.lun, self.path[:-1]), self] if self.path else [self]
+
+
+@lru_cache(maxsize=256)  # hundreds of volumes lie in the same disk
+def _wholes(lun: str, path: tuple[str, ...]) -> tuple[ResourceId, ...]:
+    return tuple(ResourceId(lun, path[:length]) for length in range(len(path) + 1))
 
 
 class Resources:

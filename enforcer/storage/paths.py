@@ -64,6 +64,8 @@ def readable(disks: DiskAccess, dev: DevNum, flags: int = os.O_RDONLY) -> Iterat
 def no_path(disks: DiskAccess, dev: DevNum, depth: int = 0) -> NoPath | None:
     """Find what keeps I/O from the device, at any depth. None if nothing does, or if that cannot be told."""
     with contextlib.suppress(OSError, sysfs.Unreadable):
+        if sysfs.read_text(f"{sysfs.link_of(disks.root, dev)}/device/state") == "running":
+            return None  # a SCSI disk: one read tells what the rest would find with four
         directory = sysfs.device_dir(disks.root, dev)
         if directory is None or depth == _MOST_LAYERS:
             return None

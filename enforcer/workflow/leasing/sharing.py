@@ -68,6 +68,8 @@ class Sharing:
             return None if unbroken else Denied(Standing.UNKNOWN, STALE_READER, remedy=UMOUNT_FIRST)
         if self._readers is None or want.mode is Mode.PR:
             return None
+        if itself and device.dev not in self._readers:
+            return None  # to list the table, the kernel walks all its buckets
         for other in self._readers.meeting(device):
             if not itself or other.dev == device.dev:
                 return Denied(Standing.UNKNOWN, f"a reader has {other.name} mounted here", remedy=UMOUNT_FIRST)
