@@ -138,16 +138,29 @@ class Promises:
     async def run(self) -> None:
         """For ever: paths and maps come and go under a lease."""
         looked = None
+        known = set[DevNum]()
         while True:
             await tick(EVERY_S)
             self._warn()
             now = self._devices.changes, self._store.adopted
             try:
                 if now != looked or self._told is None:
-                    self.tell(self._held)
+                    new = self._devices.known.keys() - known
+                    # Each new device counts as one change. If there are no more, all other devices are as they were.
+                    self._follow(new if looked == (now[0] - len(new), now[1]) else None)
                     looked = now
+                    known = set(self._devices.known)
             except (OSError, ValueError) as error:
                 log.critical("the revoker could not be told what it has to cut: %s", error)
+
+    def _follow(self, new: Collection[DevNum] | None) -> None:
+        """Tell of changed devices. ``new``: only these have come; None if more has happened."""
+        if new is None or self._told is None or any(_is_way(self._devices.known[dev].device) for dev in new):
+            self.tell(self._held)
+            return
+        for dev in new:
+            self._promise(dev)
+        self._write()
 
     def _warn(self) -> None:
         """A promise stands in the store until its lease goes; who should keep it may be stopped meanwhile."""
@@ -170,7 +183,7 @@ class Promises:
 
     def _disks(self, lun: str) -> list[Device]:
         """The ways to a LUN: its devices that stand on nothing, and its multipath maps."""
-        return [device for device in self._devices.beside_volumes(lun) if not device.below or _is_map(device)]
+        return [device for device in self._devices.beside_volumes(lun) if _is_way(device)]
 
     def _uncuttable(self, luns: Iterable[str]) -> str:
         """Why these LUNs cannot all be cut, in one clause, or ""."""
@@ -242,6 +255,10 @@ class Promises:
 
     def _leased(self, device: Device) -> bool:
         return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)
+
+
+def _is_way(device: Device) -> bool:
+    return not device.below or _is_map(device)
 
 
 def _is_map(device: Device) -> bool:

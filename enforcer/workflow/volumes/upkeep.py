@@ -97,6 +97,10 @@ class Upkeep:
         The lease of a volume grows only by a request, which compares the table with the group.
         """
         lease = held.lease
+        if is_volume(lease.resource) and not held.unsaid:
+            for dev in self._devices.catalogue.numbers_of(lease.resource):
+                if (lease.resource, lease.extents) in self._devices.known[dev].device.extents:
+                    return None  # its map still has all its sectors
         devices = [self._devices.known[dev].device for dev in self._devices.meeting(lease.resource)]
         needed = union(*(there for d in devices for r, there in d.extents if lease.resource in r.wholes()))
         if not needed or held.permits or lease.handover or any(device.problem for device in devices):

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from lab_node import A1, A2, BOTH, DISK, ME, PART, PART2, SECOND, A, B, Node, disk, make_node, multipath, run
@@ -82,6 +83,37 @@ def test_the_disks_below_are_told_whatever_lies_on_them(node: Node, promises: Pr
     assert told(tmp_path) == {"sda1": ("sda",), "sdb": ("sdb",), "dm-0": ("sda", "sdb")}
     promises.tell(held(leased(A1, Guarantee.NONE), leased(B, Guarantee.WATCHDOG)))
     assert told(tmp_path) == {}
+
+
+def test_devices_that_come_and_go_under_a_lease_are_told_and_a_new_map_costs_one_promise(
+    node: Node, promises: Promises, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    texts = Mock(wraps=files.promise_text)
+    monkeypatch.setattr("enforcer.workflow.leasing.promises.promise_text", texts)
+
+    async def a_round() -> dict[str, tuple[str, ...]]:
+        texts.reset_mock()
+        await asyncio.sleep(0)
+        pass_s(1)
+        await until(lambda: texts.called)
+        return told(tmp_path)
+
+    async def scenario() -> None:
+        pass_s(0)
+        promises.tell(held(leased(A1)))
+        running = asyncio.create_task(promises.run())
+        await a_round()
+        node.add(BOTH)
+        assert await a_round() == {"sda1": ("sda",), "dm-0": ("sda",)}
+        assert texts.call_count == 1
+        node.add(disk(DevNum(8, 112), "sdh", A))
+        assert await a_round() == {"sda1": ("sda", "sdh"), "dm-0": ("sda", "sdh")}
+        node.devices.catalogue.drop(BOTH.dev)
+        node.add(replace(BOTH, dev=DevNum(253, 1), name="dm-1"))
+        assert (await a_round()).keys() == {"sda1", "dm-1"}
+        running.cancel()
+
+    run(scenario())
 
 
 def test_what_may_be_in_use_under_the_promise_of_a_reset_is_told_too(
