@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import TypeVar
 
 _A = TypeVar("_A")
@@ -17,17 +16,21 @@ def both(first: Callable[[], _A], second: Callable[[], _B]) -> tuple[_A, _B]:
 
     It always waits for both, so the disk may be closed then, and a dead disk keeps one more thread at most.
     """
-    answer: Future[_B] = Future()
+    answers: list[_B] = []
+    errors: list[BaseException] = []
 
     def work() -> None:
         try:
-            answer.set_result(second())
+            answers.append(second())
         except BaseException as error:
-            answer.set_exception(error)
+            errors.append(error)
 
     thread = threading.Thread(target=work, name="command", daemon=True)
     thread.start()
     try:
-        return first(), answer.result()
+        own = first()
     finally:
         thread.join()
+    if errors:
+        raise errors.pop()
+    return own, answers[0]
