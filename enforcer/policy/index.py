@@ -77,7 +77,7 @@ class _File:
     def __init__(self, condition: str) -> None:
         self._condition = condition
         self._table: MaskTable[tuple[int, Rule, str]] = MaskTable()  # with the mask as it is written
-        self._fitting = lru_cache(maxsize=512)(self._fits)  # a request asks for the same names several times
+        self._fitting = lru_cache(maxsize=2048)(self._fits)  # a volume's activation and use ask for its nine names
         self._first_alike: dict[object, tuple[int, Rule]] = {}
 
     def add(self, place: int, rule: Rule) -> None:

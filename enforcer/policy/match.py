@@ -113,6 +113,8 @@ def _by_name(rule: Rule, device: Device) -> Answer:
 
 def _named(masks: tuple[str, ...], device: Device) -> Answer:
     """Whether masks name a device: by a name of its own, or by all LUNs that it lies on."""
+    if len(device.resources) == 1 and any_mask(masks, device.aliases):
+        return Answer.YES
     luns: dict[str, set[str]] = {}
     given = {other: name for name, other in (*device.renamed, *device.twins)}  # two names of one LUN
     for resource in device.resources:
