@@ -104,7 +104,7 @@ def many(tmp_path_factory: pytest.TempPathFactory, few: Costs) -> Costs:
 
 def test_the_first_activation_of_a_command_reads_the_group_once(many: Costs) -> None:
     assert many.activations[0].opens == 1
-    assert many.activations[0].within(Work(sysfs=7, opens=1, threads=2))
+    assert many.activations[0].within(Work(sysfs=4, opens=1, threads=2))
 
 
 def test_each_later_activation_opens_no_disk_and_goes_to_a_thread_once(many: Costs) -> None:
@@ -131,11 +131,11 @@ def test_volumes_that_are_used_at_once_are_not_read_again_in_the_background(tmp_
 
 
 def test_the_first_mount_of_a_lun_does_little(many: Costs) -> None:
-    assert many.lun.within(Work(sysfs=45, opens=5, threads=6))
+    assert many.lun.within(Work(sysfs=33, opens=5, threads=6))
 
 
 def test_the_first_mount_of_a_volume_does_little(few: Costs) -> None:
-    assert few.volume.within(Work(sysfs=77, opens=8, threads=8))
+    assert few.volume.within(Work(sysfs=62, opens=8, threads=8))
 
 
 def test_a_first_mount_reads_no_more_beside_many_volumes(few: Costs, many: Costs) -> None:
