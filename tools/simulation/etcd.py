@@ -15,6 +15,7 @@ from tools.simulation.scheduler import world
 Json = dict[str, Any]
 ROOT = "/enforcer/sim/"
 _Pairs = dict[str, Json]
+_MOST_OPS = 128
 _HOLDS = {"EQUAL": operator.eq, "LESS": operator.lt, "GREATER": operator.gt}
 
 
@@ -70,6 +71,7 @@ class Etcd:
             self._changed(deleted)
 
     def _txn(self, body: Json, pairs: _Pairs) -> Json:
+        _check(body)
         for each in body.get("compare", ()):
             field = each["target"].lower() + "_revision"
             found = [int(pairs[key][field]) for key in _keys(each, pairs)] or [0]
@@ -148,6 +150,22 @@ def text(encoded: str) -> str:
 @cache
 def _value(encoded: str) -> Json:
     return dict(json.loads(text(encoded)))
+
+
+def _check(txn: Json, most: int = _MOST_OPS) -> list[Json]:
+    """Refuse a transaction that is too large, or changes a key that it puts (v3rpc/key.go). Returns all operations."""
+    size = max(len(txn.get("compare", ())), len(txn["success"]))
+    if size > most:
+        raise _Refused(400, 3, "etcdserver: too many operations in txn request")
+    ops: list[Json] = []
+    for op in txn["success"]:
+        ops += _check(op["request_txn"], most - size) if "request_txn" in op else [op]
+    puts = [op["request_put"] for op in ops if "request_put" in op]
+    pairs = {text(put["key"]): put for put in puts}
+    deletes = (op["request_delete_range"] for op in ops if "request_delete_range" in op)
+    if len(pairs) < len(puts) or any(_keys(delete, pairs) for delete in deletes):
+        raise _Refused(400, 3, "etcdserver: duplicate key given in txn request")
+    return ops
 
 
 def _keys(op: Json, pairs: _Pairs) -> list[str]:
