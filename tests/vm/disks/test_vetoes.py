@@ -54,9 +54,7 @@ def test_the_kernel_writes_what_is_read(protected: Protected, one: Node) -> None
     assert protected.mounted[16:80].rstrip(b"\0").decode() == one.run("hostname").out.strip()
 
 
-@pytest.mark.parametrize(
-    "way", [pytest.param("mount -t ext4 {} " + ways.MOUNT_POINT, marks=pytest.mark.ci), "mkfs.ext4 -qF {}"]
-)
+@pytest.mark.parametrize("way", ["mount -t ext4 {} " + ways.MOUNT_POINT, "mkfs.ext4 -qF {}"])
 def test_a_stranger_on_the_disk_is_refused_by_name(
     protected: Protected, cluster: Cluster, one: Node, two: Node, way: str
 ) -> None:

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import time
 
-import pytest
-
 from tools.lab import pace, ways
 from tools.lab.backups import Backup
 from tools.lab.cluster import Cluster
@@ -20,7 +18,6 @@ MOUNT = "mount -t ext4 {} " + ways.MOUNT_POINT
 WRITE = f"date > {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f"
 
 
-@pytest.mark.ci
 def test_a_node_that_was_away_does_not_believe_a_restored_etcd(story: Story, cluster: Cluster, one: Node, two: Node):
     one.link(False)
     left = time.monotonic()

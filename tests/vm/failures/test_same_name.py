@@ -26,7 +26,6 @@ def known(cluster: Cluster, node: Node) -> set[str]:
     return {each["node"] for each in cluster.ask(node, "node-list")["nodes"]}
 
 
-@pytest.mark.ci
 def test_a_clone_does_not_take_the_disk_of_its_running_original(story: Story, cluster: Cluster, one: Node, two: Node):
     story.works(one, MOUNT.format(story.part(one)))
     since = story.mark()

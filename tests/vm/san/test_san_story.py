@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tools.lab.san.story import SanStory
 
 
@@ -17,7 +15,6 @@ def test_on_a_multipath_map(san):
     tell(san, san.lun)
 
 
-@pytest.mark.ci
 def test_on_an_lvm_volume_on_a_multipath_map(san):
     story, (one, two) = SanStory(san, print, san.lun), san.nodes
     story.works(one, f"vgcreate -qy vg {story.part(one)} && lvcreate -qy -L 64M -n data vg")
