@@ -49,14 +49,19 @@ _DEFAULT_IS_REAL = {  # the default does the real work, and only tests pass some
     "Commands.scopes",
     "Fences.now_ns",
     "Handovers.managers",
+    "Hotplug.uevents",
     "LeaseMode.stacks",
     "Multipathd.programs",
+    "Multipathd.reconfigure",
     "NodeVerbs.clock",
     "OtherNames.neighbours",  # data, which the first round brings
     "Promises.root",
+    "RawUsers.cut",
+    "Recorder.journal",
     "Reservations.multipathd",
-    "Start.disks",
+    *(f"Start.{name}" for name in ("cut", "disks", "journal", "reconfigure_multipathd", "shut_down", "uevents")),
     "Volumes.managers",
+    "Watch.shut_down",
 }
 _MADE_BEFORE_THE_ASSEMBLY = {"Service", "Starting"}
 
