@@ -141,7 +141,8 @@ class BlockLayer:
         parts = [each for each in self.devices.values() if each is not disk and each.whole is disk]
         if disk.lun is None or any(file.device in parts for file in self.files):
             return False
-        for part, (part.start, part.size) in zip(parts, disk.lun.partitions, strict=True):
+        for part, place in zip(parts, disk.lun.partitions, strict=True):
+            part.start, part.size = place
             self.announce("remove", part)
             self.machine.write(self.machine.dirs[part.name] / "start", f"{part.start}\n")
             self.machine.write(self.machine.dirs[part.name] / "size", f"{part.size}\n")

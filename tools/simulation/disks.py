@@ -66,10 +66,10 @@ class Disks(disks.Disks):
         return self._block.is_open(device) or any(device in (x, x.whole) for x in self._own)
 
     def uses(self) -> dict[DevNum, Usage]:
-        """A slow look shows some moment of its time."""
+        """A slow look shows its first moment, or a later one."""
         self._kernel.conditions.cue("look")
         takes_s = self._kernel.conditions.delay_s("slow-look")
-        before_s = world.thread.process.dice.uniform(0, takes_s)
+        before_s = world.thread.process.dice.choice((0, takes_s / 2))
         sleep(before_s)
         found = defaultdict[DevNum, Usage](Usage)
         for file in self._block.files:
@@ -83,6 +83,7 @@ class Disks(disks.Disks):
                 found[file.device.dev].writers.append(Writer(file.pid, "dd"))
             elif file.exclusive:
                 found[file.device.dev].claimed = True
+        self._kernel.conditions.cue("seen")
         sleep(takes_s - before_s)
         return dict(found)
 

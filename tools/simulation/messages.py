@@ -18,7 +18,7 @@ _DISKS = (*disks.FAULTS, *_HELD_UP, "disk-down", "disk-gone")
 
 _CAUSES: dict[str, tuple[str, ...]] = {
     "cannot be given back yet|is kept: (the lease store|its reservation)": _STORE,
-    "^not renewed: the lease store did not answer|^the session is lost: the node's session .* has expired": _STORE,
+    "^not renewed: the (lease store did not answer|session was not renewed)|^the session is lost: the node's": _STORE,
     "^the lease store: (the lease store did not answer|this node has no live session)": _STORE,
     "^a look at all processes takes longer": ("slow-look", *_HELD_UP),
     "this node was evicted, so its uses there are stopped": (LAPSE,),
@@ -26,9 +26,19 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is not handed over to": (ANYWHERE + "migrate",),
     "no reservation is used: it was in use here before": ("older-use", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
-    "^a superblock without a live lease was refused": ("kill-daemon", "restart", "slow-callers", *_HELD_UP),
+    "^a superblock without a live lease was refused": ("kill-daemon", "restart", "older-use", LAPSE, *_STORE),
     "^not given back within|got no verdict in time": (*_STORE, *_DISKS, "slow-look"),
     "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
+    "is kept: (.* could not be (written back|opened)|the partition table of .* cannot be read)": _DISKS,
+    "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
+    "no reservation is used: (Input/output error|No such|it has no live path)": _DISKS,
+    "the store does not know our lease|^the session is lost: this boot .* was confirmed fenced": (LAPSE,),
+    "this node may still be registered there": (*_STORE, *_DISKS),
+    "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
+    "^IN USE ON TWO NODES": (ANYWHERE + LAPSE,),
+    "^over: ": ("older-use", ANYWHERE + LAPSE),
+    "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
+    "^what was seen of etcd is not remembered .* holds the lock": (*_HELD_UP, "stop-keeper"),
 }
 
 

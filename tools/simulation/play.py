@@ -40,6 +40,10 @@ def calm(site: Site) -> None:
         for thread in node.boot.users.threads:
             thread.join()
     until(lambda: not site.network.on_the_way, _CALM_S)
+    for node in site.nodes:
+        if f"{node.name}/{node.boot.id}" in site.etcd.records("fenced/"):  # it was taken over, and asks for a reboot
+            node.power_off()
+            node.power_on()
     _nothing_stays(site, *_RECORDS)
     for number, node in enumerate(site.nodes):
         if site.setup.stack == "partitions":  # partx --update, which a refusal would ask for

@@ -188,6 +188,8 @@ class Use:
                 except OSError as error:
                     if error.errno == errno.EINTR:
                         raise
+                    if not probes and all(_events(each) < _events(disk) for each in disks if each is not disk):
+                        raise  # it has read that the other member is outdated
                     self._say(f"goes on without {disk.name}: {error.strerror}")
                     disks.remove(disk)
                     refused += [disk] if isinstance(error, Refused) else []
@@ -270,3 +272,7 @@ class Use:
         self._site.counts["hand-overs"] += 1
         sources[0].writes = False
         guests[sources[0]].wake()
+
+
+def _events(disk: Device) -> int:
+    return disk.lun.events if disk.lun else 0
