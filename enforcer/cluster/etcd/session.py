@@ -77,6 +77,7 @@ class EtcdSession:
         clock = asyncio.get_running_loop().time
         waiting_for, patience_ends = 0, 0.0
         while True:
+            asked = clock()  # the answer may be old when this process gets to it
             found = await self._look()
             if found is None:
                 if await self._create() and self.facts:
@@ -91,8 +92,10 @@ class EtcdSession:
                     continue
             if created != waiting_for:
                 granted = await self._etcd.lease_granted_ttl(lease, budget_s=CALL_S)
+                if self.holder.follows(other.boot_id):  # that boot is over, but its last renewal may arrive late
+                    granted *= 2
                 waiting_for, patience_ends = created, clock() + granted + SLACK_S
-            elif clock() >= patience_ends:
+            elif asked >= patience_ends:
                 raise BadConfiguration(
                     f"two nodes use the name {self.holder.node!r}: "
                     f"boot id {other.boot_id}, session {other.session} keeps it alive",
