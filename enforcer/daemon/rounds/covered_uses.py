@@ -97,8 +97,10 @@ class CoveredUses:
         await self._conflicts.settle({lease.resource for lease, _ in self._leases.held()}, now)
 
     async def _take(self, known: Known) -> bool:
-        """True if it is leased now."""
+        """True if it is leased now, or needs no lease any more."""
         device = known.device
+        if self._has_ended(device.dev):
+            return True
         denied = await self._consent.take_in_use(device)
         if denied is None:
             now = self._devices.known.get(device.dev)
@@ -108,11 +110,17 @@ class CoveredUses:
             }
             self._notice("adopt", f"{device.name}, in use here, is leased now", facts)
             return True
+        if self._has_ended(device.dev):  # the store may have taken long
+            return True
         if denied.standing is Standing.ELSEWHERE and denied.blocking:
             self._conflicts.found(device, denied)
         else:
             self._conflicts.unclear(device, denied)
         return False
+
+    def _has_ended(self, dev: DevNum) -> bool:
+        self._devices.forget_ended_uses([dev])
+        return not (self._devices.uses.any_noted([dev]) or self._leases.uses.seems_used(dev))
 
     def used(self) -> frozenset[ResourceId]:
         """Whatever is held here and in use, as the kernel counts."""

@@ -157,6 +157,11 @@ class Devices:
     def note_use(self, dev: DevNum, sentence: str) -> None:
         self.classifier.note_use(dev, sentence)
 
+    def forget_ended_uses(self, devices: Iterable[DevNum]) -> None:
+        """Drop the note of each use whose device is closed by now. The look that has found it may be old."""
+        for dev in filter(self.uses.older.is_closed, filter(self.uses.noted, devices)):
+            self.note_use(dev, "")
+
     def expect(self, request: int, coming: Device) -> None:
         self.classifier.expect(request, coming)
 

@@ -29,9 +29,13 @@ class OlderOpens:
         self.begun = True
         self.doubted = set(self._catalogue.known)
 
+    def is_closed(self, dev: DevNum) -> bool:
+        """Tell whether the kernel says that nobody has a device open."""
+        return self._is_open(dev) is False
+
     def may_be_used(self, dev: DevNum) -> bool:
         """Tell whether a device is still doubted. The kernel is asked first."""
-        if dev in self.doubted and self._is_open(dev) is False:
+        if dev in self.doubted and self.is_closed(dev):
             self.doubted.discard(dev)
         return dev in self.doubted
 

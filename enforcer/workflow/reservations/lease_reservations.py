@@ -125,6 +125,7 @@ class Reservations:
                 self.trouble.pop(lun, None)
                 continue
             member = self.member(lun)
+            self._devices.forget_ended_uses([each.dev for each in self._devices.on_lun(lun) if each.in_use])
             if member.in_use() and (in_use or not member.known) and not member.lock.locked():
                 try:
                     async with member.lock:
