@@ -42,13 +42,13 @@ def main() -> int:
         planting.plant(options.mutant)
     except ValueError as error:
         parser.error(str(error))
-    from tools.simulation import report, stories  # they load the product, so they follow the planting
+    from tools.simulation import report, story  # they load the product, so they follow the planting
 
     if options.story is None:
         first = options.seed or 1
         return report.of_seeds(range(first, first + (options.seeds or (1 if options.seed else 50))), options)
-    if options.story not in stories.STORIES:
-        parser.error(f"there is no story {options.story!r}: {', '.join(stories.STORIES)}")
+    if options.story not in story.STORIES:
+        parser.error(f"there is no story {options.story!r}: {', '.join(story.STORIES)}")
     return report.of_story(options)
 
 

@@ -7,8 +7,8 @@ import contextlib
 from argparse import Namespace
 from collections import Counter
 
-from tools.simulation import plans, runs
-from tools.simulation.stories import STORIES
+from tools.simulation import mirror_stories, plans, runs, stories  # noqa: F401, they enter their stories
+from tools.simulation.story import STORIES
 
 
 def of_story(options: Namespace) -> int:

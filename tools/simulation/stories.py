@@ -3,48 +3,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from tools.simulation.conditions import Fault
-from tools.simulation.play import READY_S, calm
+from tools.simulation.play import READY_S, begin, play
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
+from tools.simulation.story import hit, story
 from tools.simulation.uses import Use
 
-_Story = Callable[[Site], None]
-STORIES: dict[str, tuple[_Story, Setup]] = {}
 
-
-def _story(setup: Setup) -> Callable[[_Story], None]:
-    """Enter a story under its name. The calm follows it."""
-
-    def enter(story: _Story) -> None:
-        def whole(site: Site) -> None:
-            story(site)
-            calm(site)
-
-        STORIES[story.__name__.strip("_").replace("_", "-")] = whole, setup
-
-    return enter
-
-
-def _hit(site: Site, fault: Fault, node: int = 0) -> None:
-    """Let a fault last until it has hit something."""
-    with site.nodes[node].conditions.under(fault):
-        assert until(lambda: fault.hits, 30, every_s=0.001), f"{fault} has met nothing"
-
-
-@_story(Setup())
+@story(Setup())
 def _late_mount_record(site: Site) -> None:
     """The record of a mount reaches etcd after the umount."""
     sleep(2 * READY_S)
     Use(site, Step("mount", for_s=4))
-    _hit(site, Fault("late-writes", 15, "mounts"))
+    hit(site, Fault("late-writes", 15, "mounts"))
 
 
-@_story(Setup(takeover="cut", wait_s=10))
+@story(Setup(takeover="cut", wait_s=10))
 def _wish_under_a_cut(site: Site) -> None:
     """A caller waits for a disk. Its wish is no disk, so nothing warns that it cannot be cut."""
     sleep(READY_S)
@@ -53,3 +30,37 @@ def _wish_under_a_cut(site: Site) -> None:
     waiting = Use(site, Step("mount", 1))
     assert until(lambda: site.etcd.records("res/wishes/"), 5)
     assert waiting.worked()
+
+
+@story(Setup(ttl_s=12))
+def _renewal_outlives_its_boot(site: Site) -> None:
+    """A node's last renewal reaches etcd again after its reboot. The new keeper must not take that for a namesake."""
+    sleep(READY_S)
+    hit(site, Fault("repeats", 8, "session"))
+    play(site, [Step("power", for_s=0)])
+
+
+@story(Setup(install_s=1))
+def _older_use_ends_early(site: Site) -> None:
+    """The first look sees a mount that ends before it has a lease. Then another node takes the disk."""
+    older = Use(site, Step("mount", for_s=1.5))
+    begin(site, Step("away", for_s=6))
+    assert older.worked()
+    sleep(READY_S)
+    assert site.nodes[0].conditions.wait_for("record", 10)
+    assert Use(site, Step("mount", 1, for_s=10)).worked()
+
+
+@story(Setup(takeover="reserve"))
+def _slow_look_sees_a_past_use(site: Site) -> None:
+    """A look at all processes ends after a mount that it has seen. The next mount must get its reservation."""
+    sleep(READY_S)
+    conditions = site.nodes[0].conditions
+    Use(site, Step("mount", for_s=30, until="seen"))
+    sleep(1)
+    with conditions.under(Fault("slow-look", 4)):
+        play(site, [Step("reload")])
+        assert conditions.wait_for("seen", 10)
+        assert conditions.wait_for("read", 10)
+        sleep(4)
+        assert Use(site, Step("mount")).worked()
