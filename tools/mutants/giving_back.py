@@ -66,6 +66,14 @@ MUTANTS = (
         f"{_WHOLE}::test_a_stopped_array_keeps_its_lease_however_late_a_member_is",
     ),
     Mutant(
+        "refused-member-forgotten",
+        "A command that was refused one member of a pool gets no other.",
+        "enforcer/workflow/requests/pool_stage.py",
+        "self._after_refusal(request, device)",
+        "GO_ON",
+        f"{_WHOLE}::test_a_command_that_was_refused_a_member_gets_no_other_although_all_are_free_now",
+    ),
+    Mutant(
         "adoption-ends-doubt",
         "A late release takes no lease from a use, even if an adoption came in between.",
         "enforcer/cluster/sure_tokens.py",
