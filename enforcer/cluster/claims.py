@@ -22,9 +22,11 @@ The only two exclusive leases of one resource that stand side by side are those 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
+from typing import TypeVar
 
 from enforcer.model import extents
 from enforcer.model.clean_release import CleanRelease
@@ -46,6 +48,8 @@ from enforcer.model.lease import (
 from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import around, is_volume
+
+_Record = TypeVar("_Record", Lease, CleanRelease)
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,6 +244,44 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
             (taken_over if preempted or may_take_over(record) else blocking).append(record)
     mine = {r: ours[r] for r in wanted if r in ours}
     return Ruling(me, {r: claim.mode for r, claim in wanted.items()}, tuple(blocking), tuple(taken_over), mine, wanted)
+
+
+def near(records: Iterable[_Record], wanted: Iterable[Claim | Lease | CleanRelease]) -> list[_Record]:
+    """Leave out the records that cannot touch anything wanted. This looks at each, but calls no function for it.
+
+    Those lie on another LUN, or have another name and other sectors. Unknown sectors may be anywhere.
+    """
+    places: dict[str, list[tuple[tuple[str, ...], float, float]]] = {}
+    for each in wanted:
+        sectors = each.extents
+        first: float = min(sectors)[0] if sectors else 0
+        end: float = max(map(sum, sectors)) if sectors else math.inf
+        places.setdefault(each.resource.lun, []).append((each.resource.path, first, end))
+    found = []
+    for record in records:
+        if (on_lun := places.get(record.resource.lun)) is None:
+            continue
+        its_path = record.resource.path
+        sectors = record.extents
+        its_first = min(sectors)[0] if sectors else 0
+        its_end: float = max(map(sum, sectors)) if sectors else math.inf
+        for path, first, end in on_lun:
+            if (its_first < end and first < its_end) or its_path[: len(path)] == path[: len(its_path)]:
+                found.append(record)
+                break
+    return found
+
+
+def touched(records: Iterable[CleanRelease], leases: Collection[Lease]) -> list[CleanRelease]:
+    """List the records of clean releases that a grant of these leases ends."""
+    return [x for x in near(records, leases) if any(x.is_touched_by(y.resource, y.extents) for y in near(leases, [x]))]
+
+
+def without(records: Iterable[_Record], gone: Collection[_Record]) -> tuple[_Record, ...]:
+    """Leave out some records. Only those with the same name are compared."""
+    names = {(each.resource.lun, each.resource.path) for each in gone}
+    kept = [x for x in records if (x.resource.lun, x.resource.path) not in names or x not in gone]
+    return tuple(kept)
 
 
 def by_resource(claims: Iterable[Claim]) -> dict[ResourceId, Claim]:

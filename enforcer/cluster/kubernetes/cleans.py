@@ -9,8 +9,10 @@ A restore brings old records back. So each names the ``base`` of the last rebuil
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
+from enforcer.cluster.claims import touched
+from enforcer.cluster.decoded import Decoded
 from enforcer.cluster.kubernetes.api import Json
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
@@ -18,6 +20,7 @@ from enforcer.model.lease import Lease
 
 _FIELD = "clean"
 _MOST = 300  # on one disk; the oldest go
+Known = Decoded[CleanRelease | None]  # an earlier read
 
 
 def written(record: CleanRelease, base: int) -> Json:
@@ -25,22 +28,26 @@ def written(record: CleanRelease, base: int) -> Json:
     return {**record.written(), "base": base}
 
 
-def _entries(spec: Json) -> Iterator[tuple[Json, CleanRelease]]:
-    """Skip what cannot be read: that costs a veto, and frees nothing."""
+def decoded(spec: Json, known: Known | None = None) -> Known:
+    """Decode the field."""
     entries = spec.get(_FIELD)
-    for entry in entries if isinstance(entries, list) else ():
-        if record := clean_release.read(entry):
-            yield entry, record
+    return (known or Decoded()).next(clean_release.read, zip(entries) if isinstance(entries, list) else ())
 
 
-def read(spec: Json, base: int | None = None) -> list[CleanRelease]:
+def _entries(spec: Json, known: Known | None = None) -> list[tuple[Json, CleanRelease]]:
+    """Skip what cannot be read: that costs a veto, and frees nothing."""
+    records = decoded(spec, known).values
+    return [(spec[_FIELD][at], record) for at, record in enumerate(records) if record]
+
+
+def read(spec: Json, base: int | None = None, known: Known | None = None) -> list[CleanRelease]:
     """Read the records that count under this base, or all of them."""
-    return [record for entry, record in _entries(spec) if base in (None, entry.get("base", -1))]
+    return [record for entry, record in _entries(spec, known) if base in (None, entry.get("base", -1))]
 
 
-def adding(spec: Json, entry: Json) -> Json:
+def adding(spec: Json, entry: Json, known: Known | None = None) -> Json:
     """Return the field with one more entry, which replaces that of the same resource."""
-    others = [each for each, _ in _entries(spec) if each["resource"] != entry["resource"]]
+    others = [each for each, _ in _entries(spec, known) if each["resource"] != entry["resource"]]
     return {_FIELD: [*others, entry][-_MOST:]}
 
 
@@ -49,12 +56,8 @@ def without(spec: Json, records: Collection[CleanRelease]) -> Json:
     return {_FIELD: [entry for entry, record in _entries(spec) if record not in records]}
 
 
-def untouched(spec: Json, leases: Collection[Lease]) -> Json:
+def untouched(spec: Json, leases: Collection[Lease], known: Known | None = None) -> Json:
     """Return the field without the records that one of these leases touches."""
-    return {
-        _FIELD: [
-            entry
-            for entry, record in _entries(spec)
-            if not any(record.is_touched_by(lease.resource, lease.extents) for lease in leases)
-        ]
-    }
+    entries = _entries(spec, known)
+    gone = set(map(id, touched([record for _, record in entries], leases)))
+    return {_FIELD: [entry for entry, record in entries if id(record) not in gone]}

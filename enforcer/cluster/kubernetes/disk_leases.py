@@ -47,10 +47,10 @@ class DiskLeases:
         if (stored := await self._objects.get(lun)) is None:
             self.known.pop(lun, None)
             return None
-        return self._note(DiskLease.read(stored))
+        return self._note(DiskLease.read(stored, self.known.get(lun)))
 
     async def ensure(self, lun: str) -> DiskLease:
-        return self._note(DiskLease.read(await self._objects.ensure(lun)))
+        return self._note(DiskLease.read(await self._objects.ensure(lun), self.known.get(lun)))
 
     async def all(self, holder: str = "", *, since: int | None = None) -> list[DiskLease]:
         """List all, or those in which a node has a lease."""
@@ -58,7 +58,9 @@ class DiskLeases:
 
     async def write(self, old: DiskLease, leases: Collection[Lease]) -> DiskLease | None:
         """Replace the leases, and delete an empty object. None if it has changed, perhaps by this write."""
-        stored, labels = old.stored, {label(_HOLDER, lease.holder.node) for lease in leases}
+        stored = old.stored
+        nodes = {lease.holder.node for lease in leases}
+        labels = {label(_HOLDER, node) for node in nodes}
         spec = old.spec_with(leases)
         if stays := not leases and bool(cleans.read(spec)):
             labels = {label(_LEFT_BY, self._node), _FREE}
@@ -67,7 +69,7 @@ class DiskLeases:
                 if (done := await self._objects.swap(stored, spec, labels, held=bool(leases))) is None:
                     return None
                 stored = done
-            new = self._note(DiskLease.read(stored))
+            new = self._note(DiskLease.read(stored, old))
             if not leases and not stays:
                 await self._objects.delete(stored)
             self._last_left = stored.version if stays else self._last_left
@@ -96,7 +98,9 @@ class DiskLeases:
                 return
             if found is None:
                 await self.ensure(lun)
-            elif await self.write(found.having(cleans.adding(found.stored.spec, clean) if clean else {}), after):
+                continue
+            fields = cleans.adding(found.stored.spec, clean, found.known_cleans) if clean else {}
+            if await self.write(found.having(fields), after):
                 return
 
     async def remove(self, lun: str, goes: Callable[[Lease], bool], clean: Json | None = None) -> list[Lease]:

@@ -22,7 +22,7 @@ import random
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from enforcer.cluster.claims import Ruling, refusal
+from enforcer.cluster.claims import Ruling, near, refusal, without
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.parts import Parts
@@ -76,13 +76,13 @@ class Grants:
             return refusal(ruling.blocking)
         if token := ruling.permit({r: parts.sure[r].token for r in ruling.wanted if r in parts.sure}):
             return self._granted(ruling, token, tuple(ruling.mine[r] for r in ruling.wanted))
-        token = max([state.base + max(disk.stored.version for disk in disks), *(x.token + 1 for x in leases)])
+        token = max([state.base + max(disk.stored.version for disk in disks), *[x.token + 1 for x in leases]])
         new = ruling.leases(token, utc_now(), Guarantee.NONE, facts)
         for resource in ruling.mine:
             parts.sure.pop(resource, None)
         if await self._write(disks, ruling, new) and await self._still_there(luns, new, state):
-            before = (x for disk in disks for x in cleans.read(disk.stored.spec, state.base))
-            taken = tuple(record for record in before if record.resource in ruling.wanted)
+            before = [x for disk in disks for x in cleans.read(disk.stored.spec, state.base, disk.known_cleans)]
+            taken = tuple(record for record in near(before, new) if record.resource in ruling.wanted)
             return replace(self._granted(ruling, token, new), clean_before=taken)
         return None
 
@@ -100,11 +100,14 @@ class Grants:
         def is_old(lease: Lease) -> bool:
             return self._own.is_mine(lease) and lease.resource in ruling.wanted and lease.token < token
 
+        def old_among(leases: Sequence[Lease]) -> list[Lease]:
+            return [*filter(is_old, near(leases, new))]
+
         written: dict[str, list[Lease]] = {}
         for disk in disks:
             lun = disk.stored.of
-            kept = [x for x in disk.leases if x not in taken_over and (disks[1:] or not is_old(x))]
-            written[lun] = kept + [lease for lease in new if lease.resource.lun == lun]
+            kept = without(disk.leases, taken_over if disks[1:] else taken_over + old_among(disk.leases))
+            written[lun] = [*kept, *(lease for lease in new if lease.resource.lun == lun)]
             if not await self._disks.write(disk, written[lun]):
                 # One LUN alone has lost its old lease if the write was carried out, so its new one must stay.
                 for each in written if disks[1:] else ():
@@ -112,18 +115,17 @@ class Grants:
                 return False
         # A lease that is only copied must keep its copy.
         copies = (await self._own.read()).copies
-        await self._own.copy(
-            {lun: [x for x in (*on, *copies.get(lun, ())) if not is_old(x)] for lun, on in written.items()}
-        )
+        both = {lun: [*on, *copies.get(lun, ())] for lun, on in written.items()}
+        await self._own.copy({lun: without(on, old_among(on)) for lun, on in both.items()})
         for lun, leases in written.items():
-            if any(map(is_old, leases)):
+            if old_among(leases):
                 await self._disks.remove(lun, is_old)
         return True
 
     async def _still_there(self, luns: Sequence[str], new: Sequence[Lease], state: StoreState) -> bool:
         found: list[Lease] = []
         for lun in luns:
-            found += disk.leases if (disk := await self._disks.get(lun)) else ()
+            found += near(disk.leases, new) if (disk := await self._disks.get(lun)) else ()
         return all(lease in found for lease in new) and await self._parts.standing.state() == state
 
     def _granted(self, ruling: Ruling, token: int, leases: tuple[Lease, ...]) -> Granted:
@@ -136,7 +138,7 @@ class Grants:
         """See LeaseStore.release. The copy goes first, because a copy without its lease would bring that back."""
 
         def goes(lease: Lease) -> bool:
-            return self._own.is_mine(lease) and lease.resource in resources and lease.token == token
+            return lease.token == token and self._own.is_mine(lease) and lease.resource in resources
 
         luns = {resource.lun for resource in resources}
         entry = cleans.written(clean, self._parts.standing.base) if clean else None

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from enforcer.cluster.kubernetes.api import Api, Json
 from enforcer.cluster.kubernetes.objects import Objects, label
-from enforcer.cluster.kubernetes.records import NodeDisk, luns_in, oldest, write_lease
+from enforcer.cluster.kubernetes.records import NodeDisk, luns_in, oldest
 from enforcer.model.lease import Holder, Lease
 from enforcer.model.resource import Mode
 
@@ -23,6 +23,8 @@ class OwnRecord:
     def __init__(self, api: Api, me: Holder) -> None:
         self.objects, self._me = Objects(api, "NodeDisk", "node"), me
         self._now: NodeDisk | None = None
+        self._holders: dict[str, NodeDisk] = {}  # as last listed; they only save work
+        self._labels: dict[tuple[str, str], str] = {}  # of the last write
         self._turn = asyncio.Lock()
         self._unanswered = True  # a write, also one of the process before, may still be carried out
 
@@ -34,12 +36,16 @@ class OwnRecord:
         """The record as it was last read or written, unless ``anew``."""
         if anew or self._now is None:
             async with self._turn:
-                self._now = NodeDisk.read(await self.objects.ensure(self._me.node))
+                self._now = NodeDisk.read(await self.objects.ensure(self._me.node), self._now)
         return self._now
 
     async def others(self, relation: str = "", of: str = "", *, since: int | None = None) -> list[NodeDisk]:
         """List the records of all nodes, or of those with this relation to a LUN or a node."""
-        return [*map(NodeDisk.read, await self.objects.all(relation and label(relation, of), since=since))]
+        listed = await self.objects.all(relation and label(relation, of), since=since)
+        found = [NodeDisk.read(x, self._now if x.of == self._me.node else self._holders.get(x.of)) for x in listed]
+        if relation == HOLDS:
+            self._holders = {each.stored.of: each for each in found}
+        return found
 
     async def change(self, fields: Callable[[NodeDisk], Json]) -> NodeDisk:
         """Write what ``fields`` makes of the record, unless that stands there for certain."""
@@ -49,12 +55,14 @@ class OwnRecord:
                 spec = {key: value for key, value in (now.stored.spec | fields(now)).items() if value}
                 if spec == now.stored.spec and not self._unanswered:
                     return now
-                related = {HOLDS: spec.get("copies", ()), SEES: luns_in(spec.get("luns", ())), TELLS: spec.get("tells")}
+                sees = now.sees if spec.get("luns") == list(now.entries) else luns_in(spec.get("luns", ()))
+                related = {HOLDS: spec.get("copies", ()), SEES: sees, TELLS: spec.get("tells")}
                 related |= {ASKS: asks if isinstance(asks := spec.get("asks"), dict) else (), ANSWERS: [""]}
-                labels = [label(relation, each) for relation, names in related.items() for each in names or ()]
+                pairs = [(relation, each) for relation, names in related.items() for each in names or ()]
+                self._labels = {pair: self._labels.get(pair) or label(*pair) for pair in pairs}
                 self._now, self._unanswered = None, True
-                if done := await self.objects.swap(now.stored, spec, labels):
-                    self._now, self._unanswered = NodeDisk.read(done), False
+                if done := await self.objects.swap(now.stored, spec, self._labels.values()):
+                    self._now, self._unanswered = NodeDisk.read(done, now), False
                     return self._now
 
     async def touch(self) -> int:
@@ -66,17 +74,22 @@ class OwnRecord:
 
         A reader's lease gets no copy. It ends when its node is gone, and a copy could bring it back after a writer.
         """
-        new = {lun: oldest(x for x in on if self.is_mine(x) and x.mode is not Mode.PR) for lun, on in leases.items()}
-        await self._rewrite(lambda lease: lease.resource.lun in new and self.is_mine(lease), new)
+        boot = (self._me.node, self._me.boot_id)
+        mine = [x for on in leases.values() for x in on if (x.holder.node, x.holder.boot_id) == boot]
+        new = oldest([lease for lease in mine if lease.mode is not Mode.PR])
+
+        def fields(now: NodeDisk) -> Json:
+            kept = [
+                x for x in _copies(now) if x.resource.lun not in leases or (x.holder.node, x.holder.boot_id) != boot
+            ]
+            return now.with_copies(kept + new)
+
+        await self.change(fields)
 
     async def drop(self, goes: Callable[[Lease], bool]) -> None:
         """Remove some copies."""
-        await self._rewrite(goes, {})
+        await self.change(lambda now: now.with_copies([lease for lease in _copies(now) if not goes(lease)]))
 
-    async def _rewrite(self, goes: Callable[[Lease], bool], new: Mapping[str, list[Lease]]) -> None:
-        def fields(now: NodeDisk) -> Json:
-            kept = {lun: [each for each in there if not goes(each)] for lun, there in now.copies.items()}
-            copies = kept | {lun: [*kept.get(lun, ()), *more] for lun, more in new.items()}
-            return {"copies": {lun: [*map(write_lease, there)] for lun, there in copies.items() if there}}
 
-        await self.change(fields)
+def _copies(record: NodeDisk) -> list[Lease]:
+    return [lease for there in record.copies.values() for lease in there]

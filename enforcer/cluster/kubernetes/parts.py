@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from enforcer.cluster.claims import Ruling, Witness, judge
+from enforcer.cluster.claims import Ruling, Witness, judge, near
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.own_record import HOLDS, OwnRecord
-from enforcer.cluster.kubernetes.records import StoreState, place
+from enforcer.cluster.kubernetes.records import StoreState, place_key
 from enforcer.cluster.kubernetes.sessions import Sessions
 from enforcer.cluster.kubernetes.standing import Standing
 from enforcer.cluster.kubernetes.stops import Stops
@@ -33,13 +33,14 @@ class Parts:
         self, lun: str, leases: Iterable[Lease], state: StoreState, since: int | None = None
     ) -> list[Lease]:
         """Find the leases on a LUN that its DiskLease lacks. That must have been read before this, and ``since``."""
-        there = {place(lease) for lease in leases}
+        there = set(map(place_key, leases))
         records = await self.own.others(HOLDS, lun, since=since)
-        copies = (lease for record in records for lease in record.copies_on(lun, state))
-        return [lease for lease in copies if place(lease) not in there]
+        copies = [lease for record in records for lease in record.copies_on(lun, state)]
+        return [lease for lease in copies if place_key(lease) not in there]
 
     async def rule(self, claims: Collection[Claim], leases: Collection[Lease]) -> Ruling:
         """Judge a set. It reads only the sessions of those who may be in the way: a disk can have many readers."""
+        leases = near(leases, claims)
         worst = judge(claims, self.me, (HeldLease(lease, Liveness.STRANDED) for lease in leases))
         witness = await self.witness({held.lease.holder.node for held in worst.blocking})
         return judge(claims, self.me, map(witness.held, leases))

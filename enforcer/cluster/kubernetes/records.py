@@ -20,10 +20,13 @@ Every reader raises StoreUnavailable for a record that it does not understand.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, fields, replace
+from operator import attrgetter
+from typing import Any
 
 from enforcer.cluster import terms
 from enforcer.cluster.board import DoubleUse
+from enforcer.cluster.decoded import Decoded
 from enforcer.cluster.kubernetes import cleans
 from enforcer.cluster.kubernetes.api import Json
 from enforcer.cluster.kubernetes.objects import Stored, number, reading, text, texts
@@ -32,6 +35,10 @@ from enforcer.model.lease import CLAIM, POD, Holder, Lease
 from enforcer.model.resource import Mode, ResourceId
 
 MOST_SHOWN = 3
+_CONTENT = attrgetter("holder.session", *(x.name for x in fields(Lease) if x.name not in ("resource", "holder")))
+_TOKEN = attrgetter("token")
+#: Tells leases apart as :func:`place` does, without a call of Python code.
+place_key = attrgetter("resource.lun", "resource.path", "holder.node", "holder.boot_id")
 
 
 def write_lease(lease: Lease) -> Json:
@@ -61,6 +68,13 @@ def _records(value: object) -> list[Json]:
     return value
 
 
+def _listed(lists: Any) -> list[tuple[str, Json]]:
+    """List the records in a mapping of lists, each with its key."""
+    if [each for each in lists.values() if not isinstance(each, list)]:
+        raise TypeError("a list is expected")
+    return [(key, record) for key, records in lists.items() for record in records]
+
+
 def place(lease: Lease) -> tuple[ResourceId, str, str]:
     """The resource and the boot of a lease."""
     return lease.resource, lease.holder.node, lease.holder.boot_id
@@ -69,8 +83,8 @@ def place(lease: Lease) -> tuple[ResourceId, str, str]:
 def oldest(leases: Iterable[Lease]) -> list[Lease]:
     """Keep one lease for each place. A node has two while it writes a set, and uses only the older one."""
     found: dict[object, Lease] = {}
-    for lease in sorted(leases, key=lambda each: each.token):
-        found.setdefault(place(lease), lease)
+    for lease in sorted(leases, key=_TOKEN):
+        found.setdefault(place_key(lease), lease)
     return list(found.values())
 
 
@@ -80,13 +94,18 @@ class DiskLease:
 
     stored: Stored
     leases: tuple[Lease, ...]
+    _known: Decoded[Lease] = field(default_factory=Decoded, compare=False, repr=False)
+    known_cleans: cleans.Known | None = field(default=None, compare=False, repr=False)
 
     @classmethod
-    def read(cls, stored: Stored) -> DiskLease:
+    def read(cls, stored: Stored, before: DiskLease | None = None) -> DiskLease:
+        """Decode it. An earlier read only saves work."""
+        before = before or cls(stored, ())
         with reading(stored.kind, stored.metadata["name"]):
-            holders = stored.spec.get("holders", {}).items()
-            leases = [_read_lease(stored.of, node, each) for node, records in holders for each in _records(records)]
-        return cls(stored, tuple(sorted(leases, key=lambda lease: lease.token)))
+            records = [(stored.of, node, each) for node, each in _listed(stored.spec.get("holders", {}))]
+            known = before._known.next(_read_lease, records)
+        leases = tuple(sorted(known.values, key=_TOKEN))
+        return cls(stored, leases, known, cleans.decoded(stored.spec, before.known_cleans))
 
     def having(self, fields: Json) -> DiskLease:
         """Return it with other fields beside the leases, for the next write."""
@@ -95,20 +114,21 @@ class DiskLease:
     def spec_with(self, leases: Collection[Lease]) -> Json:
         """The spec for these leases. A record that stays is written as it was read, with keys that we do not know."""
         holders: dict[str, list[Json]] = {}
-        before = self.stored.spec.get("holders", {})
-        for lease in leases:
-            node = lease.holder.node
-            same = (each for each in before.get(node, ()) if each["token"] == lease.token)
-            kept = next((each for each in same if _read_lease(self.stored.of, node, each) == lease), None)
-            holders.setdefault(node, []).append(kept or write_lease(lease))
-        columns = {key: _column(lease.facts.get(key, "") for lease in leases) for key in (POD, CLAIM)}
-        columns |= {"node": _column(holders), "mode": _column(lease.mode.value for lease in leases)}
-        columns |= {"since": min((lease.since for lease in leases), default="")}
+        for lease, record in zip(leases, self._known.records(leases), strict=True):
+            holders.setdefault(lease.holder.node, []).append(record or self._record_of(lease))
+        columns = {key: _column({lease.facts.get(key, "") for lease in leases}) for key in (POD, CLAIM)}
+        columns |= {"node": _column(holders), "mode": _column({str(lease.mode) for lease in leases})}
+        columns |= {"since": min({lease.since for lease in leases}, default="")}
         shown = {key: column for key, column in columns.items() if column} or {"mode": "free"}
         # A reader that was there already changes nothing, so a fellow reader can give its record back.
         tokens = {lease.token for lease in self.leases}
         touching = [lease for lease in leases if lease.mode is not Mode.PR or lease.token not in tokens]
-        return {"holders": holders, "shown": shown, **cleans.untouched(self.stored.spec, touching)}
+        return {"holders": holders, "shown": shown, **cleans.untouched(self.stored.spec, touching, self.known_cleans)}
+
+    def _record_of(self, lease: Lease) -> Json:
+        node = lease.holder.node
+        same = (each for each in self.stored.spec.get("holders", {}).get(node, ()) if each["token"] == lease.token)
+        return next((each for each in same if _read_lease(self.stored.of, node, each) == lease), write_lease(lease))
 
 
 def _column(values: Iterable[str]) -> str:
@@ -171,30 +191,47 @@ class NodeDisk:
     uses: tuple[DoubleUse, ...]
     copies: Mapping[str, tuple[Lease, ...]]  # by LUN
     report: NodeReport
+    _known: Decoded[Lease] = field(default_factory=Decoded, compare=False, repr=False)
 
     @classmethod
-    def read(cls, stored: Stored) -> NodeDisk:
+    def read(cls, stored: Stored, before: NodeDisk | None = None) -> NodeDisk:
+        """Decode it. An earlier read only saves work."""
         get, node = stored.spec.get, stored.of
         with reading(stored.kind, stored.metadata["name"]):
-            entries, said = texts(get("luns", [])), get("report", {})
+            same = before if before and get("luns", []) == list(before.entries) else None
+            entries = same.entries if same else texts(get("luns", []))
+            records = [(lun, node, each) for lun, each in _listed(get("copies", {}))]
+            known = (before._known if before else Decoded()).next(_read_lease, records)
+            copies: dict[str, list[Lease]] = {lun: [] for lun in get("copies", {})}
+            for lease in known.values:
+                copies[lease.resource.lun].append(lease)
+            said = get("report", {})
             knows = texts(said.get("knows", []))
             return cls(
                 stored,
                 Holder(node, text(get("boot", "")), text(get("session", ""))),
                 entries,
                 text(get("policy", "")),
-                luns_in(entries),
+                same.sees if same else luns_in(entries),
                 frozenset(texts(get("shared", []))),
                 frozenset(texts(get("tells", []))),
                 tuple(_read_use(node, use) for use in _records(get("uses", []))),
-                {
-                    lun: tuple(_read_lease(lun, node, each) for each in _records(records))
-                    for lun, records in get("copies", {}).items()
-                },
+                {lun: tuple(leases) for lun, leases in copies.items()},
                 NodeReport(
                     text(said.get("stop", "")), text(said.get("boot", "")), number(said.get("highest", 0)), knows
                 ),
+                known,
             )
+
+    def with_copies(self, leases: Collection[Lease]) -> Json:
+        """Return the field for these copies."""
+        # Most come from a DiskLease, and are equal to a copy whose record is at hand.
+        known = {place_key(each): each for each in self._known.values}
+        leases = [same if (same := known.get(place_key(x))) and _CONTENT(same) == _CONTENT(x) else x for x in leases]
+        copies: dict[str, list[Json]] = {}
+        for lease, record in zip(leases, self._known.encoded(write_lease, leases), strict=True):
+            copies.setdefault(lease.resource.lun, []).append(record)
+        return {"copies": copies}
 
     def copies_on(self, lun: str, state: StoreState) -> tuple[Lease, ...]:
         """Its copies for one LUN. Those of a node that has not reported to a rebuild are void."""

@@ -14,9 +14,11 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any
 
 from enforcer.cluster import rosters, terms
+from enforcer.cluster.decoded import Decoded
 from enforcer.model import clean_release
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import StoreUnavailable
@@ -27,6 +29,7 @@ from enforcer.model.roster import Member
 VERSION = 1
 MOST_CLEANS = 300  # they share a megabyte with the leases
 _ROSTER = "roster/"
+_ORDER = attrgetter("resource.lun", "resource.path", "holder.node")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +43,15 @@ class NodeEntry:
 
 
 @dataclass(frozen=True, slots=True)
+class _Read:
+    """The records of the document that was read."""
+
+    leases: Decoded[Lease] = field(default_factory=Decoded)
+    cleans: Decoded[Any] = field(default_factory=Decoded)  # CleanRelease, or None for a damaged one
+    rosters: Decoded[tuple[Member, ...]] = field(default_factory=Decoded)
+
+
+@dataclass(frozen=True, slots=True)
 class Records:
     """Everything that the nodes of one cluster have told each other."""
 
@@ -50,21 +62,11 @@ class Records:
     # The oldest first. An older version drops them whenever it writes, so none outlives its grants.
     cleans: tuple[CleanRelease, ...] = ()
     rosters: Mapping[str, tuple[Member, ...]] = field(default_factory=dict)  # by LUN; none is empty
+    _read: _Read = field(default_factory=_Read, compare=False, repr=False)
 
     def dump(self) -> bytes:
         """The document."""
-        leases = [
-            {
-                "resource": str(lease.resource),
-                "mode": lease.mode.value,
-                "holder": _holder(lease.holder),
-                "token": lease.token,
-                "since": lease.since,
-                "guarantee": lease.guarantee.value,
-                "facts": terms.among_facts(lease),
-            }
-            for lease in sorted(self.leases, key=lambda lease: (lease.resource, lease.holder.node))
-        ]
+        leases = self._read.leases.encoded(_written_lease, sorted(self.leases, key=_ORDER))
         nodes = [
             {
                 "holder": _holder(entry.holder),
@@ -75,16 +77,18 @@ class Records:
             for _, entry in sorted(self.nodes.items())
         ]
         turns = {lun: list(turn) for lun, turn in self.turns.items()}
-        turns |= {_ROSTER + lun: [json.dumps(rosters.written(members)), 0] for lun, members in self.rosters.items()}
+        texts = self._read.rosters.encoded(lambda members: json.dumps(rosters.written(members)), self.rosters.values())
+        turns |= {_ROSTER + lun: [text, 0] for lun, text in zip(self.rosters, texts, strict=True)}
         fenced = [[*boot, *fact] for boot, fact in sorted(self.fenced.items())]
         body = {"v": VERSION, "leases": leases, "nodes": nodes, "turns": turns, "fenced": fenced}
         if self.cleans:
-            body["cleans"] = [record.written() for record in self.cleans[-MOST_CLEANS:]]
+            body["cleans"] = self._read.cleans.encoded(CleanRelease.written, self.cleans[-MOST_CLEANS:])
         return json.dumps(body, separators=(",", ":"), sort_keys=True).encode("ascii")
 
 
-def load(document: bytes) -> Records:
-    """Raises StoreUnavailable for a document that this version did not write."""
+def load(document: bytes, before: Records | None = None) -> Records:
+    """Raises StoreUnavailable for a document that this version did not write. An earlier read only saves work."""
+    known = before._read if before else _Read()
     try:
         body: dict[str, Any] = json.loads(document)
         if body["v"] != VERSION:
@@ -92,13 +96,19 @@ def load(document: bytes) -> Records:
         entries = [_entry(raw) for raw in body["nodes"]]
         turns = {str(lun): (str(node), int(token)) for lun, (node, token) in body["turns"].items()}
         hidden = {name: text for name, (text, _) in turns.items() if name.startswith(_ROSTER)}
+        read = _Read(
+            known.leases.next(lambda raw: terms.out_of_facts(_lease(raw)), zip(body["leases"])),
+            known.cleans.next(clean_release.read, zip(body.get("cleans", ()))),
+            known.rosters.next(lambda text: rosters.read(json.loads(text)), zip(hidden.values())),
+        )
         return Records(
-            tuple(terms.out_of_facts(_lease(raw)) for raw in body["leases"]),
+            tuple(read.leases.values),
             {entry.holder.node: entry for entry in entries},
             {lun: turn for lun, turn in turns.items() if lun not in hidden},
             {(str(node), str(boot)): (str(by), str(at)) for node, boot, by, at in body["fenced"]},
-            tuple(filter(None, map(clean_release.read, body.get("cleans", ())))),
-            {name.removeprefix(_ROSTER): rosters.read(json.loads(text)) for name, text in hidden.items()},
+            tuple(filter(None, read.cleans.values)),
+            {name.removeprefix(_ROSTER): members for name, members in zip(hidden, read.rosters.values, strict=True)},
+            read,
         )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         what = f"the records on the shared disk cannot be read: {type(error).__name__}: {error}"
@@ -112,6 +122,18 @@ def _holder(holder: Holder) -> list[str]:
 def _read_holder(raw: Any) -> Holder:
     node, boot_id, session = raw
     return Holder(str(node), str(boot_id), str(session), after=())  # a node removes the leases that it has proof for
+
+
+def _written_lease(lease: Lease) -> dict[str, object]:
+    return {
+        "resource": str(lease.resource),
+        "mode": lease.mode.value,
+        "holder": _holder(lease.holder),
+        "token": lease.token,
+        "since": lease.since,
+        "guarantee": lease.guarantee.value,
+        "facts": terms.among_facts(lease),
+    }
 
 
 def _lease(raw: Any) -> Lease:
@@ -128,5 +150,5 @@ def _lease(raw: Any) -> Lease:
 
 def _entry(raw: Any) -> NodeEntry:
     holder = _read_holder(raw["holder"])
-    luns = tuple(str(lun) for lun in raw["luns"])
+    luns = tuple(map(str, raw["luns"]))
     return NodeEntry(holder, int(raw["host_id"]), str(raw["policy"]), luns)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
+from enforcer.cluster.claims import without
 from enforcer.cluster.rosters import CALL_S, changed_leases, not_over
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.snapshot import Moment
@@ -59,6 +60,8 @@ def _with(records: Records, lun: str, before: Roster, after: Roster) -> Records:
     """The records with a changed roster."""
     removed, rewritten = changed_leases(before, after)
     new = {(lease.resource, lease.holder): lease for lease in rewritten}
-    leases = tuple(new.get((x.resource, x.holder), x) for x in records.leases if x not in removed)
+    leases = without(records.leases, removed)
+    if new:
+        leases = tuple(new.get((x.resource, x.holder), x) for x in leases)
     rosters = {name: members for name, members in {**records.rosters, lun: after.members}.items() if members}
     return replace(records, leases=leases, rosters=rosters)

@@ -6,15 +6,15 @@ Pure: no disk, no daemon.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from enforcer.cluster.claims import Witness
+from enforcer.cluster.claims import Witness, near
 from enforcer.cluster.sanlock.area import Delta
 from enforcer.cluster.sanlock.client import HostState
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.model.errors import BadConfiguration, LeaseLost
-from enforcer.model.lease import Guarantee, HeldLease, Holder, Lease, Liveness
+from enforcer.model.lease import Claim, Guarantee, HeldLease, Holder, Lease, Liveness
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +31,10 @@ class Moment:
         found = (lease for lease in self.records.leases if lun is None or lease.resource.lun == lun)
         told = map(self._held, found)
         return tuple(sorted(told, key=lambda h: (h.lease.resource, h.lease.holder.node)))
+
+    def held_near(self, claims: Iterable[Claim]) -> list[HeldLease]:
+        """List at least the leases that one of the claims may replace or find in its way."""
+        return [*map(self._held, near(self.records.leases, claims))]
 
     def _held(self, lease: Lease) -> HeldLease:
         held = self.witness.held(lease)

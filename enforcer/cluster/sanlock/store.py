@@ -35,7 +35,18 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from enforcer.cluster.attendance import Attendance
-from enforcer.cluster.claims import Witness, check_fence, exclusive_only, judge, refusal, stays_clean, under_token
+from enforcer.cluster.claims import (
+    Witness,
+    check_fence,
+    exclusive_only,
+    judge,
+    near,
+    refusal,
+    stays_clean,
+    touched,
+    under_token,
+    without,
+)
 from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
@@ -93,6 +104,7 @@ class SanlockStore:
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure = SureTokens()
+        self._last_read = Records()
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -146,7 +158,7 @@ class SanlockStore:
             return Denied(Standing.UNKNOWN, "nothing was asked for")
 
         def work(now: Moment) -> tuple[Granted | Denied, Records]:
-            ruling = judge(claims, self.holder, now.held())
+            ruling = judge(claims, self.holder, now.held_near(claims))
             if ruling.blocking:
                 return refusal(ruling.blocking), now.records
             fresh = ruling.fresh(self._told)
@@ -156,11 +168,11 @@ class SanlockStore:
                 self._sure.doubt(lease.resource, lease.token)
             new = ruling.leases(now.token, utc_now(), self._promised(claims, ruling.mine.values()), trim_facts(facts))
             gone = [*(h.lease for h in ruling.taken_over), *ruling.mine.values()]
-            kept = tuple(lease for lease in now.records.leases if lease not in gone)
+            kept = without(now.records.leases, gone)
             luns = {r.lun for r in ruling.wanted if not is_name(r.lun)}  # see etcd/grants.py
             turns = dict.fromkeys(luns, (self.holder.node, now.token))
-            cleans = now.records.cleans
-            stay = tuple(x for x in cleans if not any(x.is_touched_by(each.resource, each.extents) for each in new))
+            cleans = touched(now.records.cleans, new)
+            stay = without(now.records.cleans, cleans)
             after = replace(now.records, leases=kept + new, turns={**now.records.turns, **turns}, cleans=stay)
             return Granted(now.token, new, fresh, tuple(x for x in cleans if x.resource in ruling.wanted)), after
 
@@ -202,10 +214,12 @@ class SanlockStore:
             self._sure.doubt(resource, token)
 
         def work(now: Moment) -> tuple[list[str], Records]:
-            ours = {lease.resource: lease for lease in now.records.leases if self._same_boot(lease.holder)}
-            mine = under_token(ours, resources, token)
-            kept = tuple(x for x in now.records.leases if x.resource not in mine or not self._same_boot(x.holder))
-            new = tuple(record for record in clean if mine and stays_clean(record, kept))
+            names = {(resource.lun, resource.path) for resource in resources}
+            named = (x for x in now.records.leases if (x.resource.lun, x.resource.path) in names)
+            ours = [lease for lease in named if self._same_boot(lease.holder)]
+            mine = under_token({lease.resource: lease for lease in ours}, resources, token)
+            kept = without(now.records.leases, [lease for lease in ours if lease.resource in mine])
+            new = tuple(record for record in clean if mine and stays_clean(record, near(kept, clean)))
             after = replace(now.records, leases=kept, cleans=now.records.cleans + new)
             return [str(r) for r in sorted(resources) if r not in mine], after
 
@@ -404,7 +418,8 @@ class SanlockStore:
         joined = [d.io_timeout_s or self._space.io_timeout_s for d in image.deltas.values() if d.timestamp]
         if joined:  # each host is judged by its own
             self.gone_after_s = float(replace(self._space, io_timeout_s=max(joined)).dead_after_s)
-        records = sanlock_records.load(image.body)
+        records = sanlock_records.load(image.body, self._last_read)
+        self._last_read = records
         states: Mapping[tuple[int, int], HostState] = {}
         try:
             states = await self._daemon.hosts(self._space, budget_s=HOSTS_S)

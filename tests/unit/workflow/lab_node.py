@@ -147,7 +147,7 @@ class Store:
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         await self._reach("release")
-        mine = {r for r in resources if self.ours().get(r) == token}
+        mine = {r for r in resources if (r, ME.node) in self.records and self.records[r, ME.node].token == token}
         for resource in mine:
             del self.records[resource, ME.node]
         await self._answer("release")
