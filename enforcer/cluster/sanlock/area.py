@@ -16,6 +16,11 @@ bears the ``lver`` under which it was written as its sequence, and the highest o
 overwrites nothing of others, its sequence is lower than theirs, and it learns of it: a write counts only if the lease
 on the disk is still its own *after* it. Until then nobody else can have read anything that lacked it.
 
+**The leader can go back.** Every host that finishes a ballot writes its winner into the leader record, without a look
+at it (``paxos_lease_acquire`` in src/paxos_lease.c). So a slow loser can overwrite the leader of a later ballot, and
+sanlock then gives that ``lver`` again. A step that notices this before its write begins again. After the write it
+fails, because the old leader may hide that the lease was given away.
+
 **A damaged copy** never brings back what was before. Both copies are written, one after the other, before a write
 counts. So one of them may be torn or rot; if no good copy bears the highest sequence that any header shows, or if
 both headers of a host are gone (blank ones are not: all were written at the beginning), the answer is UNKNOWN.
@@ -56,6 +61,10 @@ _SLOT = struct.Struct("<8sIIQQQ32s")  # magic, host id, copy, first token, seque
 _HEAD_MAGIC, _SLOT_MAGIC, VERSION = b"enforcer leases\0", b"enfslot\0", 1
 _DIGEST: Final = 32
 _BLKSSZGET, _BLKGETSIZE64 = 0x1268, 0x80081272  # include/uapi/linux/fs.h
+
+
+class WrongLeader(StoreUnavailable):
+    """The lease on the disk does not allow a step, which has written nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +153,10 @@ class Area:
                 raise self._trouble(what, "enforcer who shows leases that nobody needs")
             if not 0 < lease.host_id <= geometry.hosts:
                 raise BadConfiguration(f"{self.device} is made for host ids 1 to {geometry.hosts}")
-            self._still(fd, lease)
+            try:
+                self._still(fd, lease)
+            except StoreUnavailable as error:
+                raise WrongLeader(str(error), hint=error.hint) from None
             if time.monotonic() >= end_s:
                 raise self._trouble("took too long", "look for disk errors in the kernel log")
             worse_first = sorted(COPIES, key=lambda copy: found.get((lease.host_id, copy), -1))

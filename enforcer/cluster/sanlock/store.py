@@ -51,7 +51,7 @@ from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
-from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image
+from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image, WrongLeader
 from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
@@ -75,6 +75,8 @@ POLL_S = 1.0  # between looks whether this host is still in the lock space
 GIVE_BACK_S = 1.0
 FIRST_PAUSE_S, MOST_PAUSE_S = 0.02, 0.16  # between bids for the lease; one step takes about 15 ms
 ASK_AGAIN_S = 0.5  # for a lease whose holder may have died
+_TRIES = 3  # of a step that finds a wrong leader: one for that leader, and one for a number that is given again
+_STATUS = "sanlock client status; systemctl status sanlock"
 
 
 class SanlockStore:
@@ -348,25 +350,34 @@ class SanlockStore:
     async def _step(self, work: Callable[[Moment], tuple[T, Records]], end: float, *, always_writes: bool = False) -> T:
         """``work`` under the lease: its answer, and the records that are to be from then on."""
         async with self._turn:
-            hold = await self._hold(end)
-            try:
-                lease, (image, still) = await self._in_thread(lambda: (self._area.leader(), self._read()))
-                if lease.host_id != self._space.host_id or not lease.held:
-                    raise self._unavailable("gave this node a lease that the disk gives to another one")
-                token = image.geometry.first_token + lease.lver
-                if token <= image.sequence:
-                    raise self._unavailable(f"gave its lease under number {token}, and {image.sequence} was written")
-                now = await self._moment(image, still, token)
-                here = registered(now, self.holder, self._space.host_id, joined=True)
-                present = {**now.witness.present, self.holder.node: self.holder}
-                witness = replace(now.witness, present=present, fenced=here.fenced.keys())
-                answer, after = work(replace(now, records=here, witness=witness))
-                if always_writes or after != now.records or not image.whole:
-                    await self._in_thread(lambda: self._area.write(lease, token, after.dump(), end_s=end))
-                    await self._tokens.raise_to({"": token})
-                return answer
-            finally:
-                await hold.give_back(budget_s=GIVE_BACK_S)
+            for _ in range(_TRIES - 1):
+                try:
+                    return await self._try_step(work, end, always_writes)
+                except WrongLeader as error:
+                    log.info("a step begins again: %s", error)
+            return await self._try_step(work, end, always_writes)
+
+    async def _try_step(self, work: Callable[[Moment], tuple[T, Records]], end: float, always_writes: bool) -> T:
+        hold = await self._hold(end)
+        try:
+            lease, (image, still) = await self._in_thread(lambda: (self._area.leader(), self._read()))
+            if lease.host_id != self._space.host_id or not lease.held:
+                raise WrongLeader("sanlock gave this node a lease that the disk gives to another one", hint=_STATUS)
+            token = image.geometry.first_token + lease.lver
+            if token <= image.sequence:
+                what = f"sanlock gave its lease under number {token}, and {image.sequence} was written"
+                raise WrongLeader(what, hint=_STATUS)
+            now = await self._moment(image, still, token)
+            here = registered(now, self.holder, self._space.host_id, joined=True)
+            present = {**now.witness.present, self.holder.node: self.holder}
+            witness = replace(now.witness, present=present, fenced=here.fenced.keys())
+            answer, after = work(replace(now, records=here, witness=witness))
+            if always_writes or after != now.records or not image.whole:
+                await self._in_thread(lambda: self._area.write(lease, token, after.dump(), end_s=end))
+                await self._tokens.raise_to({"": token})
+            return answer
+        finally:
+            await hold.give_back(budget_s=GIVE_BACK_S)
 
     async def _hold(self, end: float) -> SanlockHold:
         """The lease on the records. Who sees on the disk that it is held does not ask: each bid slows others down."""
@@ -461,7 +472,7 @@ class SanlockStore:
         return StoreUnavailable(f"the lease store did not answer: {what}", hint="sanlock client status")
 
     def _unavailable(self, what: str) -> StoreUnavailable:
-        return StoreUnavailable(f"sanlock {what}", hint="sanlock client status; systemctl status sanlock")
+        return StoreUnavailable(f"sanlock {what}", hint=_STATUS)
 
     def _same_boot(self, other: Holder) -> bool:
         return (other.node, other.boot_id) == (self.holder.node, self.holder.boot_id)

@@ -10,7 +10,7 @@ import pytest
 from lab_asking import play
 from lab_cluster import until
 
-from enforcer.model.errors import LeaseLost
+from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Denied, Guarantee, Liveness
 from enforcer.model.roster import Member, Role, Roster, boot_of
 
@@ -75,8 +75,13 @@ def test_changes_at_the_same_time_lose_nothing(store):
     async def scenario(cluster):
         one, two = await cluster.boot("node-1"), await cluster.boot("node-2")
         await enter(one, A, member(one))
-        after = await asyncio.gather(*(node.store.rosters().change(A, counted) for node in (one, two) * 3))
-        assert sorted(roster.members[0].aborts for roster in after) == [1, 2, 3, 4, 5, 6]
+        changes = (node.store.rosters().change(A, counted) for node in (one, two) * 3)
+        after = await asyncio.gather(*changes, return_exceptions=True)
+        # sanlock's leader can go back during a write (sanlock/area.py). That change is made, but is not confirmed.
+        unsure = [each for each in after if type(each) is StoreUnavailable and "written too late" in str(each)]
+        counts = [roster.members[0].aborts for roster in after if roster not in unsure]
+        assert len(set(counts)) == len(counts) >= 5
+        assert (await read(two, A)).members[0].aborts == 6
 
     play(store, scenario)
 

@@ -26,6 +26,7 @@ from enforcer.model.resource import ResourceId
 pytestmark = pytest.mark.thorough
 
 GEOMETRY = Geometry(8, BODY_BYTES, FIRST_TOKEN, "")
+WRITE_ID_AT = 176  # in struct leader_record, behind what its checksum covers
 
 
 def holder(node: str, boot: str = "") -> Holder:
@@ -169,6 +170,42 @@ def test_a_write_that_comes_after_the_lease_was_given_away_undoes_nothing_and_is
     play(sanlock_hosts, tmp_path, scenario)
 
 
+def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_write_but_not_after_it(
+    sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
+        async def late_commit(winner: int) -> Callable[[], None]:
+            """The leader of a real ballot, as the other host writes it if it has finished that ballot too."""
+            hold = await (one, two)[winner - 1]._hold(time.monotonic() + 30)
+            record = bytearray(keep(disk, LOCK_AT, 512))
+            await hold.give_back(budget_s=30)
+            record[WRITE_ID_AT] = 3 - winner
+            return lambda: scribble(disk, LOCK_AT, bytes(record))
+
+        def once_before(owner: object, name: str, commit: Callable[[], None]) -> None:
+            real = getattr(owner, name)
+
+            def late(*arguments: Any, **more: Any) -> Any:
+                setattr(owner, name, real)
+                commit()
+                return real(*arguments, **more)
+
+            monkeypatch.setattr(owner, name, late)
+
+        monkeypatch.setattr(sanlock_store, "ASK_AGAIN_S", 0.05)
+        once_before(Area, "write", await late_commit(1))
+        grants = [await must_take(one, "before-the-write")]
+        once_before(SanlockHold, "__init__", await late_commit(2))
+        grants.append(await must_take(one, "before-the-read"))
+        once_before(sanlock_area, "_pwrite", await late_commit(1))
+        assert "written too late" in await unknown(one, "during-the-write", budget_s=30)
+        grants.append(await must_take(one, "under-a-used-number"))
+        assert grants[0].token < grants[1].token < grants[2].token
+        assert {(str(granted.leases[0].resource), "node-1") for granted in grants} <= await held(two)
+
+    play(sanlock_hosts, tmp_path, scenario)
+
+
 def test_nobody_reads_what_is_written_and_does_not_count_yet(
     sanlock_hosts: SanlockHosts, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -281,7 +318,8 @@ def test_an_area_or_a_lease_that_was_set_back_is_not_believed(sanlock_hosts: San
         await must_take(one, "a")
         lock = keep(disk, LOCK_AT, MIB)
         records = keep(disk, HEAD_AT, disk_end() - HEAD_AT)
-        await must_take(one, "b")
+        for number in range(sanlock_store._TRIES):  # each try gets the next number
+            await must_take(one, f"b{number}")
         now = keep(disk, LOCK_AT, MIB)
         scribble(disk, LOCK_AT, lock)
         assert "gave its lease under number" in await unknown(two, "c")
