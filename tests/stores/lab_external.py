@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from lab_cluster import GFS_CLUSTERD, Node, external
-from lab_process import listens
 from lab_script import ME, Json
 from lab_waiting import LONG_S
 
 from enforcer.model.lease import Holder
+from tools.lab.listening import listens
 
 
 def serve(shared: Path, socket: Path) -> subprocess.Popen[bytes]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The part ``native`` of the bench: the daemon's work on this machine's own CPU, with a real etcd.
+"""The part ``native`` of the bench: the daemon's work on this machine's own CPU, with real stores.
 
 The daemon is that of :mod:`tools.scaling.first_uses`, whose kernel and disks are made up. So the times leave out the
 upcall and the commands to a disk.
@@ -31,10 +31,15 @@ _TO_THE_FIRST = 1.2
 
 def measure(count: int) -> list[Figure]:
     """Count the calls for the last of ``count`` first uses, and take the CPU times. Raises OSError, EtcdError."""
-    calls = first_uses.calls_of_first_uses(count)
-    source = "Python calls of the daemon, while each lease promises a cut"
-    growth = Figure(f"first use number {count}", calls[-1], "calls", "the first", calls[0], source, None, _TO_THE_FIRST)
-    return [growth, *cpu_times()]
+    growth = []
+    for setup, first, last in first_uses.on_each_store(count):
+        what = f"first use number {count} ({setup})"
+        source = (
+            f"Python calls of the daemon; {last.requests} requests of {last.bytes / 1000:.0f} kB in all, "
+            f"and for the first {first.requests} of {first.bytes / 1000:.0f} kB"
+        )
+        growth.append(Figure(what, last.calls, "calls", "the first", first.calls, source, None, _TO_THE_FIRST))
+    return [*growth, *cpu_times()]
 
 
 def cpu_times(mounts: int = _MOUNTS) -> list[Figure]:

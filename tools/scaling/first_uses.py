@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Counts the work of the whole daemon for the first write-open of each volume of a group, on a real etcd.
+"""Counts the work of the whole daemon for the first write-open of each volume or LUN, on the real server of each store.
 
-Every lease promises a cut, as it does beside a revoker. The kernel and the disks are made up. The loop's clock stands
-still during the count, so no round of the daemon comes in between, however slow the machine is.
+On etcd every lease promises a cut, as it does beside a revoker. The kernel and the disks are made up. The loop's clock
+stands still during the count, so no round of the daemon comes in between, however slow the machine is.
 
 python -m tools.scaling.first_uses [VOLUMES]
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import math
 import os
 import sys
@@ -20,16 +21,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 from unittest import mock
 
 from enforcer import settings
-from enforcer.cluster.etcd import joining
-from enforcer.cluster.etcd.client import EtcdClient
 from enforcer.cluster.etcd.http1 import Connection
-from enforcer.cluster.etcd.session import EtcdSession
-from enforcer.cluster.etcd.store import EtcdStore
-from enforcer.cluster.identity import holder, write_session
+from enforcer.cluster.sanlock import area
+from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.daemon.assembly import Start, put_together
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.tasks import Tasks
@@ -37,20 +36,21 @@ from enforcer.kernel import abi
 from enforcer.lost.files import Beat, read_promises, write_beat
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.clock import boot_ns
-from enforcer.model.guarantee import Tiers
-from enforcer.model.lease import Claim, Granted, Holder
+from enforcer.model.lease import Claim, Granted
+from enforcer.model.resource import DevNum, ResourceId
 from tools.lab.etcd import EtcdServer
+from tools.lab.kubernetes.control_plane import ControlPlane
+from tools.lab.kubernetes.programs import NoKubernetes
+from tools.lab.sanlock import SanlockHosts
+from tools.rig import many_luns
 from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 from tools.rig.group import make_group, map_of, place_of
 from tools.scaling import daemon
+from tools.scaling.joining import TTL_S, WITHIN_S, Joined, Server, join
 
 T = TypeVar("T")
-_TTL_S = 600  # nobody renews a session here
-_WITHIN_S = 120
 _TURNS = 4  # of the loop, in which a piece of work hands over to the next
-_TIERS = Tiers(cut_s=5)
-_STORE = '[store]\nkind = "etcd"\ncluster = "{cluster}"\nendpoints = ["{url}"]\nttl = "{ttl_s}s"\n'
 
 
 @dataclass
@@ -58,28 +58,48 @@ class Work:
     """The work for one first use, or one release."""
 
     calls: int = 0  # of Python functions, on the loop and in its threads
-    requests: int = 0  # to etcd
+    requests: int = 0  # to the server, or to sanlock's disk; those of sanlock itself are left out
     bytes: int = 0  # of their bodies, both ways
 
 
-def calls_of_first_uses(count: int = 100) -> list[int]:
-    """The Python calls of each first use, on an etcd of its own. Raises OSError, EtcdError."""
-    with tempfile.TemporaryDirectory(prefix="enforcer-uses-") as place:
-        server = EtcdServer(Path(place), election_ms=200)
-        try:
-            server.start()
-            return [work.calls for work in first_uses(server.url, Path(place), count)[0]]
-        finally:
-            server.stop()
+def on_each_store(count: int = 100) -> Iterator[tuple[str, Work, Work]]:
+    """Name each set-up, with the work for its first and its last use. Raises OSError, EtcdError."""
+    with tempfile.TemporaryDirectory(prefix="enforcer-uses-") as place, contextlib.ExitStack() as stack:
+        for name, server in _servers(Path(place), stack):
+            for what in ("volumes", "LUNs"):
+                uses, _ = first_uses(server, Path(place, f"{name}-{what}"), count, luns=what == "LUNs")
+                yield f"{name}, {what}", uses[0], uses[-1]
 
 
-def first_uses(url: str, where: Path, count: int, *, elsewhere: int = 0) -> tuple[list[Work], Work]:
+def _servers(place: Path, stack: contextlib.ExitStack) -> Iterator[tuple[str, Server]]:
+    etcd = EtcdServer(place, election_ms=200)
+    stack.callback(etcd.stop)
+    etcd.start()
+    yield "etcd", etcd.url
+    hosts = SanlockHosts(place)
+    stack.callback(hosts.stop)
+    yield "sanlock", hosts
+    try:
+        plane = ControlPlane(place / "plane")
+    except NoKubernetes as missing:
+        print(f"Kubernetes is left out: {missing}", file=sys.stderr)
+        return
+    stack.callback(plane.stop)
+    plane.start()
+    plane.apply_manifest()
+    yield "Kubernetes", plane
+
+
+def first_uses(
+    server: Server, where: Path, count: int, *, elsewhere: int = 0, luns: bool = False
+) -> tuple[list[Work], Work]:
     """The work for each of ``count`` first uses, and for the release of one of them afterwards.
 
     ``elsewhere``: another node holds so many other volumes of the group, and has given back as many cleanly.
+    ``luns``: whole LUNs take the place of the volumes.
     """
     with asyncio.Runner(loop_factory=_CountingLoop) as runner:
-        return runner.run(_first_uses(url, where, count, elsewhere))
+        return runner.run(_first_uses(server, where, count, elsewhere, luns))
 
 
 class _CountingLoop(Loop):
@@ -92,7 +112,7 @@ class _CountingLoop(Loop):
     def time(self) -> float:
         """A stopped clock is also set back: a timer that is nearly due would wake the loop again and again."""
         now_s = time.monotonic()
-        return self._stopped_s - _WITHIN_S if now_s < self._stopped_s + _WITHIN_S else now_s
+        return self._stopped_s - WITHIN_S if now_s < self._stopped_s + WITHIN_S else now_s
 
     def run_in_executor(self, executor: Executor | None, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
         def counted() -> T:
@@ -101,21 +121,44 @@ class _CountingLoop(Loop):
 
         return super().run_in_executor(executor, counted)
 
-    def counting_requests(self) -> contextlib.AbstractContextManager[object]:
-        send = Connection.send
+    @contextlib.contextmanager
+    def counting_requests(self) -> Iterator[None]:
+        send = self._awaited(Connection.send)
+        read = area._pread
+        write = area._pwrite
 
         async def counted(connection: Connection, method: str, path: str, payload: bytes, headers: Any) -> Any:
-            self._under_way += 1
-            try:
-                status, body = await send(connection, method, path, payload, headers)
-            finally:
-                self._under_way -= 1
-            if self._work_now is not None:
-                self._work_now.requests += 1
-                self._work_now.bytes += len(payload) + len(body)
+            status, body = await send(connection, method, path, payload, headers)
+            self._count(payload + body)
             return status, body
 
-        return mock.patch.object(Connection, "send", counted)
+        with (
+            mock.patch.object(Connection, "send", counted),
+            mock.patch.object(Connection, "open", self._awaited(Connection.open)),
+            mock.patch.object(SanlockStore, "_within", self._awaited(SanlockStore._within)),
+            mock.patch.object(area, "_pread", lambda fd, at, size: self._count(read(fd, at, size))),
+            mock.patch.object(area, "_pwrite", lambda fd, at, data: write(fd, at, self._count(data))),
+            mock.patch.object(area, "time", SimpleNamespace(monotonic=self.time)),  # it gets deadlines of this loop
+        ):
+            yield
+
+    def _awaited(self, call: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
+        """Let no count begin during this call."""
+
+        async def noted(*arguments: object) -> T:
+            self._under_way += 1
+            try:
+                return await call(*arguments)
+            finally:
+                self._under_way -= 1
+
+        return noted
+
+    def _count(self, data: bytes) -> bytes:
+        if self._work_now is not None:
+            self._work_now.requests += 1
+            self._work_now.bytes += len(data)
+        return data
 
     @contextlib.contextmanager
     def stopped(self) -> Iterator[None]:
@@ -157,63 +200,68 @@ def _calls_counted(work: Work | None) -> Iterator[None]:
         sys.setprofile(before)
 
 
-async def _first_uses(url: str, where: Path, count: int, elsewhere: int) -> tuple[list[Work], Work]:
+async def _first_uses(server: Server, where: Path, count: int, elsewhere: int, luns: bool) -> tuple[list[Work], Work]:
     loop = cast(_CountingLoop, asyncio.get_running_loop())
     with loop.counting_requests():
-        async with whole_daemon(url, where, count, elsewhere) as gate:
+        async with whole_daemon(server, where, count, elsewhere, luns=luns) as gate:
             with loop.stopped():
-                uses = [await loop.work_for(gate.open(map_of(volume))) for volume in range(count)]
-                assert len(read_promises(where / "run")) == count, "not every lease promises a cut"
-                return uses, await loop.work_for(gate.close(map_of(0)))
+                uses = [await loop.work_for(gate.open(_device(number, luns))) for number in range(count)]
+                if isinstance(server, str):
+                    assert len(read_promises(where / "run")) == count, "not every lease promises a cut"
+                return uses, await loop.work_for(gate.close(_device(0, luns)))
 
 
 @contextlib.asynccontextmanager
-async def whole_daemon(url: str, where: Path, count: int, elsewhere: int) -> AsyncIterator[AskingGate]:
-    """Run a daemon that sees ``count`` free volumes. Another node holds the next ``elsewhere`` volumes."""
-    cluster = f"uses-{os.urandom(8).hex()}"
+async def whole_daemon(
+    server: Server, where: Path, count: int, elsewhere: int, *, luns: bool = False
+) -> AsyncIterator[AskingGate]:
+    """Run a daemon that sees ``count`` free volumes or LUNs. Another node holds the next ``elsewhere``."""
     gate = AskingGate()
-    start = _machine(where, _STORE.format(cluster=cluster, url=url, ttl_s=_TTL_S), count + 2 * elsewhere)
-    run_dir = where / "run"
+    for each in ("run", "state", "log", "policy.d"):
+        (where / each).mkdir(parents=True)
     async with contextlib.AsyncExitStack() as stack:
-        stack.enter_context(mock.patch.object(joining, "ROUND_S", 0.0))  # no other daemon will answer
-        client = EtcdClient([url], per_try_s=_WITHIN_S)
-        stack.push_async_callback(client.close)
-        await _use_elsewhere(client, cluster, range(count, count + 2 * elsewhere))
-        session = EtcdSession(client, cluster, holder("node-1", run_dir), ttl_s=_TTL_S, tiers=_TIERS)
-        write_session(run_dir, await session.open(), "", _TIERS)
-        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=session.deadline_ns))
-        write_beat(run_dir, Beat(boot_ns() + _TTL_S * 10**9, os.getpid(), removes=True))
-        await put_together(start, gate.in_force(), Tasks(), stack)
-        if elsewhere:
-            await gate.until(map_of(count), abi.GuardState.ELSEWHERE)
-        await gate.open(map_of(0))  # a daemon does some things only once
-        await gate.close(map_of(0))
+        joined = await join(server, where, stack)
+        await _use_elsewhere(joined, range(count, count + 2 * elsewhere), luns)
+        end_ns = boot_ns() + TTL_S * 10**9
+        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=end_ns))
+        write_beat(where / "run", Beat(end_ns, os.getpid(), removes=True))
+        await put_together(_machine(where, joined, count + 2 * elsewhere, luns), gate.in_force(), Tasks(), stack)
+        if elsewhere and not isinstance(server, ControlPlane):  # there, a node learns of a lease when it asks
+            await gate.until(_device(count, luns), abi.GuardState.ELSEWHERE)
+        await gate.open(_device(0, luns))  # a daemon does some things only once
+        await gate.close(_device(0, luns))
         yield gate
 
 
-def _machine(where: Path, store: str, volumes: int) -> Start:
-    for each in ("run", "state", "log", "policy.d"):
-        (where / each).mkdir(parents=True)
+def _device(number: int, luns: bool) -> DevNum:
+    return DevNum(many_luns.MAJOR, number) if luns else map_of(number)
+
+
+def _machine(where: Path, joined: Joined, count: int, luns: bool) -> Start:
+    store = "[store]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in joined.settings.items())
     (where / "policy.d/50-san.toml").write_text(daemon.POLICY.replace("multi_attached = false", ""))
     (where / "enforcer.toml").write_text(daemon.SETTINGS.format(where=where) + store)
     disks = Disks(where / "root")
-    make_group(disks, volumes)
+    if luns:
+        machine = many_luns.make(disks.root, 0, mounted=0)
+        for dev in many_luns.numbers(count):
+            machine.lun(f"sd{dev.minor}", dev, many_luns.name(dev.minor), size=many_luns.SECTORS)
+    else:
+        make_group(disks, count)
     return Start(settings.load(where / "enforcer.toml"), pinned=False, root=disks.root, disks=disks)
 
 
-async def _use_elsewhere(client: EtcdClient, cluster: str, volumes: range) -> None:
-    """Let another node take these volumes, and give the second half back."""
-    other = Holder("node-2", "boot-2", "session-2")
-    session = EtcdSession(client, cluster, other, ttl_s=_TTL_S)
-    await session.open()
-    store = EtcdStore(client, cluster, other, session=lambda: session.facts, ttl_s=_TTL_S)
-    for number, (resource, extents) in enumerate(map(place_of, volumes)):
-        granted = await store.acquire(frozenset({Claim(resource, extents=extents)}), {}, budget_s=_WITHIN_S)
+async def _use_elsewhere(joined: Joined, numbers: range, luns: bool) -> None:
+    """Let the other node take these volumes or LUNs, and give the second half back."""
+    store = joined.other
+    for number in numbers:
+        resource, extents = (ResourceId(many_luns.name(number)), ()) if luns else place_of(number)
+        granted = await store.acquire(frozenset({Claim(resource, extents=extents)}), {}, budget_s=WITHIN_S)
         assert isinstance(granted, Granted), granted
-        if number >= len(volumes) // 2:
-            await store.release_clean(CleanRelease(resource, other.node, "", "clean", extents), granted.token)
+        if number in numbers[len(numbers) // 2 :]:
+            await store.release_clean(CleanRelease(resource, store.holder.node, "", "clean", extents), granted.token)
 
 
 if __name__ == "__main__":
-    calls = calls_of_first_uses(*map(int, sys.argv[1:]))
-    print(f"Python calls of the first use: {calls[0]}, of the last: {calls[-1]}, ratio {calls[-1] / calls[0]:.2f}")
+    for setup, first, last in on_each_store(*map(int, sys.argv[1:])):
+        print(f"{setup}: first {first}, last {last}, ratio of the calls {last.calls / first.calls:.2f}")
