@@ -104,9 +104,9 @@ def own_etcd(tmp_path: Path) -> Iterator[EtcdServer]:
     server.kill()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
-    """Three members for all tests that hurt them; fast elections, so that none need wait long."""
+    """Three members for the tests that hurt them. Fast elections keep them busy, so they end with the file."""
     members = Members(tmp_path_factory.mktemp("etcd3"), 3, election_ms=300)
     members.start()
     yield members

@@ -99,7 +99,8 @@ def serve(
     command = [etcd or program(), "--name", "one", "--data-dir", str(data / "etcd"), "--unsafe-no-fsync"]
     command += ["--listen-client-urls", client, "--advertise-client-urls", client]
     command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-    command += ["--initial-cluster", f"one={peer}", "--heartbeat-interval", "10", "--election-timeout", "100"]
+    # A start waits for one election. But each heartbeat costs CPU, in every idle server of every worker.
+    command += ["--initial-cluster", f"one={peer}", "--heartbeat-interval", "50", "--election-timeout", "250"]
     command += ["--logger", "zap", "--log-level", "error"]
     if scheme == "https":
         command += ["--listen-metrics-urls", metrics]  # /health without TLS

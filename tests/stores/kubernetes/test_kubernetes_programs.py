@@ -11,9 +11,16 @@ import sys
 import pytest
 from lab_groups import make_group
 from lab_kubelet import Plugin
-from lab_lease_nodes import SETTINGS, Node, until
+from lab_lease_nodes import SETTINGS, Node
+from lab_waiting import LONG_S
 
+from enforcer.cli.client import Client
 from enforcer.cluster.kubernetes.node_label import LABEL
+from tools.lab import pace
+
+
+def until(true, what):
+    pace.until(LONG_S, true, what, every_s=0.5)  # the daemons change only with their rounds
 
 
 @pytest.fixture
@@ -40,7 +47,8 @@ def enforcer(node, *arguments):
 
 
 def store_of(node):
-    return json.loads(enforcer(node, "status", "--json").stdout)["store"]
+    """Polling with the command line would start a Python for each look."""
+    return Client(node.socket).ask("status")["store"]
 
 
 def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(kubernetes, boot, tmp_path):
@@ -57,6 +65,7 @@ def test_a_store_that_was_emptied_is_stopped_and_rebuilt_and_the_holder_runs_on(
         until(lambda node=node, wanted=wanted: wanted in enforcer(node, "metrics").stdout, wanted)
     kubernetes.plane.wipe()
     until(lambda: store_of(one).get("stopped") and store_of(two).get("stopped"), "the store is not stopped")
+    assert json.loads(enforcer(one, "status", "--json").stdout)["store"]["stopped"]
     assert "is stopped" in enforcer(two, "lease", "run", "job", "--", "true").stderr
     done = enforcer(two, "store", "rebuild")
     assert "node-1 has reported 1 lease\n" in done.stdout, done

@@ -27,16 +27,23 @@ def quick(monkeypatch):
     monkeypatch.setattr(kubernetes_session, "POLL_S", 0.1)
 
 
-@pytest.fixture
-def own_cluster(control_plane, tmp_path):
-    """A cluster whose etcd may be replaced."""
-    plane = ControlPlane(tmp_path / "plane")
+@pytest.fixture(scope="module")
+def own_plane(control_plane, tmp_path_factory):
+    plane = ControlPlane(tmp_path_factory.mktemp("plane"))
     try:
         plane.start()
         plane.apply_manifest()
-        yield KubernetesCluster("kubernetes", tmp_path, plane=plane)
+        yield plane
     finally:
         plane.stop()
+
+
+@pytest.fixture
+def own_cluster(own_plane, tmp_path):
+    """An empty cluster whose etcd may be replaced."""
+    own_plane.start()
+    own_plane.wipe()
+    return KubernetesCluster("kubernetes", tmp_path, plane=own_plane)
 
 
 async def renew(node):

@@ -41,7 +41,7 @@ class ControlPlane:
     def __init__(self, workdir: Path, addresses: Sequence[str] = (), authority: trustme.CA | None = None) -> None:
         self.programs, self.workdir = programs.directory(), workdir
         workdir.mkdir(parents=True, exist_ok=True)
-        self.etcd = EtcdServer(workdir, election_ms=100)
+        self.etcd = EtcdServer(workdir, election_ms=500)
         (self.port,) = free_ports(1)
         self.url, self.ca, self.kubeconfig = (
             f"https://127.0.0.1:{self.port}",
