@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import gc
 import threading
 import time
 from collections.abc import Iterator
@@ -216,6 +217,7 @@ def test_a_disk_that_cannot_be_opened_whole_leaves_nothing_open(machine: Machine
     (machine.root / "sys/block/sda" / missing).unlink()
     machine.promise("sda")
     machine.deadline(LONG_S)
+    gc.collect()  # or the files of earlier tests may be closed in between
     before = set(Path("/proc/self/fd").iterdir())
     for _ in range(5):
         machine.turns()
