@@ -11,7 +11,9 @@ import contextlib
 import json
 import os
 from dataclasses import asdict
+from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 from enforcer.cluster.session import SessionFacts
 from enforcer.linux import atomic_file
@@ -78,12 +80,17 @@ def promise_nothing(run_dir: Path) -> None:
         write_session(run_dir, facts)
 
 
+@lru_cache(maxsize=1)  # a grant reads the file four times
+def _parsed(text: bytes) -> Any:
+    return json.loads(text.decode())
+
+
 def read_tiers(run_dir: Path) -> Tiers | None:
     """What the keeper of the session leaves time for; None without a session. Never raises."""
     if read_session(run_dir)[0] is None:
         return None
     try:
-        body = json.loads(content(f"{run_dir}/session.json").decode())["tiers"]
+        body = _parsed(content(f"{run_dir}/session.json"))["tiers"]
         return Tiers(float(body["cut_s"]), float(body["watchdog_s"]), bool(body["pauses"]))
     except (OSError, ValueError, KeyError, TypeError):
         return Tiers()  # of a keeper that knows no such thing: it leaves time for nothing
@@ -92,7 +99,7 @@ def read_tiers(run_dir: Path) -> Tiers | None:
 def read_session(run_dir: Path) -> tuple[SessionFacts | None, str]:
     """The session, or None and why there is none. Never raises."""
     try:
-        body = json.loads(content(f"{run_dir}/session.json").decode())
+        body = _parsed(content(f"{run_dir}/session.json"))
         if "lease_id" not in body:
             return None, str(body.get("trouble", ""))
         return SessionFacts(int(body["lease_id"]), int(body["create_revision"]), int(body["ttl_s"])), ""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import re
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 from enforcer.model.errors import EnforcerError
@@ -98,6 +99,11 @@ def parse_page83(page: bytes) -> tuple[Designator, ...]:
     Vendor-specific, relative-port, group and protocol-specific designators say nothing that is unique and are
     left out. Raises VpdError if the page or a designator in it is cut short.
     """
+    return _designators(bytes(page))
+
+
+@lru_cache(maxsize=16)  # by the page, which each use reads from the kernel and from the disk
+def _designators(page: bytes) -> tuple[Designator, ...]:
     payload = _payload(page, 0x83)
     found: set[Designator] = set()
     at = 0

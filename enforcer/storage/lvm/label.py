@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 import zlib
+from functools import lru_cache
 from typing import NamedTuple
 
 from enforcer.model.escape import from_bytes
@@ -85,8 +86,11 @@ def _label(head: bytes) -> tuple[bytes, int]:
 def areas(head: bytes) -> list[tuple[int, int]] | None:
     """(offset, size) of each metadata area, in bytes, or None if there is no label. Raises Damaged."""
     sector, at = _label(head)
-    if not sector:
-        return None
+    return list(_areas(sector, at)) if sector else None
+
+
+@lru_cache(maxsize=16)  # by the sector, which each use reads from the disk
+def _areas(sector: bytes, at: int) -> list[tuple[int, int]]:
     lists = list(struct.iter_unpack("<QQ", sector[at + 40 : at + 40 + (_SECTOR - at - 40) // 16 * 16]))
     ends = [index for index, (offset, _) in enumerate(lists) if not offset]  # after the data areas, then after these
     if len(ends) < 2:
