@@ -202,7 +202,7 @@ class Revoker:
     def _changed(self, name: str) -> tuple[int, int, int] | None:
         """What tells the file of now from those before, or None if it is the one that was read."""
         try:
-            found = (self._run_dir / name).stat()
+            found = os.stat(f"{self._run_dir}/{name}")  # noqa: PTH116, a Path takes longer than the call
         except FileNotFoundError:
             return None
         sign = (found.st_ino, found.st_mtime_ns, found.st_size)

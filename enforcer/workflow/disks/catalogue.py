@@ -153,7 +153,7 @@ class Catalogue:
 
     def meeting(self, resource: ResourceId) -> list[DevNum]:
         """All devices that lie in the resource, or that it lies in."""
-        wider = (dev for whole in resource.wholes() for dev in self._exactly.of(whole))
+        wider = [dev for whole in resource.wholes() for dev in self._exactly.of(whole)]
         return list(dict.fromkeys((*wider, *self._inside.of(resource))))
 
     def perhaps_lost(self) -> Iterator[Device]:

@@ -58,8 +58,7 @@ def most_specific(held: Container[ResourceId], wanted: ResourceId) -> ResourceId
     """
     if wanted in held:
         return wanted
-    for length in range(len(wanted.path) - 1, -1, -1):
-        whole = ResourceId(wanted.lun, wanted.path[:length])
+    for whole in reversed(wanted.wholes()[:-1]):
         if whole in held:
             return whole
     return None

@@ -155,6 +155,8 @@ def _shown(model: str) -> str:
 
 def _new_name(device: Device) -> str:
     """The name of a LUN for which older nodes have none that all of them share, or ""."""
+    if not any(r.lun.startswith((DRBD, GIVEN)) for r in device.resources):
+        return ""
     told = {given for given, _ in device.twins}
     if any(not is_node_only(each.lun) for each in device.former):
         told.update(r.lun for r in device.resources if r.lun.startswith(GIVEN))
