@@ -101,6 +101,12 @@ class Judges:
         if in_time and not device.gone and not self._had(kernel, "slow-callers", "repartition", messages.LAPSE):
             world.wrong("void-permit", f"{kernel.boot_id} has permitted a use of {device.name}, and its guard refuses")
 
+    def refused_own_disk(self, kernel: Kernel, device: Device) -> None:
+        """A node that promises no silence may always open again what it writes to."""
+        excused = self._had(kernel, "kill-daemon", "restart", "older-use") or self._anywhere("migrate")
+        if self._setup.takeover == "none" and not (excused or device.gone):
+            world.wrong("own-disk", f"{kernel.boot_id} writes to {device.name}, and cannot open it again")
+
     def refusal(self, kernel: Kernel, reason: str) -> None:
         """Every writer here is a node of the cluster, so no veto may name a stranger."""
         if any(words in reason for words in messages.FALSE_REFUSALS):
@@ -110,10 +116,13 @@ class Judges:
         """A warning or an alarm needs a cause."""
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
-        if not (self._had(kernel, *causes) or any(self._had(each, *anywhere) for each in self.boots)):
+        if not (self._had(kernel, *causes) or self._anywhere(*anywhere)):
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")
+
+    def _anywhere(self, *causes: str) -> bool:
+        return any(self._had(kernel, *causes) for kernel in self.boots)
 
     def _had(self, kernel: Kernel, *causes: str) -> bool:
         lapsed = messages.LAPSE in causes and kernel.boot_id in self._lapsed

@@ -20,7 +20,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "cannot be given back yet|is kept: (the lease store|its reservation)": _STORE,
     "^not renewed: the (lease store did not answer|session was not renewed)|^the session is lost: the node's": _STORE,
     "^the lease store: (the lease store did not answer|this node has no live session)": _STORE,
-    "^a look at all processes takes longer": ("slow-look", *_HELD_UP),
+    "a look at all processes (takes longer|has not ruled out)": ("slow-look", *_HELD_UP),
     "this node was evicted, so its uses there are stopped": (LAPSE,),
     "is kept: .* is still claimed": ("repartition",),
     "is not handed over to": (ANYWHERE + "migrate",),

@@ -21,6 +21,7 @@ from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
 _STORM_S = 60
 _PLAIN = ("mount", "mount", "fsconfig", "open")
 _MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
+_WORST = {"grant": "overtaken-writes", "rewrite": "late-answers", "release": "stuck-writes"}  # they come more often
 _OF_READS = ("late-answers", "late-answers", "slow", "lossy")
 _OF_WRITES = ("late-answers", "late-writes", "stuck-writes", "overtaken-writes", "lost-answers", "repeats")
 
@@ -127,11 +128,17 @@ class _Scenes:
         disk = self._scene.disk ^ (self._dice.random() < 0.2)
         self._add(self._uses, lengths, cue, lags, elsewhere, twist=twist, disk=disk, **more)
 
-    def _trouble(self, cue: str) -> None:
-        """Add faults at a cue. One aims at the very request or command, if the cue is one."""
+    def _trouble(self, cue: str, worst: float = 0.15, tries: Sequence[int] = (1, 1, 1, 2)) -> None:
+        """Add faults at a cue. If the cue is a request or a command, one of them aims at one of these ``tries``."""
         dice = self._dice
         if cue in (*network.WRITES, *disks.COMMANDS):
-            self._add(_OF_WRITES if cue in network.WRITES else disks.FAULTS, (0.01, 0.01, 0.01, 1, 5), cue, twist=cue)
+            what = dice.choice(_OF_WRITES if cue in network.WRITES else disks.FAULTS)
+            what = _WORST.get(cue, what) if dice.random() < worst else what
+            self._add((what,), (0.01, 0.01, 0.01, 1, 5), cue, twist=cue, nth=dice.choice(tries))
+            if what == "overtaken-writes":  # these two wait for something to happen
+                self._use((0.02,), cue, elsewhere=1)
+            elif what == "stuck-writes":
+                self._use((0.3, 2), cue, (0.02, 1, 4), elsewhere=0.2)
         if dice.random() < 0.5:
             self._add(self._delays, (0.3, 1, 3), cue, (0, 0, 0.05), elsewhere=0.25)
         if dice.random() < 0.1:
@@ -144,34 +151,39 @@ class _Scenes:
         self._use((0.1, 1, 3))
         for cue in dict.fromkeys(self._dice.sample(self._cues, 5)):
             self._trouble(cue)
-            if self._dice.random() < (0.8 if cue in ("grant", "release") else 0.2):
+            if self._dice.random() < (0.6 if cue in ("grant", "release") else 0.1):
                 self._use((0.01, 0.3, 2, 6), cue, (0, 0, 0.02, 1, 4), elsewhere=0.5)
         return 3
 
     def _installation(self) -> None:
         """Uses begin before the gate counts, and before it enforces."""
+        kinds = self._dice.choice((self._uses, ("open",)))
         for _ in range(self._dice.randint(1, 2)):
-            self._use((2, 8, 20))
+            self._use((2, 8, 20), what=self._dice.choice(kinds))
         for cue in ("attach", "start"):
             if self._dice.random() < 0.6:
-                self._use((0.1, 3, 8), cue)
-        self._first_round()
+                self._use((0.1, 5, 8), cue, what=self._dice.choice(kinds))
+        self._first_rounds()
 
     def _restart(self) -> float:
         """Callers come and go while a new daemon takes up its work."""
-        if self._dice.random() < 0.4:
+        if self._dice.random() < 0.3:
             self._use((1, 4, 8))
         self._add(("kill-daemon", "kill-daemon", "restart", "power"), (0.1, 0.5), at_s=self._scene.at_s + 0.2)
-        self._use((0.1, 8, 8), "start", (0, 0, 2), until=self._dice.choice(("", "rewrite", "rewrite")))
-        self._first_round()
-        return 7
+        adoptions = self._first_rounds()
+        self._use((0.1, 12, 12, 12), "start", until=self._dice.choice(("", *[" ".join(["rewrite"] * adoptions)] * 3)))
+        return 8
 
-    def _first_round(self) -> None:
-        if self._dice.random() < 0.7:
-            self._add(("slow-look",), (0.1,), "look", size_s=self._dice.choice((3, 4, 20)))
-        for cue in ("rewrite", "release"):
-            self._trouble(cue)
-        self._use((1, 4), "release", (0.02, 1, 2), elsewhere=0.2)
+    def _first_rounds(self) -> int:
+        """Disturb them. Returns how often the daemon must try to adopt its leases."""
+        adoptions = self._dice.choice((1, 2, 2))
+        if self._dice.random() < 0.8:
+            self._add(("slow-look",), (0.1,), "look", size_s=self._dice.choice((4, 6, 20)))
+        if adoptions > 1:
+            self._add(("late-writes", "lost-answers"), (0.01,), "rewrite", twist="rewrite")
+        self._trouble("rewrite", 0.6, (adoptions,))
+        self._trouble("release", 0.6, (1, 2, 2))
+        return adoptions
 
     def _silence(self) -> float:
         """A holder falls silent for longer than its session lasts, and other nodes want its disk."""

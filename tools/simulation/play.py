@@ -65,7 +65,7 @@ def _nothing_stays(site: Site, *kinds: str) -> None:
 def _do(site: Site, step: Step) -> None:
     sleep(step.at_s)
     if step.cue:
-        if not site.nodes[step.cue_node].conditions.wait_for(step.cue, _CUE_S):
+        if not all(site.nodes[step.cue_node].conditions.wait_for(step.cue, _CUE_S) for _ in range(step.nth)):
             return
         sleep(step.lag_s)
     node = site.nodes[step.node]

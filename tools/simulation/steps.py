@@ -18,8 +18,9 @@ class Step(NamedTuple):
     twist: str = ""  # of a use: "restart", "kill" or "dirty"; of a fault: its aim
     cue: str = ""  # from ``at_s`` on, it waits for this moment on ``cue_node``, and then for ``lag_s``
     cue_node: int = 0
+    nth: int = 1  # it waits until the cue has come so often
     lag_s: float = 0.0
-    until: str = ""  # a use ends early at this moment on its node
+    until: str = ""  # a use ends early after these cues of its node, as in "grant release"
 
     def __repr__(self) -> str:
         given = (f"{name}={x!r}" for name, x in self._asdict().items() if x != self._field_defaults.get(name, x))

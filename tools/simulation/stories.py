@@ -64,3 +64,45 @@ def _slow_look_sees_a_past_use(site: Site) -> None:
         assert conditions.wait_for("read", 10)
         sleep(4)
         assert Use(site, Step("mount")).worked()
+
+
+@story(Setup(install_s=1))
+def _counted_file_beside_an_older_one(site: Site) -> None:
+    """A database has its disk open since before the installation. A connection opens it too, and ends first."""
+    Use(site, Step("open", for_s=20))
+    assert site.nodes[0].conditions.wait_for("attach", 2)
+    assert Use(site, Step("open", for_s=10)).worked()
+
+
+@story(Setup())
+def _release_during_the_adoption(site: Site) -> None:
+    """A release begins while a new daemon adopts its leases, and reaches etcd after the next mount."""
+    conditions = site.nodes[0].conditions
+    sleep(READY_S)
+    begin(site, Step("kill-daemon"))
+    hit(site, Fault("slow-look", 6))
+    Use(site, Step("mount", for_s=10, until="rewrite rewrite"))
+    hit(site, Fault("late-writes", 15, "rewrite"))  # no release runs during the first round
+    hit(site, Fault("late-answers", 0.5, "rewrite"))
+    assert conditions.wait_for("release", 1)  # this one only finds that the record was rewritten
+    sleep(0.003)
+    hit(site, Fault("stuck-writes", aim="release"))
+    assert Use(site, Step("mount", for_s=2)).worked()
+
+
+@story(Setup(takeover="reserve", stack="multipath"))
+def _mount_during_the_first_look(site: Site) -> None:
+    """A free LUN is mounted while the look at all processes still runs. It needs its reservation."""
+    hit(site, Fault("slow-look", 30))
+    sleep(2 * READY_S)
+    assert Use(site, Step("mount")).worked()
+
+
+@story(Setup())
+def _overtaken_grant(site: Site) -> None:
+    """Another node mounts and unmounts while a grant is on its way. Its clean record must not survive the grant."""
+    sleep(READY_S)
+    late = Use(site, Step("mount"))
+    hit(site, Fault("overtaken-writes", 1, "grant"))
+    assert Use(site, Step("mount", 1)).worked()
+    assert late.worked()

@@ -107,13 +107,21 @@ class Use:
     def _last(self) -> None:
         conditions = self._kernel.conditions
         conditions.cue("begin")
-        conditions.wait_for(self._step.until, self._step.for_s)
+        end_s = world.now + self._step.for_s
+        all(conditions.wait_for(cue, end_s - world.now) for cue in self._step.until.split(" "))
         self._judges.check()
         self._say("ends")
 
     def _dd(self) -> None:
         with self._task("dd") as task:
-            file = self._kernel.open(task, self._target())
+            device = self._target()
+            written = any(each.device is device and each.writes and each.key for each in self._block.files)
+            try:
+                file = self._kernel.open(task, device)
+            except Refused as error:
+                if written and error.errno != errno.EINTR:
+                    self._judges.refused_own_disk(self._kernel, device)
+                raise
             self._begin(file)
             self._last()
             reader = File(file.device, writes=True, dirty=True, unprotected=file.unprotected, overtaken=file.overtaken)
