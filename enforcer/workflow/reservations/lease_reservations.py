@@ -100,6 +100,10 @@ class Reservations:
     def members(self) -> list[Membership]:
         return list(self._members.values())
 
+    def keyed(self) -> set[str]:
+        """List the LUNs on which this boot may still have keys, also those of an earlier daemon."""
+        return set(filter(self._luns.may_be_ours, self._luns.keys.luns))
+
     def writes(self, lun: str) -> bool:
         """True if the storage has taken this node as a writer."""
         return lun in self._members and self._members[lun].role is Role.WRITER

@@ -112,6 +112,7 @@ class Watch:
         promised = {lease.resource.lun for lease in leases if lease.guarantee is Guarantee.RESERVATION}
         listed = {lun for lun, members in (self._told or {}).items() if any(m.node == node for m in members)}
         own = {member.lun for member in reservations.members() if member.entry or member.left_keys}
+        own |= reservations.keyed()
         held = {lease.resource.lun for lease in leases}
         self._looks = {lun: look for lun, look in self._looks.items() if not look.done()}
         for lun in promised | listed | own | set(self._alarms) | {lun for lun, _ in reservations.paths.withheld}:
