@@ -24,10 +24,13 @@ class OlderOpens:
         self.other_users: set[DevNum] = set()  # the last look found a user of these that has no counted file
 
     def begin(self, is_open: Callable[[DevNum], bool | None]) -> None:
-        """Doubt all devices. ``is_open`` asks the kernel, and gives None without an answer."""
+        """Doubt the devices that may be open. ``is_open`` asks the kernel, and gives None without an answer.
+
+        No caller waits yet. Later its own open would count too, because btrfs opens its disks before it asks.
+        """
         self._is_open = is_open
         self.begun = True
-        self.doubted = set(self._catalogue.known)
+        self.doubted = {dev for dev in self._catalogue.known if not self.is_closed(dev)}
 
     def is_closed(self, dev: DevNum) -> bool:
         """Tell whether the kernel says that nobody has a device open."""
