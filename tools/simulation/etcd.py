@@ -24,9 +24,9 @@ class _Refused(Exception):
 
 
 class Etcd:
-    """``changed(deleted)`` hears of each revision. ``calls`` has each path, request, status and answer."""
+    """``changed(deleted, who)`` hears of each revision. ``calls`` has each path, request, status and answer."""
 
-    def __init__(self, changed: Callable[[list[str]], None]) -> None:
+    def __init__(self, changed: Callable[[list[str], str], None]) -> None:
         self.calls: list[tuple[str, Json, int, Json]] = []
         self._changed = changed
         self._history: list[_Pairs] = [{}, {}]  # by revision
@@ -68,7 +68,7 @@ class Etcd:
             deleted = [key.removeprefix(ROOT) for key in before if key not in pairs]
             told = " ".join([*(f"+{key}" for key in put), *(f"-{key}" for key in deleted)])
             world.say("etcd", f"revision {len(self._history) - 1} by {who}: {told}")
-            self._changed(deleted)
+            self._changed(deleted, who)
 
     def _txn(self, body: Json, pairs: _Pairs) -> Json:
         _check(body)

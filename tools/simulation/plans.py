@@ -22,6 +22,7 @@ _STORM_S = 60
 _PLAIN = ("mount", "mount", "fsconfig", "open")
 _MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
 _WORST = {"grant": "overtaken-writes", "rewrite": "late-answers", "release": "stuck-writes"}  # they come more often
+_SILENCES = (("away",), ("stop-keeper",), ("stop-keeper", "stop-daemon"), ("stop-keeper", "stop-daemon"), ("power",))
 _OF_READS = ("late-answers", "late-answers", "slow", "lossy")
 _OF_WRITES = ("late-answers", "late-writes", "stuck-writes", "overtaken-writes", "lost-answers", "repeats")
 
@@ -40,7 +41,7 @@ def make(seed: int, **fixed: Any) -> Plan:
         stack=dice.choice(STACKS),
         takeover=dice.choice(TAKEOVERS),
         nodes=dice.choice((2, 2, 2, 3)),
-        ttl_s=dice.choice((12, 12, 30)),
+        ttl_s=dice.choice((12, 12, 12, 12, 30)),
         wait_s=dice.choice((0, 0, 0, 0, 3)),
         install_s=dice.choice((0, 1)),
     )
@@ -77,15 +78,19 @@ class _Scenes:
 
     def all(self) -> list[Step]:
         setup = self._setup
-        scenes = [self._race] * 6 + [self._restart] * 2 + [self._silence] * (1 + (setup.takeover == "reserve"))
-        scenes += [self._split] * 3 * (setup.stack in (*MIRRORS, "multipath"))
-        scenes += [self._migration] * 2 * (setup.stack not in MIRRORS)
+        scenes = (
+            [self._race] * 8
+            + [self._restart] * 3
+            + [self._silence] * {"none": 1, "cut": 2, "reserve": 3}[setup.takeover]
+        )
+        scenes += [self._split] * 5 * (setup.stack in (*MIRRORS, "multipath"))
+        scenes += [self._migration] * 3 * (setup.stack not in MIRRORS)
         if setup.install_s:
             self._installation()
         at_s = READY_S
         while at_s < _STORM_S:
             self._scene = Step("", self._dice.randrange(setup.nodes), at_s=round(at_s, 3), disk=self._dice.randrange(2))
-            at_s += self._dice.choice(scenes)() * self._dice.uniform(0.5, 1.5)
+            at_s += self._dice.choice(scenes)() * self._dice.uniform(0.7, 1.3)
         self._noise()
         return self._steps
 
@@ -95,6 +100,9 @@ class _Scenes:
             self._scene = Step("", node, at_s=round(at_s + self._dice.uniform(0, 2), 3))
             cue = self._dice.choice(("read", "read", "read", "session"))
             self._add(_OF_READS, (0.01,), cue, twist=cue, size_s=self._dice.choice((0.03, 0.1, 0.3, 1)))
+
+    def _other(self, step: Step) -> int:
+        return (step.node + self._dice.randrange(1, self._setup.nodes)) % self._setup.nodes
 
     def _add(
         self,
@@ -108,10 +116,9 @@ class _Scenes:
         """Add a step of one of these kinds. ``elsewhere``: the chance that it is on another node than the scene."""
         dice = self._dice
         scene = self._scene
-        away = dice.randrange(1, self._setup.nodes) if dice.random() < elsewhere else 0
         step = scene._replace(
             what=dice.choice(kinds),
-            node=(scene.node + away) % self._setup.nodes,
+            node=self._other(scene) if dice.random() < elsewhere else scene.node,
             for_s=round(dice.choice(lengths) * dice.uniform(0.5, 1), 3),
             at_s=round(scene.at_s + 0.01 * (not cue), 3),  # the others lie in wait by then
             size_s=dice.choice((0.1, 0.3, 1, 1, 4, 8)),
@@ -169,7 +176,7 @@ class _Scenes:
         """Callers come and go while a new daemon takes up its work."""
         if self._dice.random() < 0.3:
             self._use((1, 4, 8))
-        self._add(("kill-daemon", "kill-daemon", "restart", "power"), (0.1, 0.5), at_s=self._scene.at_s + 0.2)
+        self._add(("kill-daemon", "restart") * 4 + ("power",), (0.1, 0.5), at_s=self._scene.at_s + 0.2)
         adoptions = self._first_rounds()
         self._use((0.1, 12, 12, 12), "start", until=self._dice.choice(("", *[" ".join(["rewrite"] * adoptions)] * 3)))
         return 8
@@ -188,30 +195,34 @@ class _Scenes:
     def _silence(self) -> float:
         """A holder falls silent for longer than its session lasts, and other nodes want its disk."""
         ttl_s = self._setup.ttl_s
-        if self._scene.at_s + 2 * ttl_s > _STORM_S + 5:
+        if self._scene.at_s + 2 * ttl_s > _STORM_S + 10:
             return 0
-        cue = self._dice.choice(("begin", "begin", "grant", "roster" if "roster" in self._cues else "flush"))
-        self._use((0,), for_s=round(ttl_s * self._dice.uniform(1.5, 2.3), 3))
-        for what in self._dice.sample(("away", "stop-keeper", "power", "stop-daemon"), self._dice.randint(1, 2)):
-            self._add((what,), (0,), cue, (0, 0, 1), for_s=round(ttl_s * self._dice.uniform(1.1, 2), 3))
-        holder = self._scene
-        for _ in range(3):
-            node = (holder.node + self._dice.randrange(1, self._setup.nodes)) % self._setup.nodes
-            self._scene = holder._replace(node=node, at_s=round(holder.at_s + ttl_s * self._dice.uniform(0.8, 1.8), 3))
+        dice = self._dice
+        holder = self._scene._replace(at_s=self._scene.at_s + 2)
+        self._scene = holder
+        cue = dice.choice(("begin", "begin", "begin", "grant", "reserve" if "reserve" in self._cues else "flush"))
+        silent_s = round(ttl_s * dice.uniform(1.3, 2), 3)
+        self._add(self._uses, (0,), for_s=silent_s + dice.choice((-4, 3, 3)))
+        for what in dice.choice(_SILENCES):
+            self._add((what,), (0,), cue, for_s=silent_s)
+        for share in (0.95, 1.2, 1.5):
+            self._scene = holder._replace(node=self._other(holder), at_s=round(holder.at_s + ttl_s * share, 3))
             self._race()
-        return ttl_s
+        return silent_s
 
     def _split(self) -> float:
-        """A user loses one disk or path, and another node perhaps the other one."""
-        other = 1 - self._scene.disk
-        self._use((2, 5, 12))
-        self._add(self._losses, (1, 4, 10), self._dice.choice(("begin", "begin", "grant")), (0, 1, 3))
-        if self._dice.random() < 0.6:
-            self._add(self._losses, (4, 10), "begin", (0, 1), elsewhere=0.8, disk=other)
-        self._use((0.3, 2), "begin", (3, 6), elsewhere=1)
+        """A user loses one disk or path. The link between two sites may cost another node the other one."""
+        dice = self._dice
+        holder = self._scene
+        self._add((*self._uses, *_MORE_USES.get(self._setup.stack, ()) * 2), (3, 12, 12))
+        self._add(self._losses, (1, 10, 10), dice.choice(("begin", "begin", "begin", "grant")), (0, 1))
+        rival = self._other(holder)
+        if dice.random() < 0.7:
+            self._steps.append(self._steps[-1]._replace(node=rival, disk=1 - holder.disk))
+        self._use((0.3, 2), "begin", (4, 6), node=rival)
         self._trouble("release")
         self._use((0.3, 2), "release", (0.02, 1, 4), elsewhere=0.8)
-        return 6
+        return 8
 
     def _migration(self) -> float:
         """A guest moves, and other programs try to slip in."""

@@ -35,8 +35,9 @@ class Site:
         for number, node in enumerate(self.nodes):
             world.after(0 if number else setup.install_s, node.boot.install)
 
-    def _changed(self, deleted: list[str]) -> None:
+    def _changed(self, deleted: list[str], who: str) -> None:
         self.judges.check()
+        self.counts["takeovers"] += any(key.startswith("res/wwn") and key.split("/")[-1] not in who for key in deleted)
         if any(key.startswith("res/") for key in deleted):
             self.network.let_arrive("overtaken-writes")
 

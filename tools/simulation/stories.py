@@ -106,3 +106,26 @@ def _overtaken_grant(site: Site) -> None:
     hit(site, Fault("overtaken-writes", 1, "grant"))
     assert Use(site, Step("mount", 1)).worked()
     assert late.worked()
+
+
+@story(Setup(takeover="reserve"))
+def _key_left_before_a_restart(site: Site) -> None:
+    """The array fails the removal of a key, and the daemon ends before it tries again. The next one must do that."""
+    sleep(READY_S)
+    Use(site, Step("mount", for_s=1))
+    sleep(0.5)
+    assert site.nodes[0].conditions.wait_for("reserve", 2)
+    begin(site, Step("disk-down", for_s=0.2))
+    assert until(lambda: not site.etcd.records("res/"), 1, every_s=0.01) and site.luns[0].array.keys
+    play(site, [Step("kill-daemon")])
+
+
+@story(Setup(takeover="reserve", stack="btrfs"))
+def _btrfs_at_the_start(site: Site) -> None:
+    """btrfs opens its disk before it asks. At the daemon's start, that must not pass for an older use."""
+    sleep(READY_S)
+    begin(site, Step("kill-daemon"))
+    assert site.nodes[0].conditions.wait_for("start", 2)
+    mount = Use(site, Step("fsconfig"))
+    hit(site, Fault("slow-look", 4))
+    assert mount.worked()
