@@ -70,7 +70,7 @@ enum enf_ask_flag {
 	ENF_ASK_EXCLUSIVE = 8, /* open with O_EXCL */
 	ENF_ASK_OPTIONS_CUT = 32, /* so did not the options */
 	ENF_ASK_OPENED = 16,   /* the type opened devices before it could ask (btrfs before 7.x) */
-	ENF_ASK_REFUSED_BEFORE = 64, /* open: the gate has refused an open of this thread before */
+	ENF_ASK_REFUSED_BEFORE = 64, /* open, pool: the gate has refused an open of this thread before */
 	ENF_ASK_DENIED = 128, /* set afterwards: a security module has kept the caller from asking */
 };
 

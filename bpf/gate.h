@@ -289,24 +289,6 @@ static __always_inline bool ends_use(struct file *file)
 	       (file->f_inode->i_rdev >> 20 == MD_MAJOR && (file->f_flags & O_ACCMODE) == O_RDONLY);
 }
 
-/* LVM reads a group's metadata after it has opened the disks for writing.  If that open is refused, it goes on, opens
- * them again, and writes without reading anew.  So the daemon must know of the first refusal, also if it was dead then. */
-static __always_inline void remember_refusal(void)
-{
-	__u32 tid = bpf_get_current_pid_tgid();
-	__u64 start_ns = task_start_ns();
-
-	bpf_map_update_elem(&refused, &tid, &start_ns, BPF_ANY);
-}
-
-static __always_inline bool refused_before(void)
-{
-	__u32 tid = bpf_get_current_pid_tgid();
-	__u64 *start_ns = bpf_map_lookup_elem(&refused, &tid);
-
-	return start_ns && *start_ns == task_start_ns();
-}
-
 enum { NO_USE = 1 };
 
 /* The verdict about a program's open that claims a device: 0, NO_USE or -errno.  "counted": it is in the ledger. */

@@ -32,6 +32,15 @@ static __always_inline bool hands_to_zfs(unsigned int cmd, unsigned long arg)
 	return false;
 }
 
+/* The errno if nobody answers.  A command that was refused a disk may be about to start the outdated half of a mirror,
+ * and only the daemon could tell.  The guard would let it pass, if disk and array are leased. */
+static __always_inline int unanswered_member(__u32 dev)
+{
+	struct enf_guard *g = dev ? bpf_map_lookup_elem(&guard, &dev) : NULL;
+
+	return g && g->flags & ENF_GUARD_POOL && refused_before() ? unanswered(g) : 0;
+}
+
 /* The verdict about any ioctl: 0 or -errno. */
 static __always_inline int judge_pool(struct file *file, unsigned int cmd, unsigned long arg)
 {
@@ -55,12 +64,13 @@ static __always_inline int judge_pool(struct file *file, unsigned int cmd, unsig
 		return 0; /* both drivers refuse it by themselves: no lease for the asking */
 	a = new_ask(ENF_OP_POOL);
 	if (!a)
-		return 0; /* no room to ask: the guard judges each disk */
+		return unanswered_member(dev); /* no room to ask; 0: the guard judges each disk */
 	a->dev = dev;
 	a->cmd = cmd;
 	a->arg = arg;
+	a->flags = refused_before() ? ENF_ASK_REFUSED_BEFORE : 0;
 	answer = put_ask(a);
-	error = errno_of(a, answer, 0);
+	error = errno_of(a, answer, unanswered_member(dev));
 	drop_ask();
 	return error; /* 0: the guard judges each disk, also if nobody has answered */
 }

@@ -94,6 +94,25 @@ static __always_inline int unanswered(const struct enf_guard *g)
 	return g->error ? g->error : -EBUSY;
 }
 
+/* LVM reads a group's metadata after it has opened the disks for writing.  If that open is refused, it goes on, opens
+ * them again, and writes without reading anew.  So the daemon must know of the first refusal, also if it was dead then.
+ * mdadm and zpool go on too, without that disk. */
+static __always_inline void remember_refusal(void)
+{
+	__u32 tid = bpf_get_current_pid_tgid();
+	__u64 start_ns = task_start_ns();
+
+	bpf_map_update_elem(&refused, &tid, &start_ns, BPF_ANY);
+}
+
+static __always_inline bool refused_before(void)
+{
+	__u32 tid = bpf_get_current_pid_tgid();
+	__u64 *start_ns = bpf_map_lookup_elem(&refused, &tid);
+
+	return start_ns && *start_ns == task_start_ns();
+}
+
 /* The errno that an answer stands for.  silence: the errno if the daemon has not answered, which the record then tells. */
 static __always_inline int errno_of(struct enf_ask *a, int answer, int silence)
 {

@@ -204,8 +204,10 @@ class Kernel:
         """Hand a disk to md."""
         reply = None
         if self.gate.enforces:
-            reply = self.gate.ask(task, Op.POOL, disk, dev=disk.dev.to_kernel(), cmd=_ADD_NEW_DISK, syscall_nr=_IOCTL)
-            _permit(reply)
+            fields = {"dev": disk.dev.to_kernel(), "flags": AskFlag.REFUSED_BEFORE * task.refused_before}
+            doubted = task.refused_before and self.gate.entry(disk).flags & GuardFlag.POOL
+            silence = self.gate.error(disk) if doubted else 0
+            reply = _permit(self.gate.ask(task, Op.POOL, disk, silence, cmd=_ADD_NEW_DISK, syscall_nr=_IOCTL, **fields))
         return self.claim(task, disk, "md0", reply)
 
     def load_paths(self, task: Task, mapped: Device, paths: list[Device]) -> None:

@@ -1,2 +1,100 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Stories of mirrors."""
+"""Stories of mirrors: no refusal starts an outdated half, and no two nodes get one half each.
+
+In those of md, the first disk is the good member. ``Step.disk`` is the one that mdadm probes first.
+"""
+
+from __future__ import annotations
+
+from tools.simulation.conditions import Fault
+from tools.simulation.play import READY_S, begin, play
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.site import Site
+from tools.simulation.steps import Step
+from tools.simulation.storage import Setup
+from tools.simulation.story import story
+from tools.simulation.uses import Use
+
+_MD = Setup("md")
+_GOOD = 0
+_OLD = 1
+
+
+def _outdate(site: Site) -> None:
+    """Run the mirror on the second node, which lacks one disk."""
+    sleep(READY_S)
+    play(site, [Step("disk-gone", 1, for_s=2, disk=_OLD), Step("mount", 1, at_s=1)])
+    assert until(lambda: not site.judges.left_over("res"), 30)
+    assert site.luns[_GOOD].events > site.luns[_OLD].events
+
+
+def _after_probe(site: Site) -> None:
+    assert site.nodes[0].conditions.wait_for("probed", 30)
+
+
+@story(_MD)
+def _daemon_dies_between_members(site: Site) -> None:
+    """mdadm has got the outdated member. Then the kernel refuses the good one, and nobody answers the ioctl."""
+    _outdate(site)
+    Use(site, Step("mount", disk=_OLD))
+    _after_probe(site)
+    play(site, [Step("kill-daemon", for_s=2, cue="sectors")])
+
+
+@story(_MD)
+def _member_refused_without_daemon(site: Site) -> None:
+    """The kernel refuses the good member, and a new daemon is asked for the other one."""
+    _outdate(site)
+    begin(site, Step("kill-daemon", for_s=1))
+    sleep(0.5)
+    Use(site, Step("mount", disk=_GOOD, twist="pause", size_s=5))
+
+
+@story(_MD)
+def _member_refused_by_last_daemon(site: Site) -> None:
+    """A daemon refuses the good member and dies. No event tells the next one of that."""
+    _outdate(site)
+    Use(site, Step("open", 1, for_s=2, disk=_GOOD))
+    sleep(1)
+    Use(site, Step("mount", disk=_GOOD, twist="pause", size_s=8))
+    _after_probe(site)
+    play(site, [Step("kill-daemon", for_s=1)])
+
+
+@story(_MD)
+def _member_refused_before_its_label(site: Site) -> None:
+    """The label of the good member comes too late, so its refusal names no pool."""
+    _outdate(site)
+    with site.nodes[0].conditions.under(Fault("hung-disks", aim="sectors")):
+        Use(site, Step("mount", disk=_GOOD))
+        _after_probe(site)
+
+
+@story(_MD)
+def _mirror_with_a_dead_member(site: Site) -> None:
+    """A disk that is refused because it is dead does not keep the mirror from starting."""
+    _outdate(site)
+    dead = begin(site, Step("disk-down", for_s=30, disk=_OLD))
+    sleep(1)
+    assert Use(site, Step("mount", disk=_OLD)).worked()
+    assert site.nodes[0].refusals
+    dead.join()
+
+
+@story(_MD)
+def _good_member_goes_late(site: Site) -> None:
+    """The mirror moves while a program on its last node has the good member open."""
+    _outdate(site)
+    play(site, [Step("disk-gone", 1, 3, disk=_OLD), Step("mount", 1, 1, at_s=1), Step("open", 1, 20, at_s=1.5)])
+    sleep(15)
+    Use(site, Step("mount", disk=_GOOD))
+
+
+@story(Setup("btrfs"))
+def _grown_btrfs_loses_far_disks(site: Site) -> None:
+    """``btrfs device add`` has made the mirror. Then each node loses another disk."""
+    sleep(READY_S)
+    Use(site, Step("grow", for_s=30))
+    assert until(lambda: site.luns[1].labels, 5)
+    sleep(5)
+    play(site, [Step("disk-gone", 0, 30, disk=1), Step("disk-gone", 1, 30, disk=0), Step("mount", 1, at_s=20)])

@@ -20,6 +20,7 @@ from tools.simulation.tasks import Task, running
 USES = ("mount", "fsconfig", "open", "repartition", "grow", "guest", "migrate", "restore")
 _INCOMING = {"guest": (), "migrate": ("-incoming", "tcp:0:4444"), "restore": ("-incoming", "exec:cat state")}
 _WRITE_BACK_S = 6.0
+_LABEL_S = 9.0  # nearly half of a caller's deadline
 
 
 class Use:
@@ -183,32 +184,44 @@ class Use:
 
     def _add_members(self, task: Task, array: Device, members: list[File]) -> list[Device]:
         """Probe all disks, and then hand the free ones to md. Returns the working disks that were refused."""
+        conditions = self._kernel.conditions
         disks = self._block.disks()[:: -1 if self._step.disk else 1]
-        began_s = world.now
-        refused = []
-        for probes in (True, False):
-            for disk in list(disks):
-                try:
-                    if probes:
-                        self._kernel.close(self._kernel.open(task, disk, exclusive=True, read_only=True))
-                        continue
-                    members.append(self._kernel.add_to_array(task, disk))
-                except OSError as error:
-                    if error.errno == errno.EINTR:
-                        raise
-                    if not probes and all(_events(each) < _events(disk) for each in disks if each is not disk):
-                        raise  # it has read that the other member is outdated
-                    self._say(f"goes on without {disk.name}: {error.strerror}")
-                    disks.remove(disk)
-                    refused += [disk] if isinstance(error, Refused) else []
-                    continue
-                members[-1].mirror = True
-                array.below.append(disk)
-                self._kernel.machine.md(0, MIRROR_UUID, *(each.name for each in array.below if not each.gone))
-                if len(members) == 1:
-                    self._block.add(array)
-        broken = self._kernel.conditions.had(("disk-down", "disk-gone", "bad-disks"), world.now - began_s)
-        return [] if broken and members else refused
+        refused = list[Device]()
+
+        def leave_out(disk: Device, error: OSError) -> None:
+            if error.errno == errno.EINTR:
+                raise error
+            self._say(f"goes on without {disk.name}: {error.strerror}")
+            disks.remove(disk)
+            if isinstance(error, Refused):
+                refused.append(disk)
+
+        for disk in list(disks):
+            try:
+                self._kernel.close(self._kernel.open(task, disk, exclusive=True, read_only=True))
+            except OSError as error:
+                leave_out(disk, error)
+            conditions.cue("probed")
+            if self._step.twist == "pause":
+                sleep(self._step.size_s)
+        probed_s = world.now
+        for disk in list(disks):
+            try:
+                members.append(self._kernel.add_to_array(task, disk))
+            except OSError as error:
+                if all(_events(each) < _events(disk) for each in disks if each is not disk):
+                    raise  # it has read that the other member is outdated
+                leave_out(disk, error)
+                continue
+            members[-1].mirror = True
+            array.below.append(disk)
+            self._kernel.machine.md(0, MIRROR_UUID, *(each.name for each in array.below if not each.gone))
+            if len(members) == 1:
+                self._block.add(array)
+        # The limit in docs/pools.md: a refused disk counts as dead if its label fails or is late at the ioctl too.
+        took_s = world.now - probed_s
+        unread = took_s > _LABEL_S or conditions.had(("disk-down", "bad-disks"), took_s)
+        return [disk for disk in refused if not (members and (unread or disk.gone))]
 
     def _btrfs(self) -> None:
         """Mount it with the members that are there. ``grow`` then makes a mirror of a single disk, or the reverse."""

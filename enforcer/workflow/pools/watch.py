@@ -62,7 +62,7 @@ class PoolWatch:
         self._leases = leases
         self.readings = PoolReadings(disks, devices, policy)
         self.sets = KernelSets(devices, self.readings, disks.root)
-        self.refused = RefusedMembers()
+        self.refused = RefusedMembers(devices, self.readings)
         self._disks = disks
         self._store = store
         self._wake = asyncio.Event()

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Source, Verdict
@@ -72,12 +73,29 @@ class PoolJudge:
         self._record = record
 
     async def judge(self, request: Request) -> Verdict:
-        """Come to a verdict about any request. Raises what a stage raises."""
+        """Come to a verdict about any request, and note which disks a tool has got. Raises what a stage raises."""
+        entry = request.entry
+        if entry.op not in (Op.FILE_OPEN, Op.POOL) or request.caller.comm not in TOOLS:
+            return await self._verdict(request)
+        thread = entry.tid, entry.start_ns
+        if AskFlag.REFUSED_BEFORE in entry.flags:
+            self._watch.refused.refused_before(thread)
+        verdict = _UNANSWERED
+        try:
+            verdict = await self._verdict(request)
+            return verdict
+        finally:
+            if entry.dev is not None and verdict.effect is Effect.REFUSE:
+                self._watch.refused.refused(thread, entry.dev, request.pools, verdict)
+            elif entry.dev is not None and request.found.device is not None:
+                self._watch.refused.permitted(thread, request.pools, request.found.device)
+
+    async def _verdict(self, request: Request) -> Verdict:
         driver = driver_of(request)
         if driver is None:
             return await self._judge.judge(request)
         if request.entry.dev is not None:
-            return await self._remembered(request, request.entry.dev, driver)
+            return await self._member(request, request.entry.dev, driver)
         request.time_as("classify")
         request_clock.step(("the disks of its ZFS command", None))
         try:
@@ -94,18 +112,6 @@ class PoolJudge:
                 request.found = found
                 return refusal
         return _LEFT_TO_GUARD
-
-    async def _remembered(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
-        """Judge one device, and note whether its caller has got it."""
-        verdict = _UNANSWERED
-        try:
-            verdict = await self._member(request, dev, driver)
-            return verdict
-        finally:
-            if request.found.device is not None and request.caller.comm in TOOLS:
-                thread = request.entry.tid, request.entry.start_ns
-                refusal = verdict if verdict.effect is Effect.REFUSE else None
-                self._watch.refused.note(thread, request.pools, request.found.device, refusal)
 
     async def _member(self, request: Request, dev: DevNum, driver: PoolKind) -> Verdict:
         """Judge one device. Its label may have changed before the grant, so that is read again under the lease."""

@@ -94,6 +94,9 @@ class PoolStage:
             return request.refuse(
                 Source.STORE, f"the {pool} is suspended here, and has lost its lease", "reboot this node"
             )
+        if request.entry.op is abi.Op.POOL and not all(map(self._members.runs, request.pools)):
+            # Not at the probes: a disk that was slow has until now, and a dead one is waited for only once.
+            await self._watch.refused.find_pools((request.entry.tid, request.entry.start_ns), driver)
         return self._after_refusal(request, device)
 
     def _after_refusal(self, request: Request, device: Device) -> Verdict | None:

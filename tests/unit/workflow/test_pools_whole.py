@@ -13,13 +13,15 @@ from lab_pool_site import ADD_NEW_DISK, BOOKS, TANK, THIRD, C, Site
 from lab_reserving import story
 
 from enforcer.cluster.claims import Witness
-from enforcer.kernel.abi import Op
+from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Liveness
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum, Mode, ResourceId
 from enforcer.storage.companions import Companions
+from enforcer.storage.pools.zfs import Command, Config
 from enforcer.workflow.leasing.sharing import Want
+from enforcer.workflow.pools import refused_members
 from tools.rig.disks import SIZE, Does
 from tools.rig.labels import BTRFS_AT, btrfs_label
 
@@ -157,6 +159,56 @@ async def test_a_command_that_was_refused_a_member_gets_no_other_although_all_ar
     assert (await s.asks(SECOND, start_ns=2)).effect is Effect.PERMIT, "the next command begins anew"
     await s.asks(DISK)
     assert (await s.asks(SECOND, op=Op.POOL, cmd=ADD_NEW_DISK)).effect is Effect.PERMIT
+
+
+async def hands_over(s, pool):
+    """A command that the kernel knows as refused gives the second disk alone to its driver."""
+    s.config = Config(TANK, (b"/dev/b",))
+    dev, tool, cmd = (SECOND, "mdadm", ADD_NEW_DISK) if pool is BOOKS else (None, "zpool", Command.IMPORT)
+    return await s.asks(dev, tool, Op.POOL, cmd=cmd, flags=AskFlag.REFUSED_BEFORE)
+
+
+@pytest.mark.parametrize(("pool", "tool"), [(BOOKS, "mdadm"), (TANK, "zpool")])
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("it_is", ["a member", "dead", "of another pool", "exempt", "permitted since"])
+@story
+async def test_a_disk_that_was_refused_without_its_label_blocks_only_as_a_member(s, pool, tool, restarts, it_is):
+    s.label(pool, DISK, SECOND)
+    s.node.disks.fail(Does.READ, DISK)
+    assert refuses(await s.asks(DISK, tool))
+    if restarts:
+        await restart(s)
+    if it_is != "dead":
+        s.node.disks.first.clear()
+    if it_is == "of another pool":
+        s.label(replace(pool, id=pool.id.replace("7", "8")), DISK)
+    if it_is == "exempt":
+        s.court.rules(replace(SAN, id="copy", match=replace(SAN.match, device=("wwn-a",)), pool_lease=False), SAN)
+    if it_is == "permitted since":
+        await s.asks(DISK, tool, flags=AskFlag.REFUSED_BEFORE)
+    assert refuses(await hands_over(s, pool)) == (it_is == "a member")
+
+
+@story
+async def test_a_refused_disk_that_hangs_is_waited_for_once_and_blocks_nothing(s, monkeypatch):
+    monkeypatch.setattr(refused_members, "wait_s", lambda _: 0.1)
+    s.label(BOOKS, DISK, SECOND)
+    s.node.disks.fail(Does.READ, DISK)
+    await s.asks(DISK)
+    answers = s.node.disks.hang(Does.READ, DISK)
+    first = await hands_over(s, BOOKS)
+    answers.set()
+    assert first.effect is (await hands_over(s, BOOKS)).effect is Effect.PERMIT
+
+
+@story
+async def test_a_command_that_was_refused_the_array_of_another_node_starts_its_own(s):
+    theirs = Pool(PoolKind.MD, "08" * 16)
+    s.label(theirs, THIRD)
+    s.elsewhere(theirs)
+    s.label(BOOKS, DISK, SECOND)
+    assert [refuses(await s.asks(dev)) for dev in (DISK, SECOND, THIRD)] == [False, False, True]
+    assert (await hands_over(s, BOOKS)).effect is Effect.PERMIT
 
 
 @story
