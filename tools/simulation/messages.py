@@ -32,7 +32,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: (.* could not be (written back|opened)|the partition table of .* cannot be read)": _DISKS,
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
-    "the store does not know our lease|^the session is lost: this boot .* was confirmed fenced": (LAPSE,),
+    "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE ON TWO NODES": (ANYWHERE + LAPSE,),

@@ -104,6 +104,7 @@ CI: dict[str, Suite] = {
     **{f"ci-{area}": in_machines(MAIN, f"{VM}/{area}", "-m", "ci") for area in areas.having(areas.CI)},
     "ci-chaos": pytest("tests/chaos", "--steps", str(CI_STEPS)),
     **{f"ci-{series}": in_machines(series, *STORY, "-m", "quick") for series in OTHERS},
+    "simulation": pytest("tests/simulation"),
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     "ci-cluster": pytest("tests/cluster", "-m", "ci"),
     "packages": pytest("tests/packages"),
@@ -132,7 +133,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "sanlock": pytest(SANLOCK),
     "model": model,
 }
-WITHOUT_MACHINES = ("cluster", "ci-cluster", "model", "ci-model", "screens", "packages")
+WITHOUT_MACHINES = ("cluster", "ci-cluster", "model", "ci-model", "simulation", "screens", "packages")
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(WITHOUT_MACHINES)}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 FIRST = ("lint", "unit", "stores", "pairs")
@@ -144,7 +145,7 @@ TIERS: dict[str, tuple[str, ...]] = {
         *(f"vm-{MAIN}-{area}" for area in areas.names()),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),
         *("cluster", *(f"cluster-{release}" for release in RELEASES if release != HERE)),
-        *("sanlock", "model", "packages", "screens"),
+        *("sanlock", "model", "simulation", "packages", "screens"),
     ),
     "vm": tuple(f"vm-{series}" for series in kernels.SERIES),
 }

@@ -369,6 +369,7 @@ def test_make_help_names_every_target() -> None:
         "unit",
         "vm",
         "model",
+        "simulate",
         "mutants",
         "chaos",
         "bench",

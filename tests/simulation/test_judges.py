@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Each judge complains when its promise is broken behind the product's back, and a failure shrinks."""
+
+import logging
+import socket
+
+import pytest
+
+from tools.simulation import runs
+from tools.simulation.block import File
+from tools.simulation.plans import Plan
+from tools.simulation.play import READY_S, calm
+from tools.simulation.scheduler import sleep
+from tools.simulation.steps import Step
+from tools.simulation.storage import Setup
+from tools.simulation.uses import Use
+
+
+def _write_unasked(site, disk):
+    block = site.nodes[1].boot.kernel.block
+    block.files.append(File(block.disks()[disk], writes=True))
+
+
+def two_writers(site):
+    _write_unasked(site, 0)
+
+
+def no_lease(site):
+    _write_unasked(site, 1)
+
+
+def old_cache(site):
+    site.nodes[0].boot.kernel.block.disks()[0].outdated = True
+    Use(site, Step("open"))
+
+
+def evicted(site):
+    site.luns[0].array.register("stranger", None, 7, None)
+    site.luns[0].array.reserve("stranger", 7, 1)
+
+
+def false_veto(site):
+    sleep(5)
+    site.luns[0].mark_ext4(0, mounted=True)
+
+
+def warning(site):
+    site.nodes[0].boot.users.spawn(logging.warning, "a look at all processes takes longer than 5 s")
+
+
+def late_answer(site):
+    site.nodes[1].boot.running["daemon"].stopped_until_s = 60
+    Use(site, Step("mount", 1))
+
+
+def void_permit(site):
+    site.nodes[1].boot.kernel.gate.tables.guard.put = lambda *_: None
+
+
+def left_key(site):
+    site.luns[1].array.register("stranger", None, 7, None)
+
+
+def stuck(site):
+    block = site.nodes[0].boot.kernel.block
+    block.set_down(block.disks()[1], True)
+
+
+def simulation(site):
+    socket.socket()
+
+
+BREAKS = (two_writers, no_lease, old_cache, evicted, false_veto, warning, late_answer, void_permit, left_key, stuck)
+
+
+def _complaints(breaks):
+    def story(site):
+        sleep(READY_S)
+        Use(site, Step("mount", for_s=3))
+        sleep(1)
+        breaks(site)
+        calm(site)
+
+    return runs.run(story, Setup()).complaints
+
+
+def test_nobody_complains_about_a_plain_mount():
+    assert not _complaints(lambda _: None)
+
+
+@pytest.mark.parametrize("breaks", [*BREAKS, simulation])
+def test_the_judge_of_that_name_complains(breaks):
+    assert breaks.__name__.replace("_", "-") in _complaints(breaks)
+
+
+def test_a_failure_shrinks_to_the_steps_that_it_needs():
+    """A cut trusts etcd's clock, so a session that ends early costs a healthy holder its disk."""
+    needed = Step("mount", for_s=9, at_s=READY_S), Step("expire", at_s=READY_S + 1)
+    others = [Step(what, 1, at_s=READY_S, disk=1) for what in ("open", "reload", "slow-disks", "mount", "starve")]
+    plan = Plan(1, Setup(takeover="cut", ttl_s=12), (*others[:2], needed[0], *others[2:], needed[1]))
+    assert runs.shrink(plan, "evicted").steps == needed

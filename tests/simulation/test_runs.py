@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The stories and the first seeds, as ``make simulate`` runs them."""
+
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tools.simulation.report import STORIES
+
+COMMAND = (sys.executable, "-m", "tools.simulation", "--jobs", "1")
+CHECKOUT = Path(__file__).parents[2]
+
+
+def simulate(*words, code=0):
+    done = subprocess.run([*COMMAND, *map(str, words)], cwd=CHECKOUT, capture_output=True, text=True)
+    assert done.returncode == code, done.stdout[-8000:] + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_no_judge_complains_about_a_story(name):
+    assert f"{name}: passed" in simulate("--story", name, "--trace")
+
+
+@pytest.mark.parametrize("first", range(1, 51, 10))
+def test_no_judge_complains_about_a_seed(first):
+    said = simulate("--seed", first, "--seeds", 10, "--no-shrink")
+    counts = {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", said.splitlines()[-1])}
+    assert counts["seeds"] == 10 and counts["faults"] > 500
+    assert counts["uses"] > 70, "a cluster that refuses everything would pass too"
+
+
+def test_a_seed_replays_exactly_whatever_ran_before_it():
+    alone = simulate("--seed", 3, "--trace").rsplit("\n", 2)[0]
+    assert alone in simulate("--seed", 2, "--seeds", 2, "--trace")
+    assert {"node-0", "node-1", "etcd", "plan"} <= {line.split()[1] for line in alone.splitlines()}
+
+
+def test_a_mutant_fails_its_story():
+    assert "  no-lease " in simulate(
+        "--story", "release-during-the-adoption", "--mutant", "adoption-ends-doubt", code=1
+    )
+
+
+@pytest.mark.parametrize("option", ["--seed", "--seeds", "--story", "--mutant"])
+def test_a_wrong_value_is_named(option):
+    assert "'seven'" in simulate(option, "seven", code=2)
+
+
+def test_an_interrupt_ends_it_without_a_traceback():
+    with subprocess.Popen(COMMAND, cwd=CHECKOUT, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as run:
+        run.stdout.readline()
+        run.send_signal(signal.SIGTERM)
+        assert (run.communicate()[1], run.returncode) == (b"", 130)
