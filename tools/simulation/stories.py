@@ -129,3 +129,13 @@ def _btrfs_at_the_start(site: Site) -> None:
     mount = Use(site, Step("fsconfig"))
     hit(site, Fault("slow-look", 4))
     assert mount.worked()
+
+
+@story(Setup(takeover="reserve", stack="partitions"))
+def _two_nodes_reserve_at_once(site: Site) -> None:
+    """One node has read that the LUN is not reserved. The other reserves it before that node gets to the roster."""
+    sleep(READY_S)
+    late = Use(site, Step("mount"))
+    hit(site, Fault("overtaken-writes", 1, "roster"))
+    assert Use(site, Step("mount", 1, for_s=3, disk=1)).worked()
+    assert late.worked()

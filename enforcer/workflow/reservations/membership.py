@@ -119,6 +119,8 @@ class Membership:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
                 _, step = await self.change(partial(joining.advance, report=report, goal=now, progress=progress))
+                if step.end is End.UNFIT and not report.type and (await self.ports.report()).type:
+                    continue  # another node has reserved since that report, so nothing has vanished
                 if step.end is not None:
                     return step
                 progress = await self._do(step, progress, goal.on_paths | self.own_keys(report))
