@@ -27,6 +27,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "no reservation is used: it was in use here before": ("older-use", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "^a superblock without a live lease was refused": ("kill-daemon", "restart", "older-use", LAPSE, *_STORE),
+    "^a refused mount joined a live superblock": ("fsconfig",),
     "^not given back within|got no verdict in time": (*_STORE, *_DISKS, "slow-look"),
     "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
     "is kept: (.* could not be (written back|opened)|the partition table of .* cannot be read)": _DISKS,

@@ -291,7 +291,9 @@ class Use:
         sources = [file for file in sources if guests[file].process.alive and file.device.writable()]
         self._need(sources, "no guest comes")
         self._site.counts["hand-overs"] += 1
-        sources[0].writes = False
+        for file in (file for kernel in self._judges.kernels for file in kernel.block.files):
+            if file is sources[0] or (file.dirty and file.device is sources[0].device):  # QEMU syncs its disk
+                file.writes = False
         guests[sources[0]].wake()
 
 
