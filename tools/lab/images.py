@@ -35,7 +35,7 @@ NOT_IN_USR = (
 )
 NOT_IN_CHECKOUT = (
     *(".git", "build", "dist", "docs", "tests"),
-    *("tools/chaos", "tools/model", "tools/mutants", "tools/test"),
+    *("tools/chaos", "tools/model", "tools/mutants", "tools/simulation", "tools/test"),
 )
 VENV_PACKAGES = ("rich", "elftools", "markdown_it", "mdurl", "pygments")  # all that the programs import from it
 

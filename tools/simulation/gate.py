@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
 from typing import Any, cast
 
 from enforcer.daemon.gate import Gate as RealGate
@@ -17,6 +18,7 @@ from enforcer.kernel import abi, decide
 from enforcer.kernel.abi import EventFlag, EventKind, GuardFlag, GuardState, Op, UseFlag
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
+from enforcer.model.resource import DevNum
 from tools.rig.gate import FakeGate, c_text
 from tools.simulation.block import Device, File
 from tools.simulation.conditions import Conditions
@@ -31,6 +33,20 @@ class Refused(OSError):
 
     def __init__(self, number: int) -> None:
         super().__init__(number, errno.errorcode[number])
+
+
+@dataclass
+class Frame:
+    """The gate's notes about one system call. ``fstype``: of a mount. ``reply``: the one that the guard knows of."""
+
+    task: Task
+    syscall_nr: int
+    fstype: str = ""
+    reply: abi.Reply | None = None
+
+    def fields(self) -> dict[str, Any]:
+        """List the fields that an ask and a refusal have in common."""
+        return {"syscall_nr": self.syscall_nr, "fstype": c_text(self.fstype, abi.FSTYPE_BYTES)}
 
 
 class Gate(FakeGate):
@@ -89,24 +105,28 @@ class Gate(FakeGate):
 
     # -- ask.h -------------------------------------------------------------------------------------------------------
 
-    def report(self, kind: EventKind, device: Device, task: Task | None = None, **fields: object) -> None:
+    def report(self, kind: EventKind, dev: DevNum, task: Task | None = None, **fields: object) -> None:
         if self.attached:
-            self.tell(kind, device.dev, at_ns=boot_ns(), **(_of_task(task) if task else {}), **fields)
+            self.tell(kind, dev, at_ns=boot_ns(), **(_of_task(task) if task else {}), **fields)
 
-    def ask(self, task: Task, op: Op, device: Device, silence: int = 0, **fields: object) -> abi.Reply:
+    def ask(self, frame: Frame, op: Op, silence: int = 0, **fields: object) -> abi.Reply:
         """Wait for the daemon. Without an answer, the reply has no nonce, and ``silence`` as its errno."""
+        task = frame.task
         number = next(world.numbers)
-        ask = abi.Ask(op=op, nonce=number, intent=number, asked_ns=boot_ns(), **_of_task(task), **fields)
+        ask = abi.Ask(
+            op=op, nonce=number, intent=number, asked_ns=boot_ns(), **_of_task(task), **frame.fields(), **fields
+        )
         value = self._wait(task, ask) if self._daemon else b""
-        if value is None and task.signal == "restart":
+        if value is None and task.signal == "restart" and op is not Op.SB_ALLOC:
             task.signal = ""
             sleep(task.signal_s)
-            return self.ask(task, op, device, silence, **fields)
+            return self.ask(frame, op, silence, **fields)
         if value is None:
             return abi.Reply(nonce=number, intent=number, verdict=-errno.EINTR)
         if value and (reply := abi.Reply.from_buffer_copy(value)).nonce == number:
             return reply
-        self.report(EventKind.NO_ANSWER, device, task, intent=number, mode=op, error=-silence)
+        dev = DevNum.from_kernel(ask.dev)
+        self.report(EventKind.NO_ANSWER, dev, task, intent=number, mode=op, error=-silence, **frame.fields())
         return abi.Reply(intent=number, verdict=-silence)
 
     def _wait(self, task: Task, ask: abi.Ask) -> bytes | None:
@@ -146,7 +166,8 @@ class Gate(FakeGate):
     def _facts(self, device: Device) -> tuple[GuardState, GuardFlag, int, int]:
         entry = self.entry(device)
         older = entry.flags & GuardFlag.WRITTEN
-        written = any(file.device is device and (file.key or older) and not file.dirty for file in self._files)
+        uses = (self.tables.uses.get(file.key) for file in self._files if file.device is device and not file.dirty)
+        written = any(older or (use and use.flags & UseFlag.WRITER) for use in uses)
         flags = GuardFlag(entry.flags - older | GuardFlag.WRITTEN * written)
         return GuardState(entry.state), flags, boot_ns(), self.deadline_ns()
 
@@ -163,8 +184,10 @@ class Gate(FakeGate):
         entry = self.entry(device)
         return errno.EAGAIN if entry.state == GuardState.UNKNOWN else -entry.error or errno.EBUSY
 
-    def guard(self, task: Task, file: File, reply: abi.Reply | None, *, in_mount: bool) -> None:
-        """Judge an open by the kernel. ``reply``: of the ask before it, if there was one. Raises Refused."""
+    def guard(self, frame: Frame, file: File) -> None:
+        """Judge an open by the kernel. Raises Refused."""
+        reply = frame.reply
+        in_mount = bool(frame.fstype)
         facts = self._facts(file.device)
         early = file.holder == "btrfs"
         pool = file.holder.startswith("md")
@@ -175,7 +198,7 @@ class Gate(FakeGate):
             flags |= EventFlag.POOL * (pool and GuardFlag.POOL not in facts[1])
             error = self.error(file.device)
             told = {"intent": unanswered or next(world.numbers), "state": facts[0], "error": -error, "flags": flags}
-            self.report(EventKind.GUARD_REFUSED, file.device, task, **told)
+            self.report(EventKind.GUARD_REFUSED, file.device.dev, frame.task, **told, **frame.fields())
             raise Refused(error)
 
     # -- ledger.h ----------------------------------------------------------------------------------------------------
@@ -201,6 +224,11 @@ class Gate(FakeGate):
             use.flags = UseFlag.BY_PROGRAM
             self.counts(file.device).unpermitted -= 1
 
+    def count_writer(self, file: File) -> None:
+        """Let a file waive the deadline of its device."""
+        if use := self.tables.uses.get(file.key):
+            use.flags |= UseFlag.WRITER
+
     def uncount(self, file: File) -> None:
         use = self.tables.uses.get(file.key)
         if use is None:
@@ -217,7 +245,7 @@ class Gate(FakeGate):
             if any(each.device is file.device and each.dirty and each.writes for each in self._files):
                 self.tables.unwritten.put(use.dev, cast(Any, True))
         if not counts.uses:
-            self.report(EventKind.USE_END, file.device, flags=EventFlag.HOLDER * file.exclusive)
+            self.report(EventKind.USE_END, file.device.dev, flags=EventFlag.HOLDER * file.exclusive)
 
     def born(self, device: Device) -> None:
         """Forget the device that had this number before. A partition inherits from its disk."""
@@ -227,7 +255,7 @@ class Gate(FakeGate):
         if (whole := self.entry(device.whole)).state:
             state = GuardState.FREE if whole.state in (GuardState.LIVE, GuardState.CLOSING) else whole.state
             self.tables.guard.put(number, abi.Guard(state=state, flags=whole.flags, error=whole.error))
-        self.report(EventKind.DEVICE_ADDED, device)
+        self.report(EventKind.DEVICE_ADDED, device.dev)
 
 
 def _of_task(task: Task) -> dict[str, object]:

@@ -1,15 +1,19 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The system calls of one boot, each on its way through the gate. They raise OSError, or its kind ``Refused``."""
+"""The system calls of one boot, each on its way through the gate. They raise OSError, or its kind ``Refused``.
+
+They are those of Linux 6.12. ``tests/simulation/test_kernel.py`` holds them against the records of real guests.
+"""
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, EventFlag, EventKind, GuardFlag, GuardState, Op, ReplyFlag
 from enforcer.model.clock import boot_ns
+from enforcer.model.resource import DevNum
 from enforcer.storage.dmtable import DM_TABLE_LOAD
 from tools.rig.gate import c_text
 from tools.rig.machine import Machine, Mount
@@ -17,11 +21,12 @@ from tools.rig.mapper import table_load
 from tools.rig.uevents import Uevents
 from tools.simulation.block import BlockLayer, Device, File
 from tools.simulation.conditions import Conditions
-from tools.simulation.gate import Gate, Refused
+from tools.simulation.gate import Frame, Gate, Refused
 from tools.simulation.scheduler import Host, world
 from tools.simulation.tasks import Task
 
 _ADD_NEW_DISK = 0x40140921
+_ANONYMOUS = DevNum(0, 40)  # a btrfs has no device of its own
 _TABLE_AT = 64  # in the memory of the caller
 _IOCTL = 16  # the numbers of system calls
 _MOUNT = 165
@@ -32,6 +37,7 @@ _FSCONFIG = 431
 @dataclass(eq=False)
 class Superblock:
     fstype: str
+    dev: DevNum
     files: list[File]
     key: int = field(default_factory=lambda: next(world.numbers))
     mounts: list[Mount] = field(default_factory=list)
@@ -66,6 +72,8 @@ class Kernel:
         try:
             self._judge_open(task, device, AskFlag.EXCLUSIVE * exclusive | AskFlag.READ_ONLY * read_only)
             self.gate.permit(file)
+            if not read_only:
+                self.gate.count_writer(file)
             return self._opened(file)
         except OSError as error:
             task.refused_before |= isinstance(error, Refused)
@@ -79,9 +87,7 @@ class Kernel:
             return
         flags |= AskFlag.REFUSED_BEFORE * task.refused_before
         silence = 0 if usable else gate.error(device)
-        reply = gate.ask(
-            task, Op.FILE_OPEN, device, silence, dev=device.dev.to_kernel(), flags=flags, syscall_nr=_OPENAT
-        )
+        reply = gate.ask(Frame(task, _OPENAT), Op.FILE_OPEN, silence, dev=device.dev.to_kernel(), flags=flags)
         if _permit(reply).nonce and not gate.usable(device, cluster=bool(reply.flags & ReplyFlag.CLUSTER)):
             self._void_permit(self, device)
             raise Refused(errno.EBUSY)
@@ -100,125 +106,160 @@ class Kernel:
         self.block.files.remove(file)
         self.gate.uncount(file)
 
-    def claim(
-        self, task: Task, device: Device, holder: str, reply: abi.Reply | None, *, in_mount: bool = False
-    ) -> File:
-        """Open a device from inside the kernel. ``reply``: of the ask before."""
-        file = File(device, holder=holder, exclusive=True)
+    def claim(self, task: Task, device: Device, holder: str, reply: abi.Reply | None) -> File:
+        """Let an ioctl open a device from inside the kernel. ``reply``: of the ask before."""
+        file = self._open_inside(Frame(task, _IOCTL, reply=reply), File(device, holder=holder, exclusive=True))
+        self.gate.count_writer(file)
+        return file
+
+    def _open_inside(self, frame: Frame, file: File) -> File:
         try:
-            self.gate.guard(task, file, reply, in_mount=in_mount)
+            self.gate.guard(frame, file)
         except Refused:
-            if reply is not None and reply.nonce:
-                self._void_permit(self, device)
+            if frame.reply is not None and frame.reply.nonce:
+                self._void_permit(self, file.device)
             raise
         self.gate.count(self._opened(file))
-        self.gate.report(EventKind.USE_BEGIN, device, task, flags=EventFlag.HOLDER)
+        self.gate.report(EventKind.USE_BEGIN, file.device.dev, frame.task, flags=EventFlag.HOLDER * file.exclusive)
         return file
 
     def mount(self, task: Task, members: Sequence[Device], fstype: str, *, fsconfig: bool = False) -> Superblock:
         """Mount the first of these devices. A btrfs is mounted with ``degraded``, and opens the others too."""
         device = members[0]
-        name = c_text(fstype, abi.FSTYPE_BYTES)
-        told = {"fstype": name, "source": c_text(f"/dev/{device.name}", 1024)}
+        frame = Frame(task, _FSCONFIG if fsconfig else _MOUNT, fstype)
         target = f"/srv/{task.pid}"
-        reply = None
+        permit = None
         if self.gate.enforces and not fsconfig:
             more = {"target": c_text(target, 1024), "options": c_text("degraded" * (fstype == "btrfs"), 1024)}
-            reply = _permit(self.gate.ask(task, Op.SB_MOUNT, device, 0, syscall_nr=_MOUNT, **told, **more))
-        done = {"intent": reply.intent if reply else next(world.numbers), "fstype": name}
-        superblock = self._mounted(device)
-        if superblock is None:
-            superblock = self._new_superblock(task, members, Superblock(fstype, []), reply, told, done)
+            permit = _permit(self.gate.ask(frame, Op.SB_MOUNT, 0, source=_source(device), **more))
+        opened = list[File]()
+        try:
+            superblock = (self._btrfs if fstype == "btrfs" else self._ext4)(frame, members, permit, opened)
+        except OSError as error:
+            self._mount_done(frame, device.dev, error=-(error.errno or 0))
+            raise
         else:
-            done.update(intent=next(world.numbers), flags=EventFlag.JOINED)
-        self.gate.report(EventKind.MOUNT_DONE, device, task, object=superblock.key, **done)
-        if superblock.mounts and self.gate.entry(device).state and not self.gate.usable(device, cluster=True):
-            self.gate.report(EventKind.ALARM, device, task, mode=abi.Alarm.UNLEASED_SUPERBLOCK)
-            raise Refused(self.gate.error(device))
-        superblock.mounts.append(Mount(task.pid, device.dev, target, f"/dev/{device.name}", fstype))
+            self._note_super(superblock)
+            self._mount_done(frame, superblock.dev, object=superblock.key)
+            opened = [file for file in opened if file not in superblock.files]
+        finally:
+            for file in reversed(opened):  # the kernel frees files at the end of the call, the newest first
+                self.close(file)
+        self._check_super(frame, superblock, device)
+        superblock.mounts.append(Mount(task.pid, superblock.dev, target, f"/dev/{device.name}", fstype))
         self._show_mounts()
         return superblock
 
     def _mounted(self, device: Device) -> Superblock | None:
         return next((each for each in self.superblocks if any(file.device is device for file in each.files)), None)
 
-    def _new_superblock(
-        self,
-        task: Task,
-        members: Sequence[Device],
-        new: Superblock,
-        reply: abi.Reply | None,
-        told: Mapping[str, object],
-        done: dict[str, object],
+    def _ext4(
+        self, frame: Frame, members: Sequence[Device], permit: abi.Reply | None, opened: list[File]
     ) -> Superblock:
-        """``told``: the fields for an ask. ``done``: those for the event at the end of the mount."""
+        """Find or make the superblock. ``permit``: of mount(2). Each new file goes to ``opened``."""
         device = members[0]
+        if not self._mounted(device):
+            self._ask_for_super(frame, device, permit, opened)
+        if joined := self._mounted(device):
+            return joined
+        _permit(frame.reply or abi.Reply())
+        opened.append(self._open_inside(frame, File(device, holder=frame.fstype, exclusive=True)))
+        return Superblock(frame.fstype, device.dev, opened[:])
+
+    def _btrfs(
+        self, frame: Frame, members: Sequence[Device], permit: abi.Reply | None, opened: list[File]
+    ) -> Superblock:
+        """Do the same for a btrfs. It scans its source and opens its members before the gate can ask."""
+        opened.append(self._open_inside(frame, File(members[0], holder=frame.fstype)))
+        if joined := self._mounted(members[0]):
+            return joined
+        opened.extend(self._open_inside(frame, File(each, holder=frame.fstype, exclusive=True)) for each in members)
+        self._ask_for_super(frame, members[0], permit, opened)
+        if (frame.reply and frame.reply.verdict) or not all(map(self.gate.usable, members)):
+            raise Refused(errno.ENOMEM)  # alloc_super() has no other errno
+        return Superblock(frame.fstype, _ANONYMOUS, opened[1:])
+
+    def _ask_for_super(self, frame: Frame, device: Device, permit: abi.Reply | None, opened: list[File]) -> None:
+        """Give the frame its reply: that to mount(2) if it fits, or a new one."""
         number = device.dev.to_kernel()
-        try:
-            for member in members if new.fstype == "btrfs" else ():
-                new.files.append(self.claim(task, member, new.fstype, None, in_mount=True))
-            if self.gate.enforces and (reply is None or (reply.nonce and reply.dev != number)):
-                flags = AskFlag.REQUIRES_DEV | AskFlag.OPENED * bool(new.files)
-                self._hold_back(new.files, 1)
-                reply = self.gate.ask(
-                    task, Op.SB_ALLOC, device, 0, dev=number, flags=flags, syscall_nr=_FSCONFIG, **told
-                )
-                self._hold_back(new.files, -1)
-                done["intent"] = reply.intent
-                _permit(reply)
-            if not all(self.gate.usable(file.device) for file in new.files):
-                raise Refused(errno.EBUSY)
-            if not new.files and (joined := self._mounted(device)):
-                return joined
-            new.files = new.files or [self.claim(task, device, new.fstype, reply, in_mount=True)]
-        except OSError as error:
-            for file in new.files:
-                self.close(file)
-            self.gate.report(EventKind.MOUNT_DONE, device, task, error=-(error.errno or 0), **done)
-            raise
-        if self.gate.attached:
-            self.gate.tables.supers.put(new.key, abi.Super(dev=number, since_ns=boot_ns(), fstype=done["fstype"]))
-        self.superblocks.append(new)
-        return new
+        frame.reply = permit
+        if self.gate.enforces and (permit is None or (permit.nonce and permit.dev != number)):
+            flags = AskFlag.REQUIRES_DEV | AskFlag.OPENED * bool(opened)
+            self._hold_back(opened, 1)
+            frame.reply = self.gate.ask(frame, Op.SB_ALLOC, dev=number, flags=flags, source=_source(device))
+            self._hold_back(opened, -1)
+
+    def _note_super(self, superblock: Superblock) -> None:
+        if superblock not in self.superblocks:
+            self.superblocks.append(superblock)
+        for file in superblock.files:
+            self.gate.count_writer(file)
+        supers = self.gate.tables.supers
+        if self.gate.attached and supers.get(superblock.key) is None:
+            name = c_text(superblock.fstype, abi.FSTYPE_BYTES)
+            supers.put(superblock.key, abi.Super(dev=superblock.dev.to_kernel(), since_ns=boot_ns(), fstype=name))
+
+    def _mount_done(self, frame: Frame, dev: DevNum, **fields: object) -> None:
+        """Report the end of a mount. That of a btrfs lies inside a second one, which asks nobody."""
+        outer = [(None, DevNum(0, 0) if "error" in fields else dev)] if frame.fstype == "btrfs" else []
+        fields["fstype"] = c_text(frame.fstype, abi.FSTYPE_BYTES)
+        for reply, each in [(frame.reply, dev), *outer]:
+            intent = reply.intent if reply else next(world.numbers)
+            flags = 0 if reply else EventFlag.JOINED
+            self.gate.report(EventKind.MOUNT_DONE, each, frame.task, intent=intent, flags=flags, **fields)
+
+    def _check_super(self, frame: Frame, superblock: Superblock, device: Device) -> None:
+        """Refuse a mount that has joined a superblock against its verdict, or without a live lease."""
+        gate = self.gate
+        if frame.reply and frame.reply.verdict:
+            gate.report(EventKind.ALARM, DevNum(0, 0), frame.task, mode=abi.Alarm.REFUSED_BUT_MOUNTED)
+            raise Refused(-frame.reply.verdict)
+        if superblock.dev == device.dev and gate.entry(device).state and not gate.usable(device, cluster=True):
+            gate.report(EventKind.ALARM, device.dev, frame.task, mode=abi.Alarm.UNLEASED_SUPERBLOCK)
+            raise Refused(gate.error(device))
 
     def _hold_back(self, files: list[File], change: int) -> None:
         for file in files:
             self.gate.counts(file.device).unpermitted += change
 
     def umount(self, superblock: Superblock) -> None:
-        device = superblock.files[0].device
         superblock.mounts.pop()
         self._show_mounts()
-        self.gate.report(EventKind.UMOUNT, device, intent=next(world.numbers))
+        entry = self.gate.tables.guard.get(superblock.dev.to_kernel())
+        if entry and entry.state != GuardState.UNGUARDED:
+            name = c_text(superblock.fstype, abi.FSTYPE_BYTES)
+            self.gate.report(EventKind.UMOUNT, superblock.dev, intent=next(world.numbers), fstype=name)
         if not superblock.mounts:
             self.superblocks.remove(superblock)
-            for file in superblock.files:
+            for file in reversed(superblock.files):
                 self.close(file)
             if self.gate.tables.supers.delete(superblock.key):
-                self.gate.report(EventKind.SB_GONE, device, object=superblock.key)
+                self.gate.report(EventKind.SB_GONE, superblock.dev, object=superblock.key)
 
     def _show_mounts(self) -> None:
         self.machine.show_mounts(mount for each in self.superblocks for mount in each.mounts)
 
     def add_to_array(self, task: Task, disk: Device) -> File:
         """Hand a disk to md."""
-        reply = None
+        reply = abi.Reply()
         if self.gate.enforces:
             fields = {"dev": disk.dev.to_kernel(), "flags": AskFlag.REFUSED_BEFORE * task.refused_before}
             doubted = task.refused_before and self.gate.entry(disk).flags & GuardFlag.POOL
             silence = self.gate.error(disk) if doubted else 0
-            reply = _permit(self.gate.ask(task, Op.POOL, disk, silence, cmd=_ADD_NEW_DISK, syscall_nr=_IOCTL, **fields))
-        return self.claim(task, disk, "md0", reply)
+            reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.POOL, silence, cmd=_ADD_NEW_DISK, **fields))
+        return self.claim(task, disk, "md0", reply if reply.nonce else None)  # the guard does not learn of a silence
 
     def load_paths(self, task: Task, mapped: Device, paths: list[Device]) -> None:
         """Give a multipath map a table with these paths, and put that to use."""
         (task.proc / "mem").write_bytes(bytes(_TABLE_AT) + table_load(mapped.dev, [path.dev for path in paths]))
         (task.proc / "syscall").write_text(f"{_IOCTL} 0x3 {DM_TABLE_LOAD:#x} {_TABLE_AT:#x}")
-        reply = abi.Reply(flags=ReplyFlag.CARRIER)
+        reply = abi.Reply()
         if self.gate.enforces:
             busy = self.gate.entry(mapped).state == GuardState.LIVE or self.gate.counts(mapped).uses
-            fields = {"cmd": DM_TABLE_LOAD, "arg": _TABLE_AT, "syscall_nr": _IOCTL}
-            reply = _permit(self.gate.ask(task, Op.FILE_IOCTL, mapped, errno.EBUSY if busy else 0, **fields))
+            silence = self.gate.error(mapped) if busy and self.gate.entry(mapped).flags & GuardFlag.MAP else 0
+            reply = _permit(
+                self.gate.ask(Frame(task, _IOCTL), Op.FILE_IOCTL, silence, cmd=DM_TABLE_LOAD, arg=_TABLE_AT)
+            )
         try:
             if any(path.gone for path in paths):
                 raise OSError(errno.ENXIO, "no such device")
@@ -234,6 +275,10 @@ class Kernel:
         self.block.mapper.multipath[mapped.dev] = [path.dev for path in paths]
         self.machine.restack(mapped.name, *(path.name for path in paths))
         self.block.announce("change", mapped)
+
+
+def _source(device: Device) -> object:
+    return c_text(f"/dev/{device.name}", 1024)
 
 
 def _permit(reply: abi.Reply) -> abi.Reply:

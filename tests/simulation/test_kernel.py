@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The simulated kernel gives the questions, events, errnos and counts of a real one.
+
+``records/`` has a story for each stack, as two guests have played it in ``tests/vm/lives/test_records.py``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+
+from enforcer.kernel import abi
+from enforcer.model.resource import DevNum
+from tools.simulation import record, runs
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.storage import MIRROR_UUID, Setup, label_btrfs
+from tools.simulation.tasks import running
+
+AWAY_S = 5  # the calls without a daemon are over by then
+
+
+class _Calls:
+    """A method for each verb, as in the guests' ``lab_recorder.py``."""
+
+    def __init__(self, kernel):
+        self._kernel = kernel
+        self._files = {}
+
+    def mount(self, task, *members, fsconfig=False):
+        self._kernel.mount(task, members, "btrfs" if members[1:] else "ext4", fsconfig=fsconfig)
+
+    def fsconfig(self, task, *members):
+        self.mount(task, *members, fsconfig=True)
+
+    def umount(self, _task):
+        self._kernel.umount(*self._kernel.superblocks)
+
+    def open(self, task, device):
+        self._files[device] = self._kernel.open(task, device)
+
+    def claim(self, task, device):
+        self._files[device] = self._kernel.open(task, device, exclusive=True)
+
+    def close(self, _task, device):
+        self._kernel.close(self._files.pop(device))
+
+    remove = close
+
+    def retry(self, task, device):
+        with contextlib.suppress(OSError):
+            self.open(task, device)
+        self.open(task, device)
+
+    def probe(self, task, device):
+        self._kernel.close(self._kernel.open(task, device, exclusive=True, read_only=True))
+
+    def add(self, task, device):
+        self._files[device] = self._kernel.add_to_array(task, device)
+        self._kernel.machine.md(0, MIRROR_UUID, *(each.name for each in self._files))
+
+    def load(self, task, *paths):
+        self._kernel.load_paths(task, self._kernel.block.devices[DevNum(253, 0)], list(paths))
+
+
+class _Node:
+    def __init__(self, boot):
+        self._boot = boot
+        self._gate = boot.kernel.gate
+        self._calls = _Calls(boot.kernel)
+        self._devices = dict(zip(("a", "b", "map"), boot.kernel.block.devices.values(), strict=False))
+
+    def _ledger(self):
+        get = self._gate.tables.ledger.get
+        counts = {each.dev: get(each.dev.to_kernel()) or abi.Ledger() for each in self._devices.values()}
+        return {dev: abi.Ledger.from_buffer_copy(each) for dev, each in counts.items()}
+
+    def do(self, call):
+        entry = record.Entry(call, {each.dev: name for name, each in self._devices.items()}, self._ledger())
+        devices = [self._devices[word] for word in call.words if word.islower()]
+        if call.verb == "await":
+            state = abi.GuardState[call.words[0]]
+            assert until(lambda: all(self._gate.entry(each).state == state for each in devices), 40), call
+        elif call.verb == "kill":
+            self._boot.node.conditions.note("kill-daemon")
+            self._boot.kill("daemon", AWAY_S)
+        elif call.verb == "start":
+            sleep(AWAY_S + READY_S)
+        else:
+            self._boot.users.spawn(self._call, call.verb, devices, entry).join()
+        return entry.text
+
+    def _call(self, verb, devices, entry):
+        submit = self._gate.submit
+        send = self._gate.send
+        with pytest.MonkeyPatch.context() as patch, running("mdadm" if verb in ("probe", "add") else "dd") as task:
+            patch.setattr(self._gate, "submit", lambda ask, to: entry.ask(ask, self._ledger()) or submit(ask, to))
+            patch.setattr(self._gate, "send", lambda event: entry.event(event) or send(event))
+            try:
+                getattr(self._calls, verb)(task, *devices)
+            except OSError as error:
+                entry.end(error.errno, self._ledger())
+            else:
+                entry.end(0, self._ledger())
+
+
+@pytest.mark.parametrize("stack", ["disks", "btrfs", "md", "multipath"])
+def test_the_simulated_kernel_gives_the_record_of_a_real_one(stack):
+    real = (record.SAMPLES / f"{stack}.txt").read_text()
+
+    def story(site):
+        if stack == "btrfs":
+            label_btrfs(site.luns)
+        sleep(READY_S)
+        nodes = [_Node(node.boot) for node in site.nodes]
+        return "".join(nodes[call.node].do(call) for call in record.calls(real))
+
+    result = runs.run(story, Setup(stack))
+    assert not result.complaints
+    assert result.told == real
