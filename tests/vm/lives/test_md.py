@@ -146,6 +146,35 @@ def test_a_member_that_is_opened_after_the_stop_keeps_the_outdated_half_from_oth
     s.works(s.two, f"{assemble}; {WRITE}; test -e $M/node1")
 
 
+def test_a_command_that_the_kernel_has_refused_the_good_member_does_not_get_the_outdated_one(s, spoils):
+    """The daemon dies while B and the array are leased, so the guard alone would give B to md."""
+    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; mdadm /dev/md0 --fail $B; {WRITE}; {STOP}")
+    s.wait_holders()
+    s.works(s.two, 'printf "DEVICE $A $B\\nARRAY /dev/md0 name=books\\n" > /run/md.conf; mdadm --incremental $B')
+    for array in ("md0", "md1"):  # without a daemon, mdadm cannot open a new one
+        s.works(s.two, f"echo {array} > /sys/module/md_mod/parameters/new_array; true 9<>/dev/{array}")
+    s.cluster.stop_daemon(s.two, "KILL")
+    s.works(s.two, STOP)
+    marks = s.mark()
+    done = s.run(s.two, f"mdadm -ARc /run/md.conf /dev/md0; {WRITE}")
+    assert not done.ok and "failed to add" in done.out, done.out
+    assert "mdadm: added" in s.run(s.two, "mdadm -Av --readonly /dev/md1 $B").out, "this one was refused nothing"
+    s.works(s.two, STOP)
+
+    # The shell becomes mdadm, so one thread is refused A without a daemon, and asks the next daemon for B.
+    names = s.names[s.two]
+    s.works(s.two, "mkfifo /run/refused /run/go")
+    probe = f"true 9<>{names['A']}; echo > /run/refused; cat /run/go"
+    s.two.spawn(f"{probe}; export MDADM_NO_UDEV=1; exec mdadm --assemble --run /dev/md0 {names['B']}")
+    s.works(s.two, "cat /run/refused")
+    s.start(s.two)
+    s.works(s.two, "echo > /run/go")
+    pace.until(30, lambda: "refused without this daemon" in str(s.refusals(s.two)), lambda: s.refusals(s.two))
+    s.wait_holders()
+    assert not s.writers(marks)
+    s.works(s.two, f"mdadm -ARc /run/md.conf /dev/md0; {WRITE}; test -e $M/node1")
+
+
 def test_a_member_whose_lease_may_be_taken_over_blocks_nothing(s, spoils):
     promise(s.one, s.cluster)
     s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
