@@ -68,7 +68,7 @@ MUTANTS = (
     Mutant(
         "volumes-refusal-forgotten",
         "A command that was refused once stays refused.",
-        "bpf/gate.h",
+        "bpf/verdict.h",
         "return start_ns && *start_ns == task_start_ns();",
         "return start_ns && !*start_ns;",
         f"{LVM}::test_a_command_that_was_refused_once_stays_refused",
