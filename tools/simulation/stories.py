@@ -139,3 +139,14 @@ def _two_nodes_reserve_at_once(site: Site) -> None:
     hit(site, Fault("overtaken-writes", 1, "roster"))
     assert Use(site, Step("mount", 1, for_s=3, disk=1)).worked()
     assert late.worked()
+
+
+@story(Setup(stack="btrfs"))
+def _btrfs_refused_without_daemon(site: Site) -> None:
+    """The kernel refuses a btrfs with ENOMEM, and without the guard. The next daemon must record that as a refusal."""
+    sleep(READY_S)
+    begin(site, Step("kill-daemon", for_s=1))
+    sleep(0.5)
+    assert not Use(site, Step("mount")).worked()
+    sleep(2)
+    assert site.nodes[0].refusals == ["enforcerd did not answer and no lease is held here"]

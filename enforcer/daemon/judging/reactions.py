@@ -7,6 +7,7 @@ without an ask still has one, with the holder as far as the store's last word te
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -98,7 +99,14 @@ class Reactions:
         if event.intent:
             self._leases.permit_over(event.intent)
         unanswered = self._unanswered.pop(event.intent, None)
-        if unanswered is not None:
+        if unanswered is not None and self._lacked_lease(event):
+            silence, remedy = self._silence(event)
+            verdict = self._verdict(
+                Effect.REFUSE, errno.ENOMEM, Source.FAIL_MODE, f"{silence} and {_WHY[GuardState.FREE]}"
+            )
+            intent = replace(unanswered, dev=event.dev, device=self._devices.known[event.dev].device)
+            self._recorder.verdict(intent, replace(verdict, remedy=remedy))
+        elif unanswered is not None:
             failed = f"; the mount itself failed (errno {-event.error})" if event.error else ""
             why = DENIED if event.intent in self._denied else "nobody answered"
             reason = f"{why}, and the device is not guarded or is leased here{failed}"
@@ -110,6 +118,12 @@ class Reactions:
                 self._verdict(Effect.PERMIT, 0, Source.GUARD, "joins a superblock that is live here already"),
             )
         self._leases.use_ended(event.dev)
+
+    def _lacked_lease(self, event: KernelEvent) -> bool:
+        """Tell whether the gate has refused a mount whose disks were open already. That shows only as ENOMEM."""
+        known = self._devices.known.get(event.dev)
+        enforced = known is not None and known.guarding.guarded and not known.guarding.audit
+        return enforced and event.error == -errno.ENOMEM and event.fstype in (b"btrfs", b"bcachefs")
 
     def _guard(self, event: KernelEvent) -> None:
         """Record what the guard has refused, or would have."""
