@@ -143,6 +143,7 @@ class Machine:
         self.devices: Any = SimpleNamespace(
             on_lun=lambda _: self.all_devices(),
             beside_volumes=lambda _: self.all_devices(),
+            forget_ended_uses=lambda _: None,
             luns=lambda: frozenset({LUN.lun, "of-others"}),
             watched=lambda _: False,
             lost=list,
