@@ -24,7 +24,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "this node was evicted, so its uses there are stopped": (LAPSE,),
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
     "is not handed over to": (ANYWHERE + "migrate",),
-    "no reservation is used: it was in use here before": ("older-use", "unreserved"),
+    "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "^a superblock without a live lease was refused": ("kill-daemon", "restart", "older-use", LAPSE, *_STORE),
     "^a refused mount joined a live superblock": ("fsconfig",),

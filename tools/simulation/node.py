@@ -151,6 +151,8 @@ class Boot:
             """The uses go on, because the array alone must keep them out."""
             self.node.judges.evicted(self.kernel, "it stops its own uses")
 
+        if any(file.dirty for file in self.kernel.block.files):  # only a look tells it from an older writer
+            self.node.conditions.note("older-reader")
         loop = _DaemonLoop()
         self._loops["daemon"] = loop
         self.kernel.uevents = _Uevents(loop)

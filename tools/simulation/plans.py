@@ -131,7 +131,7 @@ class _Scenes:
     def _use(
         self, lengths: Sequence[float], cue: str = "", lags: Sequence[float] = (0,), elsewhere: float = 0.0, **more: Any
     ) -> None:
-        twist = self._dice.choice(("", "", "", "", "dirty", "dirty", "restart", "kill"))
+        twist = self._dice.choice(("", "", "", "pause", "dirty", "dirty", "restart", "kill"))
         disk = self._scene.disk ^ (self._dice.random() < 0.2)
         self._add(self._uses, lengths, cue, lags, elsewhere, twist=twist, disk=disk, **more)
 
