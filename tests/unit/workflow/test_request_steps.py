@@ -55,8 +55,8 @@ def test_the_last_in_a_queue_names_the_slowest_before_it(clock):
     assert asyncio.run(queue())[-1] == "its turn after request 1, which waited for the marks of sdb"
 
 
-def test_late_refusals_of_a_pod_stay_one_event_although_their_seconds_differ():
+def test_late_refusals_of_a_pod_stay_one_event_although_their_numbers_differ():
     intent = Intent(1, UseKind.MOUNT, Caller(1, 1, 0, "mount"))
-    waits = (Waited("the marks of sdb", seconds * 10**9) for seconds in (18, 19))
+    waits = (Waited(f"its turn after request {number}", number * 10**9) for number in (18, 19))
     (said,) = {message(intent, Verdict(Effect.REFUSE, 11, Source.DEADLINE, f"late: {x}", waited=x)) for x in waits}
-    assert said.endswith("late: waited for the marks of sdb")
+    assert said.endswith("late: waited for its turn after another request")
