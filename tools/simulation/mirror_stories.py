@@ -98,3 +98,14 @@ def _grown_btrfs_loses_far_disks(site: Site) -> None:
     assert until(lambda: site.luns[1].labels, 5)
     sleep(5)
     play(site, [Step("disk-gone", 0, 30, disk=1), Step("disk-gone", 1, 30, disk=0), Step("mount", 1, at_s=20)])
+
+
+@story(_MD)
+def _member_refused_by_a_rule(site: Site) -> None:
+    """A rule shuts out a disk with the array's label, as a snapshot has it. The array must start without that."""
+    sleep(READY_S)
+    rule = f'[[rule]]\nid = "no"\non = ["write-open"]\nmatch.device = "{site.luns[_OLD].name}"\nverdict = "refuse"\n'
+    (site.nodes[0].place / "policy.d/10-no.toml").write_text(f'{rule}mode = "enforce"\n')
+    assert site.nodes[0].boot.verb("policy-reload")["ok"]
+    assert Use(site, Step("mount", disk=_OLD)).worked()
+    assert "rule no" in site.nodes[0].refusals[0]

@@ -56,6 +56,10 @@ class RefusedMembers:
         else:
             self._of(thread).unread[dev] = refusal
 
+    def shut_out(self, thread: _Thread, dev: DevNum) -> None:
+        """Note that a rule keeps a disk out. The administrator wants its pool to run without it."""
+        self._of(thread).unread.pop(dev, None)
+
     def refused_before(self, thread: _Thread) -> None:
         """Hear from the kernel of an earlier refusal. If this daemon knows of none, it may have been for any disk."""
         if thread not in self._commands:

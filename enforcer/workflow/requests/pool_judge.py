@@ -20,6 +20,7 @@ from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.side_by_side import all_answers, most_answers
+from enforcer.policy.engine import PolicyVerdict
 from enforcer.storage import sources
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.pools.zfs import Command, Config, read_command
@@ -85,7 +86,9 @@ class PoolJudge:
             verdict = await self._verdict(request)
             return verdict
         finally:
-            if entry.dev is not None and verdict.effect is Effect.REFUSE:
+            if entry.dev is not None and verdict.effect is Effect.REFUSE and _by_rule(request):
+                self._watch.refused.shut_out(thread, entry.dev)
+            elif entry.dev is not None and verdict.effect is Effect.REFUSE:
                 self._watch.refused.refused(thread, entry.dev, request.pools, verdict)
             elif entry.dev is not None and request.found.device is not None:
                 self._watch.refused.permitted(thread, request.pools, request.found.device)
@@ -211,3 +214,10 @@ class PoolJudge:
         resolved = await self._disks.ask(TABLES, tid, lambda: {sources.resolve(tid, path) for path in paths})
         devices = await self._devices.find([dev for dev in resolved if dev is not None])
         return [each.dev for each in sorted(devices, key=lambda d: d.resources) if self._readings.is_guarded(each.dev)]
+
+
+def _by_rule(request: Request) -> bool:
+    """Tell whether a rule refuses the device, and will do so at every try."""
+    if request.judged is None or request.found.problem:
+        return False
+    return request.decision.action is PolicyVerdict.REFUSE and bool(request.decision.rule)
