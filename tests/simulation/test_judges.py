@@ -3,13 +3,14 @@
 
 import logging
 import socket
+from dataclasses import replace
 
 import pytest
 
 from tools.simulation import runs
 from tools.simulation.block import File
 from tools.simulation.plans import Plan
-from tools.simulation.play import READY_S, calm
+from tools.simulation.play import READY_S, calm, play
 from tools.simulation.scheduler import sleep
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
@@ -66,6 +67,23 @@ def stuck(site):
     block.set_down(block.disks()[1], True)
 
 
+def own_disk(site):
+    boot = site.nodes[0].boot
+    boot.kill("daemon", 5)
+    boot.kernel.gate.tables.guard.clear()
+    Use(site, Step("open"))
+
+
+def no_end(site):
+    site.nodes[1].boot.running["daemon"].stopped_until_s = 200
+    play(site, [Step("restart", 1)])
+
+
+def unreserved(site):
+    site.nodes[1].settings = replace(site.nodes[1].settings, lost=replace(site.nodes[1].settings.lost, reservation=()))
+    play(site, [Step("restart", 1)])
+
+
 def simulation(site):
     socket.socket()
 
@@ -81,16 +99,33 @@ def _complaints(breaks):
         breaks(site)
         calm(site)
 
-    return runs.run(story, Setup()).complaints
+    return runs.run(story, Setup(takeover="reserve" if breaks is unreserved else "none")).complaints
 
 
 def test_nobody_complains_about_a_plain_mount():
     assert not _complaints(lambda _: None)
 
 
-@pytest.mark.parametrize("breaks", [*BREAKS, simulation])
+@pytest.mark.parametrize("breaks", [*BREAKS, own_disk, no_end, unreserved, simulation])
 def test_the_judge_of_that_name_complains(breaks):
     assert breaks.__name__.replace("_", "-") in _complaints(breaks)
+
+
+def test_a_lost_session_excuses_no_eviction_of_a_later_use():
+    def breaks(site):
+        play(site, [Step("expire"), Step("mount", at_s=15, for_s=5)])
+        sleep(3)
+        evicted(site)
+
+    assert "evicted" in _complaints(breaks)
+
+
+def test_a_few_lost_reads_excuse_no_lost_session():
+    def breaks(site):
+        site.nodes[0].boot.running["keeper"].stopped_until_s = 60
+        play(site, [Step("lossy", at_s=at_s, cue="read", twist="read", for_s=0.01) for at_s in range(0, 40, 6)])
+
+    assert "evicted" in _complaints(breaks)
 
 
 def test_a_failure_shrinks_to_the_steps_that_it_needs():

@@ -40,10 +40,15 @@ def test_a_seed_replays_exactly_whatever_ran_before_it():
     assert {"node-0", "node-1", "etcd", "plan"} <= {line.split()[1] for line in alone.splitlines()}
 
 
-def test_a_mutant_fails_its_story():
-    assert "  no-lease " in simulate(
-        "--story", "release-during-the-adoption", "--mutant", "adoption-ends-doubt", code=1
-    )
+@pytest.mark.parametrize(
+    ("story", "mutant", "judge"),
+    [
+        ("overtaken-grant", "overtaken-grant", "false-record"),
+        ("member-refused-without-daemon", "refused-member-forgotten", "old-half"),
+    ],
+)
+def test_a_mutant_fails_its_story(story, mutant, judge):
+    assert f"  {judge} " in simulate("--story", story, "--mutant", mutant, code=1)
 
 
 @pytest.mark.parametrize("option", ["--seed", "--seeds", "--story", "--mutant"])

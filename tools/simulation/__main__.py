@@ -35,6 +35,8 @@ def _positive(text: str) -> int:
 def main() -> int:
     parser = _parser()
     options = parser.parse_args()
+    if options.story and options.seeds:
+        parser.error("a story runs once: leave out --seeds")
     if os.environ.get("PYTHONHASHSEED") != "0":  # the product walks through sets of strings
         os.execve(sys.executable, sys.orig_argv, {**os.environ, "PYTHONHASHSEED": "0"})
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -27,6 +27,7 @@ class Conditions:
 
     def __init__(self) -> None:
         self.faults: list[Fault] = []
+        self._losses: list[tuple[float, str, float]] = []
         self._ended_s: dict[str, float] = {}
         self._waiting = defaultdict[str, list[Thread]](list)
 
@@ -35,7 +36,8 @@ class Conditions:
         self.faults.append(fault)
         yield fault
         self.faults.remove(fault)
-        self.note(fault.name)
+        if fault.hits:
+            self.note(fault.name)
 
     def note(self, name: str) -> None:
         """Note that something has just happened which may explain a warning."""
@@ -55,9 +57,17 @@ class Conditions:
         return (fault.size_s if fault else 0.001) * world.thread.process.dice.uniform(0.5, 1)
 
     def had(self, names: Collection[str], within_s: float) -> bool:
-        """Tell whether one of these faults lasts, or has ended no longer ago."""
+        """Tell whether one of these faults has met something, and lasts or has ended no longer ago."""
         lately = any(world.now - self._ended_s.get(name, -math.inf) <= within_s for name in names)
-        return lately or any(fault.name in names for fault in self.faults)
+        return lately or any(fault.name in names and fault.hits for fault in self.faults)
+
+    def lose(self, seconds: float) -> None:
+        """Note that the network costs the running process so much time."""
+        self._losses.append((world.now, world.thread.process.name, seconds))
+
+    def lost_s(self, process: str, within_s: float) -> float:
+        """Sum that time up, for the processes that have this in their names."""
+        return sum(seconds for at_s, name, seconds in self._losses if process in name and world.now - at_s <= within_s)
 
     def wait_for(self, cue: str, within_s: float) -> bool:
         """Wait for the next such moment. False if none came."""

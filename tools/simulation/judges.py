@@ -5,15 +5,16 @@ from __future__ import annotations
 
 import itertools
 import time
+from collections.abc import Mapping
 
-from tools.simulation import messages, network
+from tools.simulation import messages
 from tools.simulation.block import Device, File
-from tools.simulation.etcd import Etcd
+from tools.simulation.etcd import Etcd, Json
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import world
 from tools.simulation.storage import Lun, Setup
 
-_OF_RENEWALS = (*network.FAULTS, "kill-keeper", "stop-keeper", "slow-state")
+_OF_RENEWALS = ("kill-keeper", "stop-keeper", "slow-state")
 
 
 class Judges:
@@ -24,7 +25,8 @@ class Judges:
         self._setup = setup
         self._luns = luns
         self._etcd = etcd
-        self._lapsed: set[str] = set()  # boots that have had a lease and no session
+        self._lapsed: set[str] = set()  # see messages.LAPSE
+        self._sessions: set[str] = set()
 
     @property
     def kernels(self) -> list[Kernel]:
@@ -33,8 +35,7 @@ class Judges:
     def check(self) -> None:
         """Judge the present moment. Call it when a use begins or ends, and when store, array or paths change."""
         leases = self._etcd.records("res/")
-        sessions = {each["boot_id"] for each in self._etcd.records("node/").values()}
-        self._lapsed |= {each["boot_id"] for each in leases.values()} - sessions
+        self._follow_sessions(leases)
         files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
         writers = [(kernel, file) for kernel, file in files if file.device.writable()]
         for (kernel, file), (other, theirs) in itertools.product(writers, files):
@@ -49,6 +50,28 @@ class Judges:
             for path in file.device.paths() if file.device.lun else ():
                 if path.lun and not path.lun.array.admits(path.login):
                     self.evicted(kernel, f"the array refuses its writes by {path.name}")
+
+    def _follow_sessions(self, leases: Mapping[str, Json]) -> None:
+        before = self._sessions
+        self._sessions = {each["boot_id"] for each in self._etcd.records("node/").values()}
+        members = (member for roster in self._etcd.records("roster/").values() for member in roster["members"])
+        holders = {each["boot_id"] for each in (*leases.values(), *members)}
+        self._lapsed |= holders - self._sessions
+        for kernel in self.kernels:
+            boot = kernel.boot_id
+            if boot not in self._sessions & before:
+                kernel.conditions.note(messages.NO_SESSION)
+            if boot in before - self._sessions and not kernel.conditions.had(("expire",), 0):
+                self.not_renewed(kernel, "has lost its session")
+            if boot in self._lapsed:
+                kernel.conditions.note(messages.LAPSE)
+                used = {
+                    x.device.lun.name for x in kernel.block.files if x.device.lun and not x.holder.startswith("dm-")
+                }
+                if any(key.partition("/")[0] in used and each["boot_id"] != boot for key, each in leases.items()):
+                    kernel.conditions.note(messages.OUSTED)
+                if boot in self._sessions and boot not in holders and not used:
+                    self._lapsed.remove(boot)
 
     def _of_writer(self, kernel: Kernel, file: File, leases: list[str]) -> None:
         device = file.device
@@ -92,9 +115,12 @@ class Judges:
         if kernel.boot_id not in self._lapsed:
             world.wrong("evicted", f"{kernel.boot_id} has kept its session, and {how}")
 
-    def cut(self, kernel: Kernel) -> None:
-        if not kernel.conditions.had(_OF_RENEWALS, self._setup.ttl_s):
-            world.wrong("evicted", f"{kernel.boot_id} cuts its disks, and nothing has disturbed its renewals")
+    def not_renewed(self, kernel: Kernel, result: str) -> None:
+        """A keeper must ride out a few lost requests. A boot that was taken over gets no session any more."""
+        ttl_s = self._setup.ttl_s
+        disturbed = kernel.conditions.had(_OF_RENEWALS, ttl_s) or kernel.conditions.lost_s("keeper", ttl_s) >= ttl_s / 4
+        if not (disturbed or f"{kernel.host.name}/{kernel.boot_id}" in self._etcd.records("fenced/")):
+            world.wrong("evicted", f"{kernel.boot_id} {result}, and hardly anything has disturbed its renewals")
 
     def void_permit(self, kernel: Kernel, device: Device) -> None:
         in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
@@ -114,6 +140,7 @@ class Judges:
 
     def warning(self, kernel: Kernel, text: str) -> None:
         """A warning or an alarm needs a cause."""
+        self._follow_sessions(self._etcd.records("res/"))
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
         if not (self._had(kernel, *causes) or self._anywhere(*anywhere)):
@@ -125,8 +152,7 @@ class Judges:
         return any(self._had(kernel, *causes) for kernel in self.boots)
 
     def _had(self, kernel: Kernel, *causes: str) -> bool:
-        lapsed = messages.LAPSE in causes and kernel.boot_id in self._lapsed
-        return lapsed or kernel.conditions.had(causes, messages.AFTER_S)
+        return kernel.conditions.had(causes, messages.AFTER_S)
 
     def left_over(self, *kinds: str) -> list[str]:
         """List the array's keys, and etcd's records of these kinds. A node's list of mounts keeps its head."""

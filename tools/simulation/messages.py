@@ -8,18 +8,21 @@ import re
 from tools.simulation import disks, network
 
 AFTER_S = 45  # for so long after its end, a fault explains something
-LAPSE = "lapse"  # this boot has had a lease and no session
+LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use ever since
+OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
+NO_SESSION = "no-session"
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 FALSE_REFUSALS = ("does not know has mounted", "none of ours", "the array has put", "an internal error")
 _HELD_UP = ("stop-daemon", "starve", "slow-state")
-_SESSION = ("boot", "kill-keeper", "stop-keeper", "expire")
-_STORE = (*network.FAULTS, *_HELD_UP, *_SESSION)
+_SESSION = (NO_SESSION, "kill-keeper", "stop-keeper")
+_STORE = (network.TROUBLE, *_HELD_UP, *_SESSION)
 _DISKS = (*disks.FAULTS, *_HELD_UP, "disk-down", "disk-gone")
 
 _CAUSES: dict[str, tuple[str, ...]] = {
     "cannot be given back yet|is kept: (the lease store|its reservation)": _STORE,
-    "^not renewed: the (lease store did not answer|session was not renewed)|^the session is lost: the node's": _STORE,
-    "^the lease store: (the lease store did not answer|this node has no live session)": _STORE,
+    "^not renewed: the (lease store did not answer|session was not renewed)": _STORE,
+    "^the session is lost: the node's|^the lease store: this node has no live session": (NO_SESSION, "kill-keeper"),
+    "^the lease store: the lease store did not answer": _STORE,
     "a look at all processes (takes longer|has not ruled out)": ("slow-look", *_HELD_UP),
     "this node was evicted, so its uses there are stopped": (LAPSE,),
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
@@ -36,7 +39,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
-    "^IN USE ON TWO NODES": (ANYWHERE + LAPSE,),
+    "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
     "^over: ": ("older-use", ANYWHERE + LAPSE),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^what was seen of etcd is not remembered .* holds the lock": (*_HELD_UP, "stop-keeper"),

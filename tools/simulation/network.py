@@ -17,6 +17,8 @@ PORT = 2379
 WRITES = ("grant", "release", "rewrite", "roster", "mounts", "record")  # the other kinds are "read" and "session"
 _OF_ALL = ("away", "slow", "lossy", "late-answers", "repeats")
 FAULTS = (*_OF_ALL, "late-writes", "stuck-writes", "overtaken-writes", "lost-answers")
+TROUBLE = "network"  # a cause of warnings. One lost or late read is none, because the product must ride that out
+_TRY_S = 1.0  # the cost of a read without an answer. A write is not sent again, so it costs more
 _STUCK_S = 15.0
 _TIMED_OUT = 503, {"error": "etcdserver: request timed out", "code": 14}
 
@@ -47,8 +49,9 @@ class Network:
         kind = _kind(body)
         conditions.cue(kind)
         dice = world.thread.process.dice
-        fault = conditions.hit(FAULTS if kind in WRITES else _OF_ALL, kind)
-        if fault is None or not (fault.aim or fault.name in ("away", "slow") or dice.random() < 0.5):
+        fault = conditions.hit(FAULTS if kind in WRITES else _OF_ALL, kind) or Fault("")
+        if fault.name not in ("", "away", "slow") and not fault.aim and dice.random() >= 0.5:
+            fault.hits -= 1  # it spares half of all requests
             fault = Fault("")
         sender = f"{world.thread.process.name}, sent at {world.now:.3f}"
 
@@ -58,6 +61,11 @@ class Network:
                 world.after(back_s, connection.deliver, _response(*answer))
 
         journeys = _journeys(fault)
+        if fault.name:
+            answered_s = (there_s + back_s for there_s, back_s in journeys if back_s is not None)
+            conditions.lose(min(answered_s, default=_TRY_S * (3 if kind in WRITES else 1)))
+            if conditions.lost_s(world.thread.process.name, 4 * _TRY_S) > 1.5 * _TRY_S:
+                conditions.note(TROUBLE)
         for there_s, back_s in journeys:
             number = next(world.numbers)
             self.on_the_way[number] = fault.name, partial(arrival, back_s)

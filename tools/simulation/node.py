@@ -27,6 +27,7 @@ from tools.simulation.disks import Disks
 from tools.simulation.judges import Judges
 from tools.simulation.kernel import Kernel
 from tools.simulation.loop import VirtualLoop
+from tools.simulation.messages import NO_SESSION
 from tools.simulation.multipathd import Multipathd
 from tools.simulation.network import PORT, Network
 from tools.simulation.scheduler import Host, Process, sleep, world
@@ -127,7 +128,7 @@ class Boot:
 
     def install(self) -> None:
         """Start the product."""
-        self.node.conditions.note("boot")
+        self.node.conditions.note(NO_SESSION)
         self._start("keeper")
         self._start("daemon")
         if self.node.setup.takeover == "cut":
@@ -220,7 +221,7 @@ class Boot:
             for device in block.devices.values():
                 if device.name in promised and not device.cut:
                     world.say(self.id, f"{device.name} is cut")
-                    self.node.judges.cut(self.kernel)
+                    self.node.judges.not_renewed(self.kernel, "cuts its disks")
                 written = any(file.writes and file.device.lun is device.lun for file in block.files)
                 device.cut = device.name in promised or (device.cut and written)
 

@@ -74,16 +74,15 @@ def _do(site: Site, step: Step) -> None:
     if step.what in USES:
         Use(site, step)
         return
-    site.counts["faults"] += 1
     world.say("plan", f"{node.name}: {step.what} {step.twist} for {step.for_s:g} s, size {step.size_s:g} s")
-    with node.conditions.under(Fault(step.what, step.size_s, step.twist)) as fault:
+    with node.conditions.under(Fault(step.what, step.size_s, step.twist, hits=step.what not in DELAYS)) as fault:
         if step.what in DELAYS:
             sleep(step.for_s)
         elif step.what in LOSSES:
             _lose_disk(site, node.boot, step)
         else:
             _strike(site, node.boot, step)
-    site.counts["delays that met nothing"] += step.what in DELAYS and not fault.hits
+    site.counts["faults"] += bool(fault.hits)
 
 
 def _lose_disk(site: Site, boot: Boot, step: Step) -> None:
@@ -99,7 +98,8 @@ def _lose_disk(site: Site, boot: Boot, step: Step) -> None:
         block.remove(disk)
         boot.multipathd.paths_changed()
     site.judges.check()
-    sleep(step.for_s)
+    with boot.node.conditions.under(Fault(f"{disk.name} down", hits=1)):
+        sleep(step.for_s)
     if boot.host.on:
         disk = block.add_disk(disk.lun, disk.login) if disk.gone else disk
         block.set_down(disk, False)

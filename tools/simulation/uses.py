@@ -220,8 +220,9 @@ class Use:
                 self._block.add(array)
         # The limit in docs/pools.md: a refused disk counts as dead if its label fails or is late at the ioctl too.
         took_s = world.now - probed_s
-        unread = took_s > _LABEL_S or conditions.had(("disk-down", "bad-disks"), took_s)
-        return [disk for disk in refused if not (members and (unread or disk.gone))]
+        unread = ("bad-disks", *(("slow-disks", "hung-disks", "stop-daemon") if took_s > _LABEL_S else ()))
+        dead = [disk for disk in refused if disk.gone or conditions.had((*unread, f"{disk.name} down"), took_s)]
+        return [disk for disk in refused if not (members and disk in dead)]
 
     def _btrfs(self) -> None:
         """Mount it with the members that are there. ``grow`` then makes a mirror of a single disk, or the reverse."""
