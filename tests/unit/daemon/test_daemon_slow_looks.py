@@ -57,6 +57,7 @@ async def slow_look(turn: Round, looks: SlowLooks) -> None:
 def test_leases_are_given_back_once_one_look_has_ended(turn: Round, looks: SlowLooks) -> None:
     async def scenario() -> None:
         turn.node.openers[PART] = 1
+        turn.start()
         await slow_look(turn, looks)
         assert turn.node.devices.used_uncounted([PART]), "nobody knows yet"
         await turn.uncounted.find()
