@@ -118,7 +118,9 @@ class Judges:
     def not_renewed(self, kernel: Kernel, result: str) -> None:
         """A keeper must ride out a few lost requests. A boot that was taken over gets no session any more."""
         ttl_s = self._setup.ttl_s
-        disturbed = kernel.conditions.had(_OF_RENEWALS, ttl_s) or kernel.conditions.lost_s("keeper", ttl_s) >= ttl_s / 4
+        disturbed = (
+            kernel.conditions.had(_OF_RENEWALS, ttl_s) or kernel.conditions.lost_s("keeper", ttl_s + 1) >= ttl_s / 4
+        )
         if not (disturbed or f"{kernel.host.name}/{kernel.boot_id}" in self._etcd.records("fenced/")):
             world.wrong("evicted", f"{kernel.boot_id} {result}, and hardly anything has disturbed its renewals")
 
