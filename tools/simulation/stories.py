@@ -150,3 +150,27 @@ def _btrfs_refused_without_daemon(site: Site) -> None:
     assert not Use(site, Step("mount")).worked()
     sleep(2)
     assert site.nodes[0].refusals == ["enforcerd did not answer and no lease is held here"]
+
+
+@story(Setup(takeover="reserve", install_s=1))
+def _hidden_older_use_promises_nothing(site: Site) -> None:
+    """A counted file has hidden an older one from the first look. The lease must not promise a reservation."""
+    conditions = site.nodes[0].conditions
+    Use(site, Step("open", for_s=20))
+    assert conditions.wait_for("attach", 2)
+    assert Use(site, Step("open", for_s=0.5)).worked()
+    with conditions.under(Fault("slow-look", 9)):
+        assert Use(site, Step("open")).worked()
+    assert [lease["guarantee"] for lease in site.etcd.records("res/").values()] == ["none"]
+
+
+@story(Setup(takeover="reserve", ttl_s=12))
+def _past_use_during_a_release(site: Site) -> None:
+    """A node has left a LUN, and its release is late. A slow look then shows the past mount. That is no alarm."""
+    sleep(READY_S)
+    conditions = site.nodes[0].conditions
+    Use(site, Step("mount", for_s=30, until="seen"))
+    sleep(1)
+    with conditions.under(Fault("slow-look", 4)), conditions.under(Fault("stuck-writes", aim="release")):
+        play(site, [Step("reload")])
+        sleep(14)

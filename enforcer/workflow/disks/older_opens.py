@@ -42,6 +42,10 @@ class OlderOpens:
             self.doubted.discard(dev)
         return dev in self.doubted
 
+    def any_hidden(self, devices: Iterable[DevNum]) -> bool:
+        """Tell whether an older use may go on that the last look has found beside counted files."""
+        return any(map(self.may_be_used, self.other_users.intersection(devices)))
+
     def any_open(self, devices: Iterable[DevNum]) -> bool:
         """Tell whether the kernel shows a doubted device as open for its own sake."""
         return any(self.may_be_used(dev) and self.is_open_for_itself(dev) for dev in devices)

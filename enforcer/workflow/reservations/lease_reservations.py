@@ -129,7 +129,6 @@ class Reservations:
                 self.trouble.pop(lun, None)
                 continue
             member = self.member(lun)
-            self._devices.forget_ended_uses([each.dev for each in self._devices.on_lun(lun) if each.in_use])
             if member.in_use() and (in_use or not member.known) and not member.lock.locked():
                 try:
                     async with member.lock:
@@ -352,8 +351,9 @@ class Reservations:
         if any(map(self._used, lost)):
             return True
         numbers = [*lost, *(each.dev for each in devices)]
+        self._devices.forget_ended_uses([each.dev for each in devices if each.in_use])
         if not self._devices.used_uncounted(numbers):
-            return False
+            return self._devices.uses.older.any_hidden(numbers)
         if not member.known or member.role not in (None, Role.IDLE):
             return True
         # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has

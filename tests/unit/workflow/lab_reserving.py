@@ -148,6 +148,7 @@ class Machine:
             watched=lambda _: False,
             lost=list,
             used_uncounted=lambda _: False,
+            uses=SimpleNamespace(older=SimpleNamespace(any_hidden=lambda _: False)),
             others=SimpleNamespace(neighbours=self.neighbours),
             classifier=SimpleNamespace(is_loading=lambda _: False),
         )
