@@ -37,6 +37,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
+    "was changed outside the cluster": (LAPSE,),  # a node that was taken over goes on with its last request
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
