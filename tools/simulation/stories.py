@@ -174,3 +174,15 @@ def _past_use_during_a_release(site: Site) -> None:
     with conditions.under(Fault("slow-look", 4)), conditions.under(Fault("stuck-writes", aim="release")):
         play(site, [Step("reload")])
         sleep(14)
+
+
+@story(Setup(takeover="reserve", stack="volumes"))
+def _unreserved_use_beside_a_joiner(site: Site) -> None:
+    """One node is about to reserve a LUN. The other cannot, and must not begin to write just before that."""
+    sleep(READY_S)
+    Use(site, Step("mount", for_s=3))
+    hit(site, Fault("slow-disks", 4, "reserve"))
+    Use(site, Step("mount", 1, for_s=5, disk=1))
+    assert site.nodes[1].conditions.wait_for("keys", 1)
+    play(site, [Step("disk-down", 1, for_s=0.004)])
+    assert until(lambda: site.nodes[1].conditions.had(("unreserved",), 1), 1)

@@ -155,7 +155,10 @@ class Reservations:
         ``counted``: files of the asker's own that ``uses`` counts as open already.
         """
         on_luns: dict[str, list[Lease]] = {}
+        shared = set[str]()
         for lease in leases if self.wanted else ():
+            if lease.resource.path and lease.mode is not Mode.PR:
+                shared.add(lease.resource.lun)
             joins = lease.guarantee is Guarantee.RESERVATION or self.promised([lease.resource])
             if joins and lease.mode is not Mode.PR:
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
@@ -167,6 +170,9 @@ class Reservations:
                     return Denied(Standing.UNKNOWN, reason, remedy=SHOWS)
         finally:
             self._counted = 0
+        for lun in sorted(shared):
+            if self.trouble.get(lun) and not self.writes(lun) and not self._in_use(lun):
+                await self.member(lun).await_joiners()
         return None
 
     async def evict(self, denied: Denied, wanted: Collection[ResourceId], budget_s: float) -> Denied | None:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -129,6 +130,18 @@ class Membership:
         finally:
             self.joining = False
         return Step(End.REFUSED, "it changes hands again and again")
+
+    async def await_joiners(self) -> None:
+        """Before a use without a reservation, wait a while for each node that may be about to reserve. Raises nothing.
+
+        Such a node gives its reservation up when it sees our lease, but our writes would have failed by then.
+        """
+        with contextlib.suppress(EnforcerError):
+            for _ in range(joining.PATIENCE):
+                roster = await self.read()
+                if not any(m.role is Role.IDLE and roster.leases_of(m.boot) for m in roster.without(self.me).members):
+                    return
+                await asyncio.sleep(WAIT_S)
 
     async def objection(self, goal: Goal) -> str:
         """Say why :meth:`pursue` would refuse at once, or "". It changes nothing, and raises nothing."""
