@@ -186,3 +186,12 @@ def _unreserved_use_beside_a_joiner(site: Site) -> None:
     assert site.nodes[1].conditions.wait_for("keys", 1)
     play(site, [Step("disk-down", 1, for_s=0.004)])
     assert until(lambda: site.nodes[1].conditions.had(("unreserved",), 1), 1)
+
+
+@story(Setup(takeover="reserve", stack="volumes", ttl_s=12))
+def _daemon_dies_before_it_reserves(site: Site) -> None:
+    """The next daemon adopts a lease that was never used. During its first look, that is no lost reservation."""
+    sleep(READY_S)
+    Use(site, Step("mount"))
+    begin(site, Step("kill-daemon", cue="roster"))
+    hit(site, Fault("slow-look", 30))

@@ -139,6 +139,10 @@ class Watch:
     async def _standing(self, member: Membership, report: Report | None, *, leased: bool) -> Standing | None:
         """None if nothing can be told, or nothing is at stake."""
         entry, told = member.entry, self._told.get(member.lun, ()) if self._told is not None else None
+        unlisted = entry is None and told is not None and all(each.boot != member.me for each in told)
+        if unlisted and not member.known and member.in_use():  # until it has read the roster, any doubt is a use
+            with contextlib.suppress(EnforcerError):
+                await member.change(lambda roster: (roster, None))
         if not (member.in_use() or (leased and member.role is Role.WRITER)):
             if not (leased or _has_to_stay(entry, told, report)):
                 self._reservations.tidy_soon(member.lun)
