@@ -7,6 +7,7 @@ import itertools
 import time
 from collections.abc import Mapping
 
+from enforcer.kernel.abi import GuardFlag
 from tools.simulation import messages
 from tools.simulation.block import Device, File
 from tools.simulation.etcd import Etcd, Json
@@ -125,6 +126,8 @@ class Judges:
             world.wrong("evicted", f"{kernel.boot_id} {result}, and hardly anything has disturbed its renewals")
 
     def void_permit(self, kernel: Kernel, device: Device) -> None:
+        if kernel.gate.entry(device).flags & GuardFlag.CLUSTER and kernel.conditions.had(("guest",), messages.AFTER_S):
+            return  # its guest has been offered to another node meanwhile, so no further writer may begin
         in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
         if in_time and not device.gone and not self._had(kernel, "slow-callers", "repartition", messages.LAPSE):
             world.wrong("void-permit", f"{kernel.boot_id} has permitted a use of {device.name}, and its guard refuses")
