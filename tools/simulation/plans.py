@@ -164,12 +164,13 @@ class _Scenes:
 
     def _installation(self) -> None:
         """Uses begin before the gate counts, and before it enforces."""
-        kinds = self._dice.choice((self._uses, ("open",)))
+        database = ("open",), (8, 28, 28), (0.1, 14, 14)  # its files outlast the daemon's first rounds
+        kinds, older_s, counted_s = self._dice.choice(((self._uses, (2, 8, 20), (0.1, 5, 8)), database))
         for _ in range(self._dice.randint(1, 2)):
-            self._use((2, 8, 20), what=self._dice.choice(kinds))
+            self._use(older_s, what=self._dice.choice(kinds))
         for cue in ("attach", "start"):
             if self._dice.random() < 0.6:
-                self._use((0.1, 5, 8), cue, what=self._dice.choice(kinds))
+                self._use(counted_s, cue, what=self._dice.choice(kinds))
         self._first_rounds()
 
     def _restart(self) -> float:
@@ -202,7 +203,8 @@ class _Scenes:
         self._scene = holder
         cue = dice.choice(("begin", "begin", "begin", "grant", "reserve" if "reserve" in self._cues else "flush"))
         silent_s = round(ttl_s * dice.uniform(1.3, 2), 3)
-        self._add(self._uses, (0,), for_s=silent_s + dice.choice((-4, 3, 3)))
+        longer_s = 15 if self._setup.takeover == "reserve" else 3  # an evicted use must outlast its successor's
+        self._add(self._uses, (0,), for_s=silent_s + dice.choice((-4, longer_s, longer_s)))
         for what in dice.choice(_SILENCES):
             self._add((what,), (0,), cue, for_s=silent_s)
         for share in (0.95, 1.2, 1.5):
