@@ -78,6 +78,7 @@ async def _sanlock(hosts: SanlockHosts, cluster: str, where: Path, stack: AsyncE
     for space, daemon in daemons.items():
         stack.push_async_callback(daemon.leave, space, budget_s=WITHIN_S, wait=False)
     async with asyncio.timeout(WITHIN_S):
+        # It polls, because no event tells that a host has joined.
         while any([await each.join(space, budget_s=WITHIN_S) for space, each in daemons.items()]):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
     on_our_host = partial(SanlockStore, socket=hosts.host(1).socket)

@@ -35,4 +35,5 @@ def plant(names: Sequence[str]) -> None:
             source = broken(mutant, source)
         return compile(source, loader.path, "exec", dont_inherit=True)
 
+    # mypy lets no method be replaced, but every later import must come by here.
     SourceFileLoader.get_code = get_code  # type: ignore[method-assign, assignment]

@@ -140,7 +140,8 @@ class Watch:
         """None if nothing can be told, or nothing is at stake."""
         entry, told = member.entry, self._told.get(member.lun, ()) if self._told is not None else None
         unlisted = entry is None and told is not None and all(each.boot != member.me for each in told)
-        if unlisted and not member.known and member.in_use():  # until it has read the roster, any doubt is a use
+        # Until the member has read its roster, in_use() takes any doubt for a use. That would raise a false alarm.
+        if unlisted and not member.known and member.in_use():
             with contextlib.suppress(EnforcerError):
                 await member.change(lambda roster: (roster, None))
         if not (member.in_use() or (leased and member.role is Role.WRITER)):
