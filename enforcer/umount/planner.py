@@ -19,7 +19,7 @@ from enforcer.umount.guests import Guest
 from enforcer.umount.plan import Plan, Resource, Step, Stop
 from enforcer.umount.units import USES, Stops, Unit, mount_unit
 from enforcer.uses import answer as answers
-from enforcer.uses import managers
+from enforcer.uses import kernel_uses, managers
 from enforcer.uses.answer import Answer, OwnerUse
 from enforcer.uses.lookup import read, real_path
 from enforcer.uses.owners import Kind, Owner, owner
@@ -37,6 +37,7 @@ _HOW = {
     Kind.POD: "move it to another node (kubectl drain)",
 }
 _WITH_VOLUMES = (Kind.CONTAINER, Kind.UNIT)  # Quadlet keeps a container in the cgroup of its service
+_OF_NFS_SERVER = (kernel_uses.Kind.NFS_CLIENT, kernel_uses.Kind.NFS_LOCKS)
 _AGENTS = "pacemaker.service"  # Pacemaker's agents, and all that they have started
 
 
@@ -65,7 +66,6 @@ def make(tops: tuple[Mount, ...], scene: Scene, wish: Wish) -> Plan:
     around = never.around_caller(scene.root / "proc", scene.caller)
     found, unknown = _guests(users, ending, scene, around)
     in_the_way = [*_not_units([use for use in users if use.owner not in found], around), *unknown]
-    in_the_way += _by_the_kernel(answer)
     cluster = _Cluster(scene, ending)
     with unit_facts.of_node(scene.root, _WITHIN_S) as units:
         served, direct = _by_service(found.values(), units, cluster, scene.root / "proc")
@@ -100,6 +100,7 @@ def make(tops: tuple[Mount, ...], scene: Scene, wish: Wish) -> Plan:
             stops.with_gone(unit)
         stops.with_unneeded()
         stopping, afterwards = list(stops.steps(wish.within_s)), list(stops.afterwards())
+    in_the_way += _by_the_kernel(answer, ending=_OF_NFS_SERVER if _stops_nfs_server(stops, stop) else ())
     before, after = _umounts(ending, scene.mounts.own, cluster.mounted, wish.within_s)
     first = [each.step(wish.within_s) for each in direct if not each.trouble]
     steps = (*first, *stopping, *before, *stop.steps, *after)
@@ -256,8 +257,14 @@ def _not_units(users: Collection[OwnerUse], around: Collection[Owner]) -> Iterat
             yield f"{_user(use)}: {_HOW.get(use.owner.kind, 'end it yourself')}"
 
 
-def _by_the_kernel(answer: Answer) -> Iterator[str]:
-    yield from (str(use) for use in answer.kernel)
+def _stops_nfs_server(stops: Stops, stop: Stop) -> bool:
+    """The server closes the files of its clients when it stops."""
+    units = {*stops.reasons, *(each.unit for each in stop.left)}
+    return "nfs-server.service" in units or any(each.agent.endswith(":nfsserver") for each in stop.left)
+
+
+def _by_the_kernel(answer: Answer, ending: Collection[kernel_uses.Kind] = ()) -> Iterator[str]:
+    yield from (str(use) for use in answer.kernel if use.kind not in ending)
     yield from (f"{mount.path}: {mount.fstype} of {mount.source} stands on it" for mount in answer.stacked)
     yield from answer.unnamed
 

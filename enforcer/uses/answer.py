@@ -90,7 +90,8 @@ def find_uses(
     answer.owners = by_owner(found.using)
     _mounts(answer, all_of_it, mounts, proc)
     uses = KernelUses(all_of_it, mounts, root)
-    for look in (uses.devices, uses.swap, uses.overlays, uses.nfs_exports, uses.scsi_targets, uses.nvme_targets):
+    of_nfs = (uses.nfs_exports, uses.nfs_clients, uses.nfs_locks)
+    for look in (uses.devices, uses.swap, uses.overlays, *of_nfs, uses.scsi_targets, uses.nvme_targets):
         try:
             answer.kernel += [use for use in look() if use.dev not in subject.devices]
         except Unreadable as error:

@@ -13,10 +13,12 @@ from enum import StrEnum
 from pathlib import Path
 
 from enforcer.model.escape import from_bytes
+from enforcer.model.plural import counted
 from enforcer.model.resource import DevNum
 from enforcer.storage import exports
 from enforcer.storage.mounts import split_options, swaps, unescape
 from enforcer.storage.sysfs import read_bytes
+from enforcer.uses import nfs_clients as nfs
 from enforcer.uses.stack import device_name
 from enforcer.uses.subject import Mounts, Spread
 
@@ -31,18 +33,21 @@ class Kind(StrEnum):
     SWAP = "swap"
     OVERLAY = "overlay"
     NFS_EXPORT = "nfs-export"
+    NFS_CLIENT = "nfs-client"
+    NFS_LOCKS = "nfs-locks"
     LIO = "lio"
     NVMET = "nvmet"
 
 
 @dataclass(frozen=True, slots=True)
 class KernelUse:
-    """One use. Both texts are escaped."""
+    """One use. All texts are escaped."""
 
     kind: Kind
     name: str
     detail: str = ""
     dev: DevNum | None = None  # of a device
+    remedy: str = ""  # a command that ends it
 
     def __str__(self) -> str:
         form = {
@@ -51,10 +56,13 @@ class KernelUse:
             Kind.SWAP: "{0} is active swap",
             Kind.OVERLAY: "the overlay mounted at {0} has a layer in {1}",
             Kind.NFS_EXPORT: "the NFS server exports {0} to {1}",
+            Kind.NFS_CLIENT: "the NFS server holds files for its client {0} {1}",
+            Kind.NFS_LOCKS: "the NFS server ({0}) holds {1} for clients of NFSv3",
             Kind.LIO: "the SCSI target (LIO) serves {1} as {0}",
             Kind.NVMET: "the NVMe target serves {1} as {0}",
         }[self.kind]
-        return form.format(self.name, self.detail)
+        said = form.format(self.name, self.detail)
+        return f"{said}; after the unexport, take them away with: {self.remedy}" if self.remedy else said
 
 
 class KernelUses:
@@ -104,6 +112,29 @@ class KernelUses:
                 yield KernelUse(
                     Kind.NFS_EXPORT, from_bytes(unescape(path)), from_bytes(unescape(client.split(b"(")[0]))
                 )
+
+    def nfs_clients(self) -> Iterator[KernelUse]:
+        """The clients of NFSv4, once for each filesystem."""
+        for client in nfs.clients(self._root):
+            for filesystem in sorted({dev for dev, _ in client.files if self._is_ours(dev)}):
+                has = ", ".join(f"{count} {how}" for (dev, how), count in client.files.items() if dev == filesystem)
+                remedy = self._unlock(filesystem) or client.expire_command
+                yield KernelUse(Kind.NFS_CLIENT, client.address, f'"{client.name}": {has}', remedy=remedy)
+
+    def nfs_locks(self) -> Iterator[KernelUse]:
+        """The locks of NFSv3. The kernel does not tell whose they are."""
+        for dev, count in sorted(nfs.locks_of_lockd(self._root).items()):
+            if self._is_ours(dev):
+                yield KernelUse(Kind.NFS_LOCKS, "lockd", counted(count, "lock"), remedy=self._unlock(dev))
+
+    def _is_ours(self, filesystem: DevNum) -> bool:
+        """A filesystem that is in no mount table has the number of its device."""
+        return filesystem in self._spread.filesystems or filesystem in self._spread.devices
+
+    def _unlock(self, filesystem: DevNum) -> str:
+        """The command that ends the clients' uses of a filesystem; "" if no path leads to it."""
+        places = (mount.target for mount in self._mounts.own if mount.dev == filesystem)
+        return next((nfs.unlock_command(each) for each in places if self._mounts.where(each)[0] == filesystem), "")
 
     def scsi_targets(self) -> Iterator[KernelUse]:
         """The backstores of LIO."""

@@ -94,7 +94,10 @@ def as_json(answer: Answer) -> dict[str, object]:
         "mounts": [_place(mount) for mount in answer.mounts],
         "below": [_place(mount) for mount in answer.below],
         "stacked": [_place(mount) for mount in answer.stacked],
-        "kernel": [{"kind": str(use.kind), "name": use.name, "detail": use.detail} for use in answer.kernel],
+        "kernel": [
+            {"kind": str(use.kind), "name": use.name, "detail": use.detail, "remedy": use.remedy}
+            for use in answer.kernel
+        ],
         "needs": [{"manager": str(need.manager), "name": need.name} for need in answer.needs],
         "unnamed": answer.unnamed,
         "unseen": answer.unseen,
