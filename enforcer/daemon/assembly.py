@@ -107,7 +107,7 @@ async def put_together(
     lvm = lvm_wiring.wire(base, core)
     kubernetes = kubernetes_wiring.wire(base, core)
     consent = Consent(view, core.leases)
-    resolver = Resolver(devices, core.leases, kernel.tables, base.disks)
+    resolver = Resolver(devices, core.leases, kernel.tables, base.disks, disks.local)
     preparing = await stack.enter_async_context(preparing_wiring.wired(base, core, resolver))
     judging = await stack.enter_async_context(
         judging_wiring.wired(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -226,12 +227,12 @@ def _virtual_layer(root: Path, dev: DevNum, directory: Path) -> Layer:
 def loop_backing(root: Path, dev: DevNum, directory: Path) -> DevNum | None:
     """The block device that a loop device maps, or None if it maps a regular file or nothing.
 
-    The kernel is asked first (LOOP_GET_STATUS64, ``lo_rdevice``: drivers/block/loop.c), because the text in
-    ``loop/backing_file`` is a path in whatever mount namespace and may name another file here. Raises
-    Unreadable if neither tells.
+    The text in ``loop/backing_file`` is a path in whatever mount namespace, and may name another file here. So the
+    kernel is asked (LOOP_GET_STATUS64, ``lo_rdevice``: drivers/block/loop.c), unless the file here fits. That takes an
+    open, and ``losetup -d`` detaches nothing while it lasts. Raises Unreadable if neither tells.
     """
     path = _path(read_bytes(f"{directory}/loop/backing_file"))
-    if not path:
+    if not path or _is_its_image(root, path, directory):
         return None
     try:
         with DiskAccess(root=root).opened(dev) as loop:  # answered by the driver: no disk is read
@@ -241,6 +242,16 @@ def loop_backing(root: Path, dev: DevNum, directory: Path) -> DevNum | None:
             return DevNum(os.major(rdevice), os.minor(rdevice)) if rdevice else None
     except OSError:
         return _block_node(root, path)
+
+
+def _is_its_image(root: Path, path: bytes, directory: Path) -> bool:
+    """True if the path leads to a regular file that gives a loop device exactly its size (get_size, loop.c)."""
+    try:
+        file = Path(nodes.below_root(root, path)).stat()
+    except (OSError, ValueError):
+        return False
+    sectors = (file.st_size - (read_int(f"{directory}/loop/offset") or 0)) // 512
+    return stat.S_ISREG(file.st_mode) and 0 < sectors == read_int(f"{directory}/size")
 
 
 def _path(data: bytes | None) -> bytes:

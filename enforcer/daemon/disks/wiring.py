@@ -31,6 +31,7 @@ from enforcer.workflow.disks.local_disks import LocalDisks
 @dataclass(frozen=True, kw_only=True)
 class Disks(Feature):
     hotplug: Hotplug
+    local: LocalDisks | None = None
 
 
 async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
@@ -82,6 +83,7 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
     with closing(hotplug):
         yield Disks(
             hotplug=hotplug,
+            local=local,
             acting={"veto-clear": VetoVerb(leases.cleans, notice).clear},
             status=(naming.status,),
             on_kernel_event=(local.hear,),

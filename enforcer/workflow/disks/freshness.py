@@ -89,11 +89,15 @@ class Freshness:
     async def _drop(self, lun: str) -> None:
         try:
             for device in await asyncio.to_thread(self._perhaps_cached, self._devices.on_lun(lun)[::-1]):
-                if not self._uses.busy(device.dev):
+                if not self._uses.busy(device.dev) and not self._is_left_alone(device):
                     with contextlib.suppress(OSError, EnforcerError):
                         await asyncio.to_thread(caches.drop_caches, self._disks, device.dev)
         finally:
             self._dropping.pop(lun, None)
+
+    def _is_left_alone(self, device: Device) -> bool:
+        """True for an unguarded device that nobody has open. It has no cache, and a command may be removing it."""
+        return not self._devices.table.guards(device.dev) and self._disks.is_open(device.dev) is False
 
     def _perhaps_cached(self, devices: Sequence[Device]) -> list[Device]:
         """Without volumes that nobody has open. They have no cache, and LVM cannot remove one while we have it open."""

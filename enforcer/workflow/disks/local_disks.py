@@ -5,8 +5,9 @@ The kernel counts the changes of each device: a writer comes or goes, the number
 another file. An entry names all devices through which its disk can be written, and has the sum of their counts from
 before the read. It is void as soon as that sum differs (``bpf/local.h``), so no write can slip in behind the read.
 
-A disk is read once after each change, and only after a quiet moment: even an open for reading can make ``lvremove`` or
-``partprobe`` fail. The entries outlast the daemon, so a restart reads nothing.
+A device is read once after each change, after a quiet moment, and through the whole disk below it (``local_media.py``
+says why). Where that is impossible, it is read while its next mount waits, because that is about to open it anyway.
+The entries outlast the daemon, so a restart reads nothing.
 """
 
 from __future__ import annotations
@@ -15,13 +16,14 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.kernel.events import KernelEvent
 from enforcer.kernel.libbpf import KernelError
 from enforcer.kernel.tables import Number, Tables
+from enforcer.model import request_clock
 from enforcer.model.index import Index
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage import local_media
@@ -102,15 +104,37 @@ class LocalDisks:
             entry = self._entry(device)
             if entry is None:
                 continue
-            there = self._tables.locals.get(dev.to_kernel())
-            if there is not None and (there.changes, [*there.touching]) == (entry.changes, [*entry.touching]):
+            if (there := self._still_valid(dev, entry)) is not None:
                 if there.single and dev not in self._names:
-                    await self._learn(device, there, read=False)
+                    await self._learn(device, there)
             elif before == bytes(entry):
-                await self._learn(device, entry, read=True)
+                await self._learn(device, entry, partial(self._read, device, for_mount=False))
             else:
                 self._due[dev] = bytes(entry)
                 self._work.set()
+
+    async def before_mount(self, dev: DevNum) -> None:
+        """Read a local device that no round can read, so that its later mounts need not wait."""
+        device = self._table.local.get(dev)
+        entry = self._entry(device) if device is not None and device.start is None else None
+        if device is not None and entry is not None and self._still_valid(dev, entry) is None:
+            with request_clock.own_limits():  # the mount goes on without the answer
+                await self._learn(device, entry, partial(self._read, device, for_mount=True))
+
+    def _still_valid(self, dev: DevNum, now: abi.Local) -> abi.Local | None:
+        """The kernel's entry of a device, unless something has changed since it was read."""
+        there = self._tables.locals.get(dev.to_kernel())
+        same = there is not None and (there.changes, [*there.touching]) == (now.changes, [*now.touching])
+        return there if same else None
+
+    def _read(self, device: Device, *, for_mount: bool) -> bool | None:
+        """As ``holds_single``. None if the device is left to the other occasion: a round, or a mount."""
+        place = local_media.place_on_disk(self._disks, device, self._known)
+        return local_media.holds_single(self._disks, device, place) if (place is None) is for_mount else None
+
+    def _known(self, dev: DevNum) -> Device | None:
+        known = self._devices.known.get(dev)
+        return known.device if known else None
 
     def _entry(self, device: Device) -> abi.Local | None:
         """The entry of a disk before its read. None while a program may write to it, or if it lies on too many."""
@@ -137,12 +161,14 @@ class LocalDisks:
             if part.start is not None and -part.size_bytes < part.start * 512 - begin < device.size_bytes
         ]
 
-    async def _learn(self, device: Device, entry: abi.Local, *, read: bool) -> None:
+    async def _learn(self, device: Device, entry: abi.Local, read: Callable[[], bool | None] | None = None) -> None:
         """Write the entry and the names. A disk that cannot be read now gets neither."""
         dev = device.dev
         with contextlib.suppress(OSError, KernelError):  # TimeoutError too, and a table that is full
             if read:
-                entry.single = await self._disks.ask(_READ, dev, partial(local_media.holds_single, self._disks, device))
+                if (single := await self._disks.ask(_READ, dev, read)) is None:
+                    return
+                entry.single = single
             names = await asyncio.to_thread(local_media.paths, self._disks.root, device) if entry.single else []
             if self._table.local.get(dev) is device:
                 self._tables.locals.put(dev.to_kernel(), entry)

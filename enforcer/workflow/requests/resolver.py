@@ -27,6 +27,7 @@ from enforcer.storage.dmtable import DmTable
 from enforcer.storage.hardware import LOCAL
 from enforcer.storage.in_time import NOT_YET
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.local_disks import LocalDisks
 from enforcer.workflow.disks.path_watch import PathWatch
 from enforcer.workflow.disks.reloads import Reloads
 from enforcer.workflow.leasing.leases import Leases
@@ -52,7 +53,10 @@ _Lower = list[tuple[bytes, DevNum | None]]  # the path by which a table names a 
 class Resolver:
     """Looks at devices through ``Devices``; its own reads wait in threads."""
 
-    def __init__(self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess) -> None:
+    def __init__(
+        self, devices: Devices, leases: Leases, tables: Tables, disks: DiskAccess, local: LocalDisks | None = None
+    ) -> None:
+        self._local = local
         self._devices, self._leases, self._tables, self._disks = devices, leases, tables, disks
         self._carriers = Carriers(devices, leases, disks)
         self._looks, self._paths = NewestFirst(), PathWatch(disks)
@@ -116,6 +120,8 @@ class Resolver:
             beside = await self._disks.ask(SUPERBLOCKS, dev, partial(self._companions, entry, dev))
         except TimeoutError:
             return replace(found, problem=f"{device.name} did not answer in time")
+        if self._local is not None:
+            await self._local.before_mount(dev)
         return replace(found, problem=beside.problem, others=await self._devices.find(beside.devices))
 
     async def _behind(self, tid: int, path: bytes) -> DevNum | None:

@@ -10,6 +10,7 @@ from lab_machine import A, C, D
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.storage import hardware, names, nodes, stack, sysfs
 from enforcer.storage.identity import MAX_DEPTH, Identities
+from tools.rig.disks import LabDisks
 from tools.rig.machine import Machine, designator, lv_uuid, naa, page83
 
 
@@ -152,6 +153,19 @@ def test_a_loop_on_a_file_or_on_nothing_has_no_resources_and_no_problem(san: Mac
     san.virtual("loop1", "7:1")
     for number in ("7:0", "7:1"):
         assert (at(san, number).resources, at(san, number).problem) == ((), "")
+
+
+@pytest.mark.parametrize(("file_bytes", "opens"), [(4096 + 1024, 0), (4096, 1), (0, 1)])
+def test_a_loop_is_not_opened_if_its_file_has_its_size(
+    san: Machine, monkeypatch: pytest.MonkeyPatch, file_bytes: int, opens: int
+) -> None:
+    """An open would put ``losetup -d`` off. But another file at that path proves nothing."""
+    san.virtual("loop0", "7:0", loop__backing_file="/srv/image\n", loop__offset="1024\n")
+    san.write("sys/dev/block/7:0/size", "8\n")
+    san.write("srv/image", "x" * file_bytes)
+    disks = LabDisks(san.root)
+    monkeypatch.setattr(stack, "DiskAccess", lambda root: disks)
+    assert (at(san, "7:0").problem, len(disks.were_opened)) == ("", opens)
 
 
 def test_a_loop_whose_backing_cannot_be_seen_is_a_problem(san: Machine) -> None:

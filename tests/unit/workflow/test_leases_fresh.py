@@ -9,12 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from lab_node import A2, DISK, MAP, ME, OTHER, PART, PART2, PATH2, SECOND, A, B, Node, disk, multipath, run
+from lab_node import A1, A2, DISK, MAP, ME, OTHER, PART, PART2, PATH2, SAN, SECOND, A, B, Node, disk, multipath, run
 from lab_waiting import LONG_S, in_vain, until
 
 from enforcer.kernel.abi import GuardState
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import DevNum, ResourceId
+from enforcer.policy.rules import Match, Policy, Rule, RuleMode
 from tools.rig.disks import Does
 from tools.rig.mapper import Linear
 
@@ -293,6 +294,23 @@ def test_what_another_node_lets_go_is_forgotten(node: Node) -> None:
         assert [dev for dev, _ in node.dropped] == [SECOND]
 
     run(scenario())
+
+
+@pytest.mark.parametrize("readers", [0, 1])
+def test_an_unguarded_partition_beside_a_released_one_is_opened_only_for_a_reader(node: Node, readers: int) -> None:
+    async def scenario() -> None:
+        node.store.hold(A2)
+        await node.leases.refresh()
+        node.store.records.clear()
+        await node.leases.refresh()
+        await until(lambda: not node.leases._freshness._dropping)
+
+    off = Rule("off", SAN.on, RuleMode.OFF, Match(device=(str(A1),)))
+    node.policy = Policy(rules=(off, SAN), generation=8)
+    node.devices.classify(PART)
+    node.openers[PART] = readers
+    run(scenario())
+    assert (node.disks.times(Does.DROP, PART), node.disks.times(Does.DROP, PART2)) == (readers, 1)
 
 
 def test_a_disk_that_answers_too_late_is_told_as_such(node: Node) -> None:

@@ -19,6 +19,7 @@ from enforcer.workflow.disks.guard_table import GuardTable
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.local_disks import LocalDisks
 from tools.rig.disks import Does, LabDisks
+from tools.rig.mapper import Linear
 from tools.rig.tables import DictTables
 
 MIB = 1 << 20
@@ -30,6 +31,10 @@ OFF = '[[rule]]\nid = "r"\non = ["mount"]\nmode = "off"\n'
 def part(number: int, start_mib: int, size_mib: int) -> Device:
     place = {"start": start_mib * 2048, "size_bytes": size_mib * MIB}
     return replace(DISK, dev=DevNum(8, number), name=f"sda{number}", below=(DISK.dev,), **place)
+
+
+def stacked(name: str, dev: DevNum, *below: Device) -> Device:
+    return replace(DISK, dev=dev, name=name, below=tuple(each.dev for each in below), start=None)
 
 
 class Node:
@@ -45,6 +50,8 @@ class Node:
     def add(self, device: Device, content: dict[int, bytes] = EXT4, seen_by: frozenset[str] = frozenset()) -> None:
         for at, data in content.items():
             self.disks.write(device.dev, at, data)
+            if device.start:
+                self.disks.write(DISK.dev, device.start * 512 + at, data)
         known = Known(device, guards(self.policy, device, Facts(seen_by)), Facts(seen_by))
         self.catalogue.remember(known)
         self.table.write(known)
@@ -155,3 +162,54 @@ def test_a_map_that_gets_another_table_is_forgotten_with_all_above_it(tmp_path: 
     node.rounds()
     node.table.delete(DISK.dev)
     assert not node.tables.locals
+
+
+def test_partitions_and_linear_maps_are_read_through_their_disk_and_never_opened(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    first = part(1, 1, 8)
+    lower = stacked("dm-0", DevNum(254, 0), first, DISK)
+    upper = stacked("dm-1", DevNum(254, 1), lower, first, DISK)
+    node.disks.mapper.linear = {lower.dev: Linear(2048, 8192, first.dev), upper.dev: Linear(9, 4096, lower.dev)}
+    node.add(first)
+    for device in (DISK, lower, upper):
+        node.add(device, {})
+    for at, data in EXT4.items():
+        node.disks.write(DISK.dev, 2 * MIB + 9 * 512 + at, data)
+    asyncio.run(node.local.before_mount(upper.dev))
+    assert node.disks.were_opened == []
+    node.rounds()
+    assert [node.passes(each) for each in (DISK, first, lower, upper)] == [False, True, False, True]
+    assert set(node.disks.were_opened) == {DISK.dev}
+
+
+@pytest.mark.parametrize(
+    "device",
+    [
+        stacked("dm-0", DevNum(254, 0), DISK),
+        stacked("md0", DevNum(9, 0), DISK),
+        stacked("loop0", DevNum(7, 0)),
+        stacked("loop0p1", DevNum(259, 0), stacked("loop0", DevNum(7, 0))),
+        stacked("zram0", DevNum(252, 0)),
+    ],
+    ids=lambda device: device.name,
+)
+def test_any_other_device_is_opened_only_for_its_first_mount_after_a_change(tmp_path: Path, device: Device) -> None:
+    node = Node(tmp_path)
+    node.disks.mapper.multipath[device.dev] = [DISK.dev]  # a table that is not linear
+    node.add(device)
+    for opens in (0, 1):
+        node.change(device)
+        node.rounds()
+        assert (node.passes(device), len(node.disks.were_opened)) == (False, opens)
+        for _ in range(2):
+            asyncio.run(node.local.before_mount(device.dev))
+        node.rounds()
+        assert (node.passes(device), len(node.disks.were_opened)) == (True, opens + 1)
+
+
+def test_a_mount_proves_nothing_of_a_filesystem_with_an_external_journal(tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    array = stacked("md0", DevNum(9, 0), DISK)
+    node.add(array, EXT4 | {1024 + 0xE0: b"\0"})
+    asyncio.run(node.local.before_mount(array.dev))
+    assert not node.passes(array)

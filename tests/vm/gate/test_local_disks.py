@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
+from enforcer.model.resource import DevNum
 from tools.lab import pace
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
@@ -27,6 +29,21 @@ entry = tables.locals.get(os.major(number) << 20 | os.minor(number))
 counts = [tables.changes.get(each) for each in entry.touching if each] if entry else []
 result = bool(entry) and entry.changes == sum(each.count for each in counts if each)
 """
+TRACE = """mkdir -p /run/trace && mount -t tracefs none /run/trace && cd /run/trace && echo 1 >options/record-tgid &&
+echo 'f:opened bdev_open dev=bdev->bd_dev:u32' >dynamic_events && echo 1 >events/fprobes/opened/enable"""
+# How each is made on the partition $P of the disk $D, its device, its removal, and whether its first mount asks.
+STACKS = {
+    "partition": ("true", "$P", "blockdev --rereadpt $D", False),
+    "volume": ("vgcreate -q own $P; lvcreate -qy -Zn -L 8M -n v own", "/dev/mapper/own-v", "lvremove -qy own", False),
+    "crypt": (
+        "cryptsetup open --type plain -c aes-xts-plain64 -s 256 -d /dev/urandom $P own",
+        "/dev/mapper/own",
+        "cryptsetup close own",
+        True,
+    ),
+    "array": ("mdadm -C /dev/md7 -R -l1 -n2 -e1.2 $P missing", "/dev/md7", "mdadm --stop /dev/md7", True),
+    "loop": ("truncate -s 8M /run/image; losetup /dev/loop7 /run/image", "/dev/loop7", "losetup -d /dev/loop7", True),
+}
 
 
 class Local:
@@ -151,6 +168,37 @@ def test_a_write_below_and_a_new_device_with_the_number_make_it_forget(local: Lo
     local.do(f"dmsetup remove --retry --noudevsync local && wipefs -qaf {local.disk} && partx -d {local.disk}")
 
 
+@pytest.mark.parametrize("stack", STACKS)
+def test_the_daemon_opens_nothing_that_a_command_may_be_removing(local: Local, stack: str, spoils: None) -> None:
+    """The kernel traces who opens which device. Of the daemon's opens, only those of whole disks are harmless."""
+    make, dev, remove, first_mount_asks = STACKS[stack]
+    names = f"set -e; export MDADM_NO_UDEV=1 DM_DISABLE_UDEV=1 D={local.disk} P={local.disk}1"
+    local.do(f"wipefs -qa {local.disk}; modprobe -a dm-crypt raid1 loop; {TRACE}")
+    local.do(f"{names}; echo ,24M | sfdisk -q $D; {make}; mkfs.ext4 -qF {dev}")
+    dev = local.do(f"{names}; echo {dev}")
+    if first_mount_asks:
+        assert local.node.spawn("exec sleep 10").runs_after(4), "the daemon has had its quiet moment"
+    else:
+        local.wait_read(dev)
+    threads = local.do(f"ls /proc/{PID}/task").split()
+    opens = re.findall(r"-(\d+) +\( *(\S+)\).* dev=(\d+)", local.do("cat /run/trace/trace"))
+    assert opens, "mkfs is in the trace"
+    opened = {DevNum.from_kernel(int(number)) for tid, pid, number in opens if {tid, pid}.intersection(threads)}
+    assert set(map(str, opened)) <= set(local.do("cat /sys/block/[sv]d*/dev").split())
+    assert local.asks(dev) is first_mount_asks
+    with local.stopped():
+        local.do(f"timeout 5 /run/attempt mount {dev} /run/m ext4 && umount /run/m")
+    local.do(f"{names}; {remove}")
+
+
+def test_a_slow_map_can_be_removed_at_any_moment_after_a_write(local: Local) -> None:
+    table = f"0 16384 delay {local.disk} 0 500 {local.disk} 0 0"
+    write = "dd if=/dev/zero of=/dev/mapper/slow bs=4k count=1 oflag=direct status=none"
+    for pause_s in (0.9, 1.2, 1.5, 1.8, 2.1, 2.4):
+        create = f"modprobe dm-delay && dmsetup create --noudevsync slow --table '{table}' && dmsetup mknodes"
+        local.do(f"{create} && {write} && sleep {pause_s} && dmsetup remove --noudevsync slow")
+
+
 def test_options_that_name_a_device_or_a_superblock_ask(local: Local) -> None:
     for command in (
         f"mount -t ext4 -o sb=1 {local.disk} /run/m",
@@ -192,8 +240,7 @@ def test_btrfs_asks_and_an_unseen_change_costs_one_attempt(local: Local) -> None
     """The gate does not see writes to the file of a loop device."""
     journal = f"{local.node.device(local.cluster.disk)}2"
     loop = local.do("truncate -s 128M /run/image && mkfs.ext4 -qF /run/image && losetup --find --show /run/image")
-    local.wait_read(loop)
-    assert not local.asks(loop)
+    assert [local.asks(loop), local.asks(loop)] == [True, False]
     local.do(f"mkfs.ext4 -qF -O journal_dev -b 4096 {journal}")
     local.do(f"mkfs.ext4 -qF -b 4096 -J device={journal} /run/image && blockdev --flushbufs {loop}")
     local.cluster.wait_free(local.node, journal)
@@ -204,7 +251,6 @@ def test_btrfs_asks_and_an_unseen_change_costs_one_attempt(local: Local) -> None
     local.cluster.wait_free(local.node, journal)
 
     local.do(f"modprobe btrfs && wipefs -qa {loop} && mkfs.btrfs -qf {loop}")
-    local.wait_read(loop)
     assert all(local.asks(loop, api, "btrfs") for api in APIS)
     local.do(f"losetup -d {loop} && rm /run/image")
 
