@@ -18,6 +18,7 @@ from enforcer.cli import selinux_check
 from enforcer.cli.client import Client
 from enforcer.install import generator, layout, tables
 from enforcer.install.node import on_own_filesystem
+from enforcer.linux import yama
 from enforcer.model.errors import EnforcerError, NotRunning
 from enforcer.model.left_out import only_program
 from enforcer.model.plural import counted
@@ -58,7 +59,17 @@ def check(config: Path | None, client: Client) -> list[Check]:
         found += kubelet_checks(chosen)
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
+    found += callers_memory()
     return [*found, *_pinned_gate(Path(chosen.paths.bpffs)), *storage_fencing(), *_start_order(chosen), *fstab()]
+
+
+def callers_memory(root: Path = Path("/")) -> list[Check]:
+    """Warn of a kernel that hides the arguments of ioctls from the daemon."""
+    sentence = (
+        f"{yama.SETTING} hides device-mapper tables and ZFS commands from enforcerd, "
+        "so multipath, LVM, LUKS and ZFS are refused on guarded disks"
+    )
+    return [Check("ptrace_scope", True, sentence, yama.REMEDY)] if yama.hides_memory(root) else []
 
 
 def _pinned_gate(pins: Path) -> list[Check]:

@@ -48,6 +48,10 @@ class DmTableError(EnforcerError):
     """The memory does not hold a table that the kernel would take, or cannot be read."""
 
 
+class HiddenTable(DmTableError):
+    """The kernel does not let this process read the memory that holds the table."""
+
+
 @dataclass(frozen=True, slots=True)
 class DmTarget:
     """One stretch of the mapped device. ``start`` and ``length`` are 512-byte sectors."""
@@ -80,7 +84,7 @@ class LowerDevice:
 def read_table(pid: int, address: int, *, proc: Path = Path("/proc")) -> DmTable:
     """Read the table at ``address`` in the memory of a task. Raises DmTableError.
 
-    Needs PTRACE_MODE_ATTACH on the task (CAP_SYS_PTRACE).
+    Needs PTRACE_MODE_ATTACH on the task (CAP_SYS_PTRACE). Without that, the error is a HiddenTable.
     """
     try:
         fd = os.open(f"{proc}/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
@@ -93,7 +97,8 @@ def read_table(pid: int, address: int, *, proc: Path = Path("/proc")) -> DmTable
         finally:
             os.close(fd)
     except (OSError, OverflowError) as error:
-        raise DmTableError(f"the memory of task {pid} cannot be read: {error}") from error
+        kind = HiddenTable if isinstance(error, PermissionError) else DmTableError
+        raise kind(f"the memory of task {pid} cannot be read: {error}") from error
 
 
 class Loader:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
@@ -36,8 +37,11 @@ _WHY = {
     GuardState.LIVE: "the lease's deadline has passed",
 }
 _NO_POOL = "md and ZFS need the lease of the array or pool too, and the disk has only its own"
+_MAP_IN_USE = " and it may be meant for a guarded map that is leased or in use"
 _POOL_REMEDY = "add the disk with mdadm or zpool, which take both leases"
 _DENIED_REMEDY = "see whether the upcall mount has its label, and let the caller's domain read it: enforcer doctor"
+_TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
+_ZFS_OPENS_NS = 30_000_000_000  # for so long after a command, ZFS may open its disks
 _ALARMS = {
     Alarm.TASKS_FULL: "too many tasks at once: some of their mounts may be refused",
     Alarm.UNLEASED_SUPERBLOCK: "a superblock without a live lease was refused",
@@ -67,6 +71,7 @@ class Reactions:
         self._protection = ProtectionRecords(recorder)
         self._unanswered: dict[int, Intent] = {}
         self._denied: deque[int] = deque(maxlen=1024)  # intents whose callers were not allowed to ask
+        self._hidden_from_zfs: tuple[int, Verdict] | None = None  # when a command could last not be read, and why
         self.counts = {"guard_refusals": 0, "guard_would": 0, "alarms": 0, "unanswered": 0}
 
     def handle(self, event: KernelEvent) -> None:
@@ -110,7 +115,8 @@ class Reactions:
             failed = f"; the mount itself failed (errno {-event.error})" if event.error else ""
             why = DENIED if event.intent in self._denied else "nobody answered"
             reason = f"{why}, and the device is not guarded or is leased here{failed}"
-            self._record(replace(unanswered, dev=event.dev), self._verdict(Effect.PERMIT, 0, Source.FAIL_MODE, reason))
+            verdict = self._verdict(Effect.PERMIT, 0, Source.FAIL_MODE, reason)
+            self._record(replace(unanswered, dev=event.dev), verdict, event)
         elif EventFlag.JOINED in event.flags and not event.error:
             numbered = self._intent(event, UseKind.MOUNT)
             self._recorder.verdict(
@@ -171,11 +177,22 @@ class Reactions:
             )
         if for_pool and not fail_mode and not blocking:
             verdict = replace(verdict, remedy=_POOL_REMEDY)
-        self._record(intent, verdict)
+        if for_pool and self._hidden_from_zfs and event.at_ns - self._hidden_from_zfs[0] < _ZFS_OPENS_NS:
+            hidden = self._hidden_from_zfs[1]  # ZFS opens disks in threads of its own, so no number ties them to it
+            verdict = replace(verdict, reason=f"{verdict.reason}; {hidden.reason}", remedy=hidden.remedy)
+        self._record(intent, verdict, event)
 
-    def _record(self, intent: Intent, verdict: Verdict) -> None:
+    def _hidden(self, number: int) -> Verdict | None:
+        """The reason why a request was left to the kernel, if that is the caller's memory (``hidden_memory.py``)."""
+        late = self._late(number)
+        return late if late is not None and late.source is Source.GUARD else None
+
+    def _record(self, intent: Intent, verdict: Verdict, event: KernelEvent) -> None:
         """Record a verdict of the kernel. If this daemon was too late for it, add where its time went."""
         late = self._late(intent.id)
+        if self._hidden(intent.id):  # the daemon was neither dead nor late, and the caller may still hear the reason
+            self._recorder.verdict(intent, replace(verdict, source=Source.GUARD), event.start_ns // _TICK_NS)
+            return
         if late is not None and late.waited is not None:
             reason = f"{verdict.reason}; {late.waited}"
             verdict = replace(verdict, reason=reason, waited=late.waited, stages_ns=late.stages_ns)
@@ -183,6 +200,8 @@ class Reactions:
 
     def _silence(self, event: KernelEvent) -> tuple[str, str]:
         """The reason why the event's intent got no answer, and the remedy."""
+        if hidden := self._hidden(event.intent):
+            return f"{hidden.reason},", hidden.remedy
         return (DENIED, _DENIED_REMEDY) if event.intent in self._denied else ("enforcerd did not answer", "")
 
     def _no_answer(self, event: KernelEvent) -> None:
@@ -192,6 +211,9 @@ class Reactions:
             self._denied.append(event.intent)
         kind = callers.use_kind(event.mode, event.syscall_nr) if event.mode in set(Op) else UseKind.MOUNT
         intent = self._intent(event, kind)
+        hidden = self._hidden(event.intent)
+        if hidden and event.mode == Op.POOL:
+            self._hidden_from_zfs = event.at_ns, hidden
         if event.error and event.syscall_nr == callers.IOCTL_32:
             verdict = self._verdict(
                 Effect.REFUSE, -event.error, Source.GUARD, "the kernel cannot ask about an ioctl of a 32-bit program"
@@ -199,8 +221,10 @@ class Reactions:
             self._recorder.verdict(intent, replace(verdict, remedy="use the 64-bit program"))
         elif event.error:
             reason, remedy = self._silence(event)
+            if hidden:
+                reason += _MAP_IN_USE if event.mode == Op.FILE_IOCTL else " and the disk's lease is not held here"
             verdict = self._verdict(Effect.REFUSE, -event.error, Source.FAIL_MODE, reason)
-            self._record(intent, replace(verdict, remedy=remedy))
+            self._record(intent, replace(verdict, remedy=remedy), event)
         else:
             self._unanswered[event.intent] = intent
             while len(self._unanswered) > 1024:

@@ -11,13 +11,14 @@ import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
+from enforcer.kernel.abi import Op
 from enforcer.kernel.selftest import BY_DAEMON, BY_TABLE, SCRATCH, ways
 from enforcer.kernel.selftest.calls import closed, libc
 from enforcer.kernel.selftest.ways import WAYS, Absent, Subject, Way
-from enforcer.linux import distribution
+from enforcer.linux import distribution, yama
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, PrerequisiteMissing
@@ -98,6 +99,9 @@ def _scratch() -> Iterator[tuple[Subject, int]]:
 
 
 def _try(way: Way, subject: Subject, memory: int, daemon: Daemon) -> Row:
+    hidden = way.errno == BY_DAEMON[Op.FILE_IOCTL] and yama.hides_memory()
+    if hidden:  # the daemon cannot read a table, and leaves it to the guard
+        way = replace(way, errno=BY_TABLE)
     with ExitStack() as stack:
         if way.mounted:
             daemon.treat(subject.dev, refuse=False)
@@ -109,6 +113,8 @@ def _try(way: Way, subject: Subject, memory: int, daemon: Daemon) -> Row:
             number = way.tried(subject)
         except Absent:
             return Row(way.name, present=False)
+    if hidden and number == errno.EBUSY:  # no table at all is loaded while a guarded map is in use
+        return Row(way.name, present=False)
     by = "daemon" if way.errno in BY_DAEMON.values() else "kernel"
     refused = number in (way.errno, BY_TABLE, *BY_DAEMON.values()) and os.pread(memory, _BYTES, 0) == before
     recorded = refused and daemon.recorded(subject.dev, since_ns)

@@ -29,6 +29,7 @@ from enforcer.workflow.disks.pool_members import Asker, PoolMember
 from enforcer.workflow.disks.use_counts import running
 from enforcer.workflow.leasing.leases import PERMIT_NS, Leases
 from enforcer.workflow.pools.watch import PoolWatch
+from enforcer.workflow.requests import hidden_memory
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.pool_stage import TOOLS, driver_of, label_of
 from enforcer.workflow.requests.request import Found, Request
@@ -103,6 +104,8 @@ class PoolJudge:
         request_clock.step(("the disks of its ZFS command", None))
         try:
             disks = await self._handed_to_zfs(request)
+        except PermissionError:
+            return hidden_memory.left_to_kernel("the disks of a ZFS command", self._disks.root)
         except (OSError, ValueError) as error:
             why = str(error) or (f"too late: {request.steps.longest()}" if request.steps else "too late")
             log.warning("request %d: the disks of a ZFS command cannot be told: %s", request.number, why)

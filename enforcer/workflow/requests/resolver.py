@@ -32,6 +32,7 @@ from enforcer.workflow.disks.path_watch import PathWatch
 from enforcer.workflow.disks.reloads import Reloads
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.newest_first import NewestFirst
+from enforcer.workflow.requests import hidden_memory
 from enforcer.workflow.requests.carriers import Carriers, Carries
 from enforcer.workflow.requests.mount_options import read_options
 from enforcer.workflow.requests.request import GO_ON, Entry, Found, Request
@@ -66,7 +67,10 @@ class Resolver:
         """Write down what the request touches now. A device that cannot be resolved is a problem for the next stage."""
         if request.entry.op is abi.Op.FILE_IOCTL:
             request_clock.step(("its device-mapper table", None))
-            request.found = await self._below_table(request)
+            try:
+                request.found = await self._below_table(request)
+            except dmtable.HiddenTable:
+                return hidden_memory.left_to_kernel("the device-mapper table", self._disks.root)
         else:
             request.found = await self._device(request, request.found)
         if not request.found.others and (effect := self._devices.table.scratch.effect(request.found.dev)):
@@ -166,8 +170,8 @@ class Resolver:
         try:
             read = partial(self._read_table, entry)
             table, named, mapped, lower = await self._disks.ask(TABLES, entry.mount_ns, read)
-        except TimeoutError:
-            raise  # the daemon is late, and that is no reason to refuse a local volume
+        except (TimeoutError, dmtable.HiddenTable):
+            raise  # the daemon is late or may not look, and that is no reason to refuse a local volume
         except (dmtable.DmTableError, OSError) as error:
             return replace(found, problem=f"the device-mapper table could not be read: {error}")
         found = replace(found, reload=await self.reloads.asked(mapped))
