@@ -152,6 +152,11 @@ class Device:
     lacks_disk: bool = False  # its only problem is that a disk below it has vanished
 
     @property
+    def path(self) -> str:
+        """The device file, for a command that people type; of a set, all its files. sysfs writes ``!`` for a slash."""
+        return " ".join(f"/dev/{name.replace('!', '/')}" for name in self.name.split(", "))
+
+    @property
     def all_transports(self) -> frozenset[str]:
         """The same as ``transports``, also for a device that was described without them."""
         if self.transports or not (self.resources or self.problem):

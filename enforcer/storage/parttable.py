@@ -9,7 +9,9 @@ that Linux does.
 
 from __future__ import annotations
 
-from enforcer.model.resource import DevNum
+import shlex
+
+from enforcer.model.resource import Device, DevNum
 from enforcer.storage import dmtable, names, sysfs
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.paths import readable
@@ -61,3 +63,34 @@ def agrees(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) -> bo
     number, start, size = kernel
     listed = disk.get(number)
     return listed is not None and listed[0] == start and (listed[1] == size or size <= EXTENDED_SECTORS)
+
+
+def has_grown(kernel: tuple[int, int, int], disk: dict[int, tuple[int, int]]) -> bool:
+    """Tell whether the table only gives the partition more room at its end. Its lease then covers all that it reaches.
+
+    With another start, the data has moved. And an extended partition has room for others, which have their own leases.
+    """
+    number, start, size = kernel
+    listed = disk.get(number)
+    if listed is None or listed[0] != start or listed[1] <= size:
+        return False
+    inner = (first for other, (first, _) in disk.items() if other != number)
+    return not any(start <= first < start + listed[1] for first in inner)
+
+
+def update_command(disk: Device, piece: str = "") -> str:
+    """Spell the command that gives the kernel the table of a disk.
+
+    The partitions of a map are maps that kpartx has made, and ``piece`` is the name of one. kpartx would rename them,
+    unless it is told what stands before their numbers.
+    """
+    if not disk.name.startswith("dm-"):
+        return f"partx --update {disk.path}"
+    whole = map_name(disk)
+    between = piece.removeprefix(whole).rstrip("0123456789") if whole and piece.startswith(whole) else ""
+    return shlex.join(["kpartx", "-u", *(["-p", between] if between else []), disk.path])
+
+
+def map_name(device: Device) -> str:
+    """Return the name that device-mapper has for a device, or ""."""
+    return next((alias.removeprefix("dm:") for alias in device.aliases if alias.startswith("dm:")), "")

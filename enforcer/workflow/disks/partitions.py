@@ -4,6 +4,9 @@
 The kernel reads a table once. If another node has written a new one since, a partition here may end in the middle of
 another's, and both nodes would hold different leases on the same blocks. So the table is looked at again before a LUN
 that was out of our hands is used, and if it changed the kernel must read it again first, or nothing is permitted.
+
+The kernel cannot read it again while a partition is open, as by an active volume. A partition that has only grown at
+its end may be used all the same: this kernel reaches no sector that its lease lacks.
 """
 
 from __future__ import annotations
@@ -32,6 +35,12 @@ TABLE = Patience(4.0, step="the partition table of {}")
 LIST = Patience(4.0, step="the partition table of {}")
 SELDOM_S = 60.0  # a table that cannot be read is tried less and less often, but so often
 Listing = dict[int, tuple[int, int]]  # number of a partition -> (start, size)
+
+
+class Misplaced(str):
+    """The sentence about a partition that lies elsewhere than its table says. ``update``: the command that mends it."""
+
+    update = ""
 
 
 class PartitionTables:
@@ -129,21 +138,28 @@ class PartitionTables:
                 there = await asyncio.to_thread(parttable.in_kernel, self._disks, part.dev)
             except (OSError, EnforcerError) as error:
                 return _unread(disk, error)
-            if there is not None and (trouble := await self.misfit(by or disk, f"{part.name} is not", there, table)):
-                return f"{trouble} (partx --update {disk.name})"
+            trouble = there and await self.misfit(by or disk, f"{part.name} is not", there, table, may_have_grown=True)
+            if trouble:
+                update = parttable.update_command(disk, parttable.map_name(part))
+                misplaced = Misplaced(f"{trouble} ({update})")
+                misplaced.update = update
+                return misplaced
         return ""
 
-    async def misfit(self, disk: Device, is_not: str, place: tuple[int, int, int], table: str = "") -> str:
+    async def misfit(
+        self, disk: Device, is_not: str, place: tuple[int, int, int], table: str = "", *, may_have_grown: bool = False
+    ) -> str:
         """Why a part does not lie where the disk's own table has it, or "".
 
         ``is_not``: how that sentence begins, as in "sda1 is not" or "partition 1 would not be". ``place``: number,
-        start and size, in sectors of 512 bytes. ``table``: as for :meth:`_misplaced`.
+        start and size, in sectors of 512 bytes. ``table``: as for :meth:`_misplaced`. ``may_have_grown``: the
+        table may give it more room at its end.
         """
         try:
             listed = await self._list(disk, table)
         except (OSError, TimeoutError, SubprocessError, EnforcerError) as error:
             return _unread(disk, error)
-        if parttable.agrees(place, listed):
+        if parttable.agrees(place, listed) or (may_have_grown and parttable.has_grown(place, listed)):
             return ""
         return f"{is_not} where the partition table on {disk.name} has it"
 

@@ -21,6 +21,7 @@ from enforcer.model.steps import STORE
 from enforcer.model.volumes import CHANGE
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import most_specific
+from enforcer.workflow.disks.partitions import Misplaced
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
@@ -288,7 +289,8 @@ class Taking:
             more = look.questions if number == len(luns) else ()
             trouble, marks = await self._freshness.renew(lun, granted, Unbroken(self._held), more)
             if trouble:
-                return Denied(Standing.UNKNOWN, trouble, remedy="end what has the device open, then try again")
+                then = f"run {trouble.update}" if isinstance(trouble, Misplaced) else "try again"
+                return Denied(Standing.UNKNOWN, str(trouble), remedy=f"end what has the device open, then {then}")
         shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
         looks = stale and not in_use and not want.raw
         denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None

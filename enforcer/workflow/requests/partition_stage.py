@@ -15,6 +15,7 @@ from enforcer.kernel import abi
 from enforcer.model.intent import Source, Verdict
 from enforcer.storage.blkpg import Change, read_change
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.parttable import update_command
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, Request
 
@@ -29,10 +30,12 @@ class PartitionStage:
 
     async def judge(self, request: Request) -> Verdict | None:
         """Permit what needs no lease. For all else, write down why it needs that of the whole disk."""
-        if request.found.strays:  # no lease would do: it need not be held any more when the table is put to use
-            remedy = "change the partition table first, then run kpartx -u"
-            return request.refuse(Source.POLICY, request.found.strays, remedy)
         entry, disk = request.entry, request.found.device
+        if request.found.strays:  # no lease would do: it need not be held any more when the table is put to use
+            table = request.found.named or request.found.table
+            assert disk is not None and table is not None, "only the table of a piece strays"
+            remedy = f"change the partition table first, then run {update_command(disk, table.name)}"
+            return request.refuse(Source.POLICY, request.found.strays, remedy)
         if entry.op is not abi.Op.PARTITION or disk is None:
             return GO_ON
         try:

@@ -12,15 +12,17 @@ import contextlib
 import logging
 import operator
 from collections.abc import Callable, Hashable, Iterable
+from shlex import quote
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.volumes import lies_on_volumes
-from enforcer.storage import names
+from enforcer.storage import names, parttable
 from enforcer.storage.lvm import tables
 from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.storage.lvm.metadata import Volume
 from enforcer.storage.stack import read_layer
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
@@ -86,10 +88,22 @@ class OldMaps:
             return None
         group = seen.states[0] if seen.states and seen.states[0].uuid == table.uuid.vg else None
         volume = group.by_uuid.get(table.uuid.lv) if group else None
-        remedy = f"dmsetup remove {table.map_name}"
+        remedy = f"dmsetup remove {quote(table.map_name)}"
         if group and volume and not tables.became_part(_volume(table), table.uuid, group):
-            remedy = f"lvchange --refresh {group.name}/{volume.name}"
+            updates = self._partition_updates(seen, group.tied_to([volume]))
+            remedy = "; ".join([*updates, f"lvchange --refresh {group.name}/{volume.name}"])
         return Denied(Standing.UNKNOWN, f"the map of {_name(table)} is older than its group", remedy=remedy, veto=MARK)
+
+    def _partition_updates(self, seen: Seen, volumes: Iterable[Volume]) -> list[str]:
+        """List the commands for partitions that have grown elsewhere. No map can reach beyond their old ends here."""
+        ends = [(uuid, at + s.length // s.stripes) for each in volumes for s in each.segments for uuid, at in s.areas]
+        known = self._devices.known
+        commands = []
+        for part in (known[dev].device for dev in seen.disks if dev in known):
+            is_short = any(uuid == seen.disks[part.dev] and end * 512 > part.size_bytes for uuid, end in ends)
+            if is_short and part.start and part.below and part.below[0] in known:
+                commands.append(parttable.update_command(known[part.below[0]].device, parttable.map_name(part)))
+        return list(dict.fromkeys(commands))
 
     async def run(self) -> None:
         """For ever."""

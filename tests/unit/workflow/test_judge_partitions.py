@@ -87,7 +87,7 @@ def test_an_argument_that_cannot_be_read_needs_the_whole_disk(table: Court, addr
     assert refuses(verdict) and "it cannot be told what happens to which partition" in verdict.reason
 
 
-@pytest.mark.parametrize(("place", "stays"), [(TABLE_HAS, False), (LONGER, True)])
+@pytest.mark.parametrize(("place", "stays"), [(TABLE_HAS, False), (LONGER, True), ((2048, 2048), False)])
 def test_the_whole_lease_stays_while_a_part_in_use_lies_elsewhere(
     node: Node, place: tuple[int, int], stays: bool
 ) -> None:
@@ -133,6 +133,7 @@ def test_a_piece_of_a_multipath_map_stays_where_the_table_has_it(
     _, verdict = table.judge(replace(entry(Op.FILE_IOCTL, None, syscall_nr=16)))
     assert (verdict.effect is Effect.PERMIT, verdict.carrier) == (permitted, permitted), verdict
     assert permitted or "dm-11 would not be where the partition table on dm-9 has it" in verdict.reason
+    assert permitted or verdict.remedy.endswith("then run kpartx -u /dev/dm-9")
 
 
 @pytest.mark.parametrize(
@@ -153,3 +154,16 @@ def test_a_new_piece_does_not_inherit_a_lease_that_is_for_other_sectors(
     table.table = DmTable("mpatha1", "part1-mpath-3600", None, targets)
     _, verdict = table.judge(replace(entry(Op.FILE_IOCTL, None, syscall_nr=16)))
     assert (verdict.effect is Effect.PERMIT, verdict.carrier) == (permitted, permitted), verdict
+
+
+def test_a_partition_that_has_grown_is_used_and_one_that_has_shrunk_names_its_command(node: Node) -> None:
+    async def scenario() -> None:
+        for name, value in {"partition": 1, "start": 2048, "size": 4096}.items():
+            (node.sysfs / f"sys/dev/block/{PART}" / name).write_text(f"{value}\n")
+        node.disks.partition(DISK, 2048, 2048)
+        denied = await node.refused(node.there[PART])
+        assert denied.remedy.endswith("then run partx --update /dev/sda")
+        node.disks.partition(DISK, *LONGER)
+        await node.take(node.there[PART], 2)
+
+    run(scenario())

@@ -149,6 +149,17 @@ def test_a_piece_of_a_map_does_not_grow_over_one_that_another_node_uses(
     assert "busy" in grown.err.lower(), grown
 
 
+def test_a_piece_that_has_moved_is_refused_until_its_remedy_is_typed(
+    pieces: None, story: Story, one: Node, two: Node, cluster: Cluster
+) -> None:
+    story.works(one, f"echo 40MiB,32MiB | sfdisk -q --no-reread --no-tell-kernel -N2 {MAP}")
+    cluster.wait_free(one, _name(one))
+    before, mkfs = cluster.now_ns(two), f"mkfs.ext4 -qF {MAP}2"
+    assert not two.run(mkfs).ok
+    remedy = next(each["remedy"] for each in cluster.new_records(two, before) if each["effect"] == "refuse")
+    story.works(two, f"cd /; {remedy.partition(' then run ')[2]} && {mkfs}")
+
+
 def test_a_map_that_lost_a_path_is_guarded_as_before(
     maps: None, story: Story, one: Node, two: Node, cluster: Cluster
 ) -> None:
