@@ -105,6 +105,8 @@ def _print(found: _Found, output: Output) -> None:
         guarding = found.judged.guarding
         by = f"rule {guarding.rule}" if guarding.rule else f"the default {guarding.default}"
         lines.append(f"  {by} guards the device for other uses or callers, so every use needs the lease")
+    if any(each.rule.copy and each.rule.id == found.judged.guarding.rule for each in found.judged.rules):
+        lines.append(f"  rule {found.judged.guarding.rule} calls it a copy, so only a mark that changes refuses it")
     if decision.errno:
         lines.append(f"  a refused caller gets {errno_name(decision.errno)}")
     if found.seen_by:

@@ -28,6 +28,7 @@ SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 FOR_A_READER = ", for a reader"  # in the reason of a permit: the views learn the mode of its lease from this
 POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
+COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
 UNHEARD = "unheard-"  # begins the boot id of a node that has not reported to a rebuilt store (cluster/rebuilding.py)
 
 

@@ -8,6 +8,7 @@ import stat
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
+from shlex import quote
 
 from enforcer.model.resource import Device, UseKind
 from enforcer.policy import never, spellings
@@ -24,6 +25,9 @@ NO_DEVICE = never.NO_DEVICE
 
 # Kernel names are given in the order of discovery (Documentation/admin-guide/devices.txt).
 UNSTABLE_NAME = re.compile(r"(/dev/)?(sd|vd|xvd|dm-|nvme\d|nbd\d|md\d|loop\d)[a-z0-9*?\[\]-]*$")
+
+# These names are written on the disk, so a copy has those of its origin.
+_INHERITED_NAME = re.compile(r"(vg|lv|partuuid|partlabel):")
 
 _LIKE_A_POLICY = re.compile(r"[0-9]{2}-.+\.toml(?:\.txt)?", re.IGNORECASE)
 
@@ -49,6 +53,7 @@ def lint(policy: Policy, devices: Iterable[Device] = ()) -> list[Problem]:
         problems += _system(rule, devices)
         problems += _unstable(rule)
         problems += _unclear(rule, policy)
+        problems += _copies(rule)
     return [*problems, *never.warnings(policy)]
 
 
@@ -65,10 +70,10 @@ def _trust(path: Path) -> list[Problem]:
     found: list[Problem] = []
     if status.st_uid != 0:
         what = f"belongs to user {status.st_uid}, not to root"
-        found.append(Problem(str(path), 0, what, f"Run: chown root {path}"))
+        found.append(Problem(str(path), 0, what, f"Run: chown root {quote(str(path))}"))
     if status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         who = "everybody" if status.st_mode & stat.S_IWOTH else "its group"
-        found.append(Problem(str(path), 0, f"can be written by {who}", f"Run: chmod go-w {path}"))
+        found.append(Problem(str(path), 0, f"can be written by {who}", f"Run: chmod go-w {quote(str(path))}"))
     return found
 
 
@@ -208,6 +213,23 @@ def _unclear(rule: Rule, policy: Policy) -> list[Problem]:
         for index, each in enumerate(map(spellings.meaning, rule.match.device))
         if each.problem and each.perhaps
     ]
+
+
+def _copies(rule: Rule) -> list[Problem]:
+    """Warn of a rule that calls more disks copies than its author may think."""
+    if not rule.copy or rule.mode is RuleMode.OFF:
+        return []
+    match = rule.match
+    by_lun = 'Name the LUNs of the copies, as in "wwn-0x600a0980b*"'
+    found = []
+    if not match.device or any(covers(glob, "wwn-*") or covers(glob, "/dev/*") for glob in match.device):
+        found.append(_warn(rule, "names no LUN, so it calls the origins copies too", by_lun))
+    elif same := [glob for glob in match.device if any(map(_INHERITED_NAME.match, spellings.masks((glob,))[0]))]:
+        found.append(_warn(rule, f"names its copies by {', '.join(same)}, which fits their origins too", by_lun))
+    if match.fstype or match.target or not match.subject.empty:
+        what = "calls its disks copies for every use, whatever its fstype, target and subject say"
+        found.append(_warn(rule, what, "Move copy to a rule that names only the LUNs"))
+    return found
 
 
 def _system(rule: Rule, devices: tuple[Device, ...]) -> list[Problem]:

@@ -58,7 +58,7 @@ KEYS: dict[str, tuple[str, ...]] = {
     "defaults": ("implicit", "multi_attached", "unknown", "on_deadline", "on_daemon_dead", "deadline", "mode"),
     "rule": (
         *("id", "mode", "on", "match", "verdict", "errno", "wait", "message", "multi_attached", "read_beside_writer"),
-        *("pool_lease", "prepare", "undo_after_use", "on_mounted", "on_gone", "on_umount"),
+        *("pool_lease", "copy", "prepare", "undo_after_use", "on_mounted", "on_gone", "on_umount"),
     ),
     "rule.prepare": steps.KEYS,
     "rule.match": ("device", "transport", "fstype", "target", "source", "subject"),
@@ -278,6 +278,7 @@ def _rule(fields: Fields) -> Rule:
         on_gone=steps.program(fields, "on_gone", steps.EVENT_NAMES),
         read_beside_writer=bool(fields.boolean("read_beside_writer")),
         pool_lease=fields.boolean("pool_lease") is not False,
+        copy=bool(fields.boolean("copy")),
     )
     _check_sense(rule, fields)
     return rule
@@ -397,9 +398,12 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
     if rule.read_beside_writer and (not mounts or match.source or rule.verdict is not RuleVerdict.LEASE):
         what = '"read_beside_writer" has no effect: the rule leases no device for mounts'
         fields.problem("read_beside_writer", what, 'Remove it, or move it to a rule with on = ["mount"] and a device')
-    if not rule.pool_lease and (match.source or rule.verdict is not RuleVerdict.LEASE):
-        what = '"pool_lease" has no effect: the rule leases no device'
-        fields.problem("pool_lease", what, "Remove it, or move it to the rule that names the disks")
+    about_disks = "Remove it, or move it to the rule that names the disks"
+    leases_nothing = match.source or rule.verdict is not RuleVerdict.LEASE
+    if rule.copy and (leases_nothing or UseKind.UMOUNT in rule.on):
+        fields.problem("copy", '"copy" has no effect: the rule leases no device', about_disks)
+    if not rule.pool_lease and leases_nothing:
+        fields.problem("pool_lease", '"pool_lease" has no effect: the rule leases no device', about_disks)
     if fields.has("undo_after_use") and not fields.has("prepare"):
         fields.problem("undo_after_use", '"undo_after_use" without "prepare" takes nothing back', "Remove it")
     if match.source and rule.on - {UseKind.MOUNT, UseKind.UMOUNT}:

@@ -127,3 +127,4 @@ class Rule:
     on_umount: OnUmount | None = None  # what is done about who is in the way of an umount
     read_beside_writer: bool = False  # a reader takes no lease, so it may see the disk change
     pool_lease: bool = True  # md, ZFS and their like need the lease of the whole array or pool
+    copy: bool = False  # its LUNs are copies that the storage has made, with the marks and UUIDs of their origins

@@ -206,4 +206,5 @@ def _rule_form(rule: Rule) -> dict[str, object]:
         **prepare,  # a policy without it keeps the digest that older versions give it
         **({"read_beside_writer": True} if rule.read_beside_writer else {}),
         **({} if rule.pool_lease else {"pool_lease": False}),
+        **({"copy": True} if rule.copy else {}),
     }

@@ -241,7 +241,7 @@ def _flat(value: object) -> list[tuple[str, object]]:
     if dataclasses.is_dataclass(value):
         for item in dataclasses.fields(value):
             inner = getattr(value, item.name)
-            if (item.name, inner) in (("read_beside_writer", False), ("pool_lease", True)):
+            if (item.name, inner) in (("read_beside_writer", False), ("pool_lease", True), ("copy", False)):
                 continue  # it would widen the first column of every rule
             if isinstance(inner, (Mask, UidMask)):
                 rows.append((item.name, str(inner)))

@@ -12,29 +12,34 @@ from typing import Final
 from enforcer.storage.two_commands import both
 from enforcer.storage.vetoes import lvm, mmp, ocfs2, reservation, sanlock
 from enforcer.storage.vetoes.local import Local
-from enforcer.storage.vetoes.marks import Damaged, Mark, damaged
+from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, damaged
 from enforcer.storage.vetoes.medium import Medium
 
 HEAD_BYTES: Final = 1 << 14  # where every format begins: OCFS2's superblock ends at 12 KiB
 
 
 def look(
-    medium: Medium, local: Callable[[], Local], since_release: Callable[[bytes], tuple[Mark, ...]] = lambda _: ()
+    medium: Medium,
+    local: Callable[[], Local],
+    since_release: Callable[[bytes], tuple[Mark, ...]] = lambda _: (),
+    path: str = ANY_DEVICE,
 ) -> tuple[Mark, ...]:
     """All marks on the disk, also excusable ones. Raises OSError if it cannot be read.
 
     ``local()`` is called only for a mark that needs a name of this node. ``since_release(head)``: the marks that only
-    a record of the last release shows.
+    a record of the last release shows. ``path``: the device file, for the remedies.
     """
     head, reserved = both(
         lambda: medium.read(0, HEAD_BYTES),
-        lambda: _marks(reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators)),
+        lambda: _marks(
+            reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators, path)
+        ),
     )
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {
         sanlock.LAYER: lambda: sanlock.marks(head, medium.read),
         lvm.LAYER: lambda: lvm.marks(head, medium.read, lambda: local().no_system_id),
-        mmp.LAYER: lambda: mmp.marks(head, medium.read),
-        ocfs2.LAYER: lambda: ocfs2.marks(head, medium.read, lambda: local().ocfs2),
+        mmp.LAYER: lambda: mmp.marks(head, medium.read, path),
+        ocfs2.LAYER: lambda: ocfs2.marks(head, medium.read, lambda: local().ocfs2, path),
     }
     found = [mark for layer, read in readers.items() for mark in _marks(layer, read)]
     return (*reserved, *found, *since_release(head))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
+from shlex import quote
 
 from enforcer.model.escape import from_bytes
 from enforcer.storage.lvm.label import MAX_AREAS as MAX_AREAS
@@ -43,7 +44,7 @@ def marks(head: bytes, read: Read, no_system_id: Callable[[], str] = str) -> tup
             group,
             owner,
             f"the system ID of its volume group {group}: {owner}",
-            remedy=f"vgchange --systemid on {owner}, or vgexport there and vgimport here; see lvmsystemid(7)"
+            remedy=f"on {owner}: vgexport {quote(group)}, and then here: vgimport {quote(group)}; see lvmsystemid(7)"
             + (f". If the group is this node's own: {missing}" if missing else ""),
         ),
     )

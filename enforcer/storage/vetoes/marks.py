@@ -6,6 +6,8 @@ clean one, and one of somebody of whom nothing is known are settled by the first
 (this node left it in an earlier boot, its owner was fenced, its owner gave its lease back) gets a second look, 2 s
 after the first: whoever writes it even now does not heed the fact. Nobody waits for a mark to go away.
 
+A rule may call a LUN a copy. That is no fact about the owner, so such a mark must stand still for ``Mark.still_s``.
+
 A fact excuses only what is older than itself: who was fenced at ten o'clock may mount again at eleven.
 
 A mark that cannot be made out (a bad checksum, a pointer to nowhere) has no owner, so only movement speaks against
@@ -24,6 +26,9 @@ from enforcer.model.errors import EnforcerError
 
 #: Seconds by which the clocks of two nodes may differ when a mark is held against a fact.
 SKEW_S: Final = 60.0
+
+#: Stands in a remedy if the device file is not known.
+ANY_DEVICE: Final = "DEVICE"
 
 #: ``read(offset, length)``: bytes of the medium past every cache, fewer only at its end. Raises OSError.
 Read = Callable[[int, int], bytes]
@@ -50,6 +55,7 @@ class Mark:
     written_s: float | None = None  # owner's wall clock (Unix time) when it was last written, if the format tells
     excusable: bool = True  # False: whoever is silent, the storage itself will not let us write
     remedy: str = ""
+    still_s: float = 0.0  # two of its owner's intervals: a pulse that stands still for so long has no living owner
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 
 from enforcer.model.escape import from_bytes
-from enforcer.storage.vetoes.marks import Damaged, Mark, Read
+from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, Read
 
 LAYER = "ext4-mmp"
 SUPER_AT, SUPER_SIZE = 1024, 1024
@@ -19,12 +19,14 @@ MMP_SIZE = 1024  #: sizeof(struct mmp_struct)
 MAGIC, CLEAN, FSCK = 0x004D4D50, 0xFF4D4D50, 0xE24D4D50  #: EXT4_MMP_MAGIC, EXT4_MMP_SEQ_CLEAN, EXT4_MMP_SEQ_FSCK
 
 _FEATURE_MMP, _CSUM_SEED, _METADATA_CSUM, _64BIT = 0x100, 0x2000, 0x400, 0x80
+_LEAST_CHECK_S = 5  # EXT4_MMP_MIN_CHECK_INTERVAL
+_FSCK_UPDATE_S = 60  # EXT2_MIN_MMP_UPDATE_INTERVAL of e2fsprogs
 
 
-def marks(head: bytes, read: Read) -> tuple[Mark, ...]:
+def marks(head: bytes, read: Read, path: str = ANY_DEVICE) -> tuple[Mark, ...]:
     """The mark of the ext4 whose first bytes are ``head``; none if it has no MMP or is clean.
 
-    Raises Damaged, and what ``read`` raises.
+    ``path``: the device file, for the remedy. Raises Damaged, and what ``read`` raises.
     """
     found = _place(head[SUPER_AT : SUPER_AT + SUPER_SIZE])
     if found is None:
@@ -49,9 +51,23 @@ def marks(head: bytes, read: Read) -> tuple[Mark, ...]:
             data[4:16],
             _wall(time_s),
             remedy=f"end its use on {node or 'that node'}; if that node is dead for certain, "
-            "tune2fs -f -E clear_mmp, with the rule in mode audit",
+            f"with the rule in mode audit: tune2fs -f -E clear_mmp {path}",
+            still_s=_still_s(head, data, seq),
         ),
     )
+
+
+def _still_s(head: bytes, block: bytes, seq: int) -> float:
+    """Two intervals of the owner, and a second.
+
+    The superblock has the interval at which kmmpd means to write. In the block, kmmpd notes twice the time that its
+    last round really took, which is longer on a slow disk.
+    """
+    (update_s,) = struct.unpack_from("<H", head, SUPER_AT + 0x166)
+    (check_s,) = struct.unpack_from("<H", block, 0x70)
+    if seq == FSCK:
+        update_s = max(update_s, _FSCK_UPDATE_S)
+    return max(2 * update_s, check_s, _LEAST_CHECK_S) + 1
 
 
 def _wall(time_s: int) -> float | None:

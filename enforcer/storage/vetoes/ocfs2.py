@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable, Mapping
 
 from enforcer.model.escape import from_bytes
-from enforcer.storage.vetoes.marks import Damaged, Mark, Read
+from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, Read
 
 LAYER = "ocfs2-slot"
 MAX_SLOTS, MAX_NODES = 255, 255  #: OCFS2_MAX_SLOTS, O2NM_MAX_NODES
@@ -24,13 +24,14 @@ SECTORS = (512, 4096)  # a heartbeat block is one sector of the device
 _LOCAL_MOUNT, _EXTENDED_SLOTS = 0x8, 0x100  # OCFS2_FEATURE_INCOMPAT_*
 _INLINE_DATA = 0x1  # OCFS2_INLINE_DATA_FL
 _DIRECTORY_LIMIT = 1 << 16  # the system directory has a dozen names for each slot
+_STILL_S = 5.0  # two heartbeats, and a second
 _BODY = 0xC0  # id2 of struct ocfs2_dinode
 
 
-def marks(head: bytes, read: Read, names: Callable[[], Mapping[int, str]]) -> tuple[Mark, ...]:
+def marks(head: bytes, read: Read, names: Callable[[], Mapping[int, str]], path: str = ANY_DEVICE) -> tuple[Mark, ...]:
     """The mark of each node in the slot map; ``names()``: o2cb node number -> name.
 
-    Raises Damaged, and what ``read`` raises.
+    ``path``: the device file, for the remedy. Raises Damaged, and what ``read`` raises.
     """
     found = _Filesystem.find(head, read)
     if found is None:
@@ -52,7 +53,8 @@ def marks(head: bytes, read: Read, names: Callable[[], Mapping[int, str]]) -> tu
                 pulse,
                 beat_s,
                 remedy=f"umount it on {owner}; if that node is dead for certain, "
-                "fsck.ocfs2 clears the slot, with the rule in mode audit",
+                f"clear the slot with the rule in mode audit: fsck.ocfs2 {path}",
+                still_s=_STILL_S if pulse else 0.0,
             )
         )
     return tuple(made)

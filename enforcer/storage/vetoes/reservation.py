@@ -19,7 +19,7 @@ from typing import NamedTuple
 from enforcer.model.escape import from_bytes
 from enforcer.model.reservation import KEY_MARK
 from enforcer.storage.initiators import NVME
-from enforcer.storage.vetoes.marks import Damaged, Mark
+from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark
 
 LAYER = "scsi-pr"
 THIS_NODE = "this node"  # stands for an NVMe host identifier that the path itself has
@@ -36,9 +36,11 @@ class PersistentReserveIn(IntEnum):
 #: Parameter data of a service action, or None if the device knows no such command. Raises OSError.
 ReserveIn = Callable[[PersistentReserveIn], bytes | None]
 
-_SCSI_REMEDY = "sg_persist --in --read-full-status shows it; the holder releases it, or sg_persist --out --preempt"
-_OWN_REMEDY = "mount-enforcer has made it; set [lost] reservation here, or run enforcer reservation clear on its holder"
-_NVME_REMEDY = "nvme resv-report --eds shows it; the holder releases it, or nvme resv-acquire preempts it"
+_SCSI_REMEDY = "let its holder release it, or preempt it; to see it: sg_persist --in --read-full-status {path}"
+_OWN_REMEDY = (
+    "mount-enforcer has made it; set [lost] reservation here, or on its holder: enforcer reservation clear DEVICE"
+)
+_NVME_REMEDY = "let its holder release it, or preempt it; to see it: nvme resv-report --eds {path}"
 _HOLDER_ONLY = {1: "Write Exclusive", 3: "Exclusive Access"}
 _REGISTRANTS = {
     5: "Write Exclusive, registrants only",
@@ -64,10 +66,10 @@ class Registrant(NamedTuple):
     initiator: str
 
 
-def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]]) -> tuple[Mark, ...]:
+def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]], path: str = ANY_DEVICE) -> tuple[Mark, ...]:
     """The mark of a reservation under which none of ``initiators()`` (this node's) may write.
 
-    Raises Damaged, and what ``reserve_in`` raises.
+    ``path``: the device file, for the remedy. Raises Damaged, and what ``reserve_in`` raises.
     """
     answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
     found = reservation(answer) if answer is not None else None
@@ -89,7 +91,7 @@ def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]]) -> tuple[Ma
             holders or f"key {found.key:#x}",
             f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
             excusable=False,
-            remedy=_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY,
+            remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path),
         ),
     )
 

@@ -24,6 +24,8 @@ RECORD: Final = struct.Struct("<4I5Q48s48sQ")  # up to the timestamp: 168 bytes
 PIECE = 1 << 20
 
 _ALIGN = {0x10: 1 << 20, 0x20: 2 << 20, 0x40: 4 << 20, 0x80: 8 << 20}  # LFL_ALIGN_*
+_IO_TIMEOUT = 174  # the place of io_timeout in a record
+_DEFAULT_IO_TIMEOUT_S = 10
 _GENERATED = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\.(.+)")  # what a daemon without -e calls itself
 _REMEDY = "sanlock client status on the host; a lock space that nobody needs is cleared there"
 
@@ -62,7 +64,9 @@ def _host(data: bytes, at: int) -> list[Mark]:
     generated = _GENERATED.fullmatch(host)
     owner = generated.group(1) if generated else host
     says = f"sanlock's lock space {shown}: joined by {owner or 'a host without a name'} (host id {number})"
-    return [Mark(LAYER, f"host {number}", owner, says, struct.pack("<QQ", generation, stamp), remedy=_REMEDY)]
+    pulse = struct.pack("<QQ", generation, stamp)
+    io_timeout_s = int.from_bytes(data[at + _IO_TIMEOUT : at + _IO_TIMEOUT + 2], "little") or _DEFAULT_IO_TIMEOUT_S
+    return [Mark(LAYER, f"host {number}", owner, says, pulse, remedy=_REMEDY, still_s=4 * io_timeout_s + 1)]
 
 
 def _resource(head: bytes) -> tuple[Mark, ...]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 
@@ -61,11 +62,11 @@ class CleanReleases:
         if not records or records[0] is None or None in records or not self._is_lowest(device):
             return ()
         now, before = recovery.state(head), recovery.recorded(records[0])
-        found = recovery.marks(now, records[0], f"/dev/{device.name}")
+        found = recovery.marks(now, records[0], device.path)
         if not found and now and before and now.uuid == before.uuid and now != before:
             said = "%s was changed outside the cluster since %s unmounted it at %s (%d mounts then, %d now)"
             log.warning(said, device.name, records[0].node, records[0].at, before.mounts, now.mounts)
-        return found
+        return tuple(replace(mark, pulse=head[: recovery.HEAD_BYTES]) for mark in found)  # only a copy is watched
 
     async def release(
         self, lease: Lease, *, unused: bool, wait_for: Callable[[Awaitable[None]], Awaitable[None]] = lambda call: call

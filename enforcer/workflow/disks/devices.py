@@ -23,6 +23,7 @@ from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.classifier import Classifier
+from enforcer.workflow.disks.copies import Copies
 from enforcer.workflow.disks.device_uses import DeviceUses
 from enforcer.workflow.disks.grips import Grip
 from enforcer.workflow.disks.guard_table import GuardTable
@@ -83,6 +84,7 @@ class Devices:
         self.table = GuardTable(tables, policy, deadline=deadline)
         self.catalogue = Catalogue()
         self.known = self.catalogue.known
+        self.copies = Copies(self.catalogue, policy)
         self.new_maps = NewMaps()
         self.other_nodes = OtherNodes(unknown=deadline, alone=alone)
         self.publication = Publication(self.catalogue)

@@ -8,6 +8,10 @@ granted, not instead of it: nothing here permits anything.
 What excuses the mark of another node is that its lease on the same storage went away: the store deletes one only for a
 clean release, or upon proof that its holder is silent. That is remembered here from what was last read of the store, as
 long as the daemon runs; the store's fencing facts and evictions are asked for beside it, only when something objects.
+
+A copy of a LUN has the marks of its origin, whose owner still lives and holds nothing here. If a rule calls the LUN a
+copy, such a mark must stand still for two of its owner's intervals. That may be longer than a caller can wait. So the
+daemon remembers when it first saw the mark. No owner writes the same pulse twice, so the time between two tries counts.
 """
 
 from __future__ import annotations
@@ -16,10 +20,11 @@ import asyncio
 import contextlib
 import errno
 import functools
+import math
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -27,7 +32,7 @@ from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
-from enforcer.model.request_clock import during, own_limits
+from enforcer.model.request_clock import during, left_s, own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.roster import Role
 from enforcer.model.steps import STORE
@@ -38,12 +43,15 @@ from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
 from enforcer.workflow.disks.clean_releases import CleanReleases
+from enforcer.workflow.disks.copies import or_a_copy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.use_counts import Uses
 
 MARKS = Patience(4.0, step="the marks of {}")  # each time that a disk is looked at
 WATCH_S = 2.0  # between two looks, where there are two
 _FRESH_S = 8.0  # marks that have waited longer for other answers are read again
+_LAST_LOOK_S = 0.5  # of the caller's time, for the look that ends a watch
+_MOST_WATCHED = 4096  # marks of copies; a lock space of sanlock has up to 2,000
 UNREADABLE = "unreadable"  # stands in for the layer
 _EVICTED = "it was evicted"
 
@@ -80,6 +88,7 @@ class Vetoes:
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
         self._store, self._devices, self._uses, self._node, self._disks = store, devices, uses, node, disks
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
+        self._first_seen_s: dict[tuple[tuple[ResourceId, ...], Mark], float] = {}  # of the marks on copies
         self.cleans = CleanReleases(store, devices, disks)
 
     def heard(self, lun: str, before: OnLun, now: OnLun) -> None:
@@ -138,7 +147,8 @@ class Vetoes:
         ``answers``: what the disks have answered to the questions of ``look``, since the leases are ours.
 
         Takes one look; a second one, WATCH_S later, only if there is a mark that moves when its owner lives and that
-        would be no objection otherwise. ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
+        would be no objection otherwise. The mark of a copy may need more looks.
+        ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
         ``joined``: the storage has just taken this node as a writer, whether it names its initiators or not.
         """
         theirs = frozenset({ocfs2.LAYER}) if shared else frozenset[str]()
@@ -153,15 +163,42 @@ class Vetoes:
             facts = await self._facts(wanted, look, before)
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
-                await asyncio.sleep(WATCH_S)
-                after = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
-                self._judge(after, facts)
-                for device, found in after.items():
-                    for objection in marks.moved(before.get(device, ()), found):
-                        raise _Refused(device, objection)
+                await self._watch(look, before, facts, theirs)
         except _Refused as refused:
             return refused.denied()
         return None
+
+    async def _watch(self, look: Look, before: Looked, facts: MarkOwners, theirs: Collection[str]) -> None:
+        """Look again until no mark can have a living owner. Raises _Refused."""
+        self._unwatched_s(before, facts, time.monotonic(), within_s=math.inf)
+        pause_s = WATCH_S
+        while pause_s > 0:
+            await asyncio.sleep(pause_s)
+            asked_s = time.monotonic()
+            after = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
+            self._judge(after, facts)
+            for device, found in after.items():
+                for objection in marks.moved(before.get(device, ()), found):
+                    raise _Refused(device, objection)
+            pause_s = min(WATCH_S, self._unwatched_s(after, facts, asked_s, within_s=left_s() - _LAST_LOOK_S))
+
+    def _unwatched_s(self, looked: Looked, facts: MarkOwners, asked_s: float, *, within_s: float) -> float:
+        """Note the marks that only ``copy = true`` excuses, and tell how much longer they must stand still.
+
+        ``asked_s``: when the look began. Raises _Refused if they need more than ``within_s``.
+        """
+        most_s = 0.0
+        for device, found in looked.items():
+            for mark in (each for each in found if each.still_s and not facts.excuse(each)):
+                # The remedy names the path by which the mark was read, and that may change.
+                first_s = self._first_seen_s.setdefault((device.resources, replace(mark, remedy="")), time.monotonic())
+                if len(self._first_seen_s) > _MOST_WATCHED:
+                    del self._first_seen_s[next(iter(self._first_seen_s))]
+                missing_s = first_s + mark.still_s - asked_s
+                if missing_s > max(0.0, within_s):
+                    raise _Refused(device, _too_early(mark, missing_s))
+                most_s = max(most_s, missing_s)
+        return most_s
 
     async def _renewed(self, look: Look, answers: Sequence[Any]) -> Sequence[Any]:
         """Ask those disks again whose answers have grown old beside a slow one."""
@@ -181,12 +218,15 @@ class Vetoes:
         """
         look = self.look(wanted)
         theirs = {reservation.LAYER, ocfs2.LAYER} if shared else {reservation.LAYER}
+        asked_s = time.monotonic()
         try:
             with own_limits():  # the eviction goes on without an answer
                 seen = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
             if any(seen.values()):
                 evicted = [(name, Silence(time.time(), _EVICTED)) for held in holders for name in _names(held)]
-                self._judge(seen, await self._facts(wanted, look, seen, evicted))
+                facts = await self._facts(wanted, look, seen, evicted)
+                self._judge(seen, facts)
+                self._unwatched_s(seen, facts, asked_s, within_s=0.0)  # the eviction needs the caller's time
         except _Refused as refused:
             return None if refused.objection.layer == UNREADABLE else refused.denied()
         return None
@@ -219,8 +259,16 @@ class Vetoes:
 
     def _judge(self, looked: Looked, facts: MarkOwners) -> None:
         for device, found in looked.items():
-            for objection in marks.objections(found, facts):
-                raise _Refused(device, objection)
+            for mark in found:
+                for objection in marks.objections((mark,), facts):
+                    if not mark.excusable:  # a reservation belongs to the LUN itself, and is not copied
+                        raise _Refused(device, objection)
+                    if not self.are_copies(device.resources):
+                        raise _Refused(device, replace(objection, remedy=or_a_copy(objection.remedy)))
+
+    def are_copies(self, resources: Collection[ResourceId]) -> bool:
+        """Tell whether a rule calls the LUNs of all these resources copies."""
+        return self._devices.copies.cover(resources)
 
     def _released(self, wanted: Collection[ResourceId]) -> list[tuple[str, Silence]]:
         near = [each for lun in {r.lun for r in wanted} for each in self._let_go.get(lun, {}).items()]
@@ -260,7 +308,7 @@ class Vetoes:
         for device in paths:
             try:
                 with medium.opened(self._disks, device.dev) as disk:
-                    return device, look(disk, here, functools.partial(self.cleans.marks, device))
+                    return device, look(disk, here, functools.partial(self.cleans.marks, device), device.path)
             except OSError as error:
                 if error.errno not in _NOBODY_CAN:
                     trouble = error
@@ -292,6 +340,12 @@ def _latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:
     for node, fact in known:
         found[node] = max(fact, found.get(node, fact))
     return found
+
+
+def _too_early(mark: Mark, missing_s: float) -> Objection:
+    why = f"on a copy it must stand still for {mark.still_s:g} s, and this caller cannot wait so long"
+    remedy = f"try again in {math.ceil(missing_s)} s; if this refusal comes again, the mark is still being written"
+    return Objection(mark.layer, f"{mark.says}; {why}", mark.owner or "", remedy)
 
 
 def _unread(why: str) -> Objection:

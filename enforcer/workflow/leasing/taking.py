@@ -13,7 +13,7 @@ from functools import partial
 
 from enforcer.model import lifecycle, request_clock
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Claim, Denied, Granted, Guarantee, Lease, Standing
+from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, Lease, Standing
 from enforcer.model.lifecycle import Action
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, Mode, ResourceId, UseKind
@@ -224,8 +224,9 @@ class Taking:
             return denied
         named = list(dict.fromkeys((*need.pools, *self._held.pools_of(wanted))))[:MOST_POOLS]
         pools = {str(pool.resource): pool.name for pool in named}
-        others = {name: fact for name, fact in need.facts.items() if not is_pool(name)}
-        facts = {**pools, **self._client.facts, **others}
+        others = {name: fact for name, fact in need.facts.items() if not is_pool(name) and name != COPY}
+        copy = {COPY: "yes"} if self._vetoes.are_copies(wanted) else {}
+        facts = {**pools, **self._client.facts, **copy, **others}
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
         claims |= {Claim(pool.resource) for pool in need.pools}
         if need.in_use:

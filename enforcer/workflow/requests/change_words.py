@@ -10,6 +10,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.lvm.commands import Command
+from enforcer.workflow.disks.copies import or_a_copy
 from enforcer.workflow.requests import volume_words
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.volumes.needs import Need
@@ -40,6 +41,9 @@ def worded(verdict: Verdict, command: Command, need: Need) -> Verdict:
     whole = [r for held in verdict.blocking if not is_volume(r := held.lease.resource) and not is_change(r)]
     if whole and not any(r.meets(disk) for r in whole for disk in need.disks | need.missing):
         verdict = replace(verdict, reason=f"{verdict.reason}; {whole[0]} may be the disk that is missing here")
+    if used and need.complete and not any(r.meets(disk) for r in used for disk in need.disks):
+        first = verdict.remedy or f"end its use on {verdict.blocking[0].lease.holder.node}"
+        verdict = replace(verdict, remedy=or_a_copy(first, f"{used[0].lun} or the group here"))
     if not volume or not command.doubt():
         return verdict
     what = "a shell or script of lvm" if command.name == "lvm" else for_terminal(command.doubt(), 80)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -58,8 +58,15 @@ class _BadAreas(BadMetadata):
 class Groups:
     """Reads in threads. A disk that is asked for and cannot be read raises OSError or BadMetadata."""
 
-    def __init__(self, devices: KnownDevices, disks: DiskAccess) -> None:
+    def __init__(
+        self,
+        devices: KnownDevices,
+        disks: DiskAccess,
+        are_copies: Callable[[Collection[ResourceId]], bool] = lambda _: False,
+    ) -> None:
+        """``are_copies`` tells whether a rule calls the LUNs of some resources copies."""
         self._devices, self._disks = devices, disks
+        self.are_copies = are_copies
         self._last: dict[DevNum, _Disk] = {}
         self._searched: dict[frozenset[str], int] = {}  # UUIDs that were not found -> boot clock
         self._places: dict[str, set[ResourceId]] = {}  # by UUID, also of disks that are gone
@@ -148,14 +155,22 @@ class Groups:
         return newest.disks if newest else frozenset()
 
     async def _read_others(self, wanted: frozenset[str], read: dict[DevNum, _Disk]) -> None:
-        """A snapshot of a LUN has the same UUID. The disk that has volumes on it here is the one that LVM uses."""
+        """A snapshot of a LUN has the same UUID. The disk that has volumes on it here is the one that LVM uses.
+
+        Otherwise a copy belongs to copies, and an origin to origins.
+        """
+        on_copy = any(map(self._is_copy, read))
         left = set(wanted - {disk.uuid for disk in read.values()})
         found = [dev for dev, disk in self._last.items() if disk.uuid in left and dev in self._devices.known]
-        for dev in sorted(found, key=lambda dev: not self._devices.above(dev)):
+        for dev in sorted(found, key=lambda dev: (not self._devices.above(dev), self._is_copy(dev) is not on_copy)):
             if dev in self._last and self._last[dev].uuid in left:
                 with contextlib.suppress(OSError, BadMetadata), own_limits():  # the request goes on without that disk
                     read[dev] = await self._read(dev)
                     left.discard(read[dev].uuid)
+
+    def _is_copy(self, dev: DevNum) -> bool:
+        known = self._devices.known.get(dev)
+        return known is not None and self.are_copies(known.device.resources)
 
     async def _read(self, dev: DevNum) -> _Disk:
         try:

@@ -8,6 +8,7 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from enforcer.model.lease import COPY, Lease
 from enforcer.model.lease_names import is_name
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, VOLUME, WISHES, around, inside, is_change, is_volume
@@ -34,6 +35,7 @@ class Need:
     member: bool = False  # that group still counts it as one of its disks
     volumes: Mapping[ResourceId, str] = field(default_factory=dict)  # what keeps other nodes from each -> its name
     missing: frozenset[ResourceId] = frozenset()  # where the other disks of the group were seen before
+    complete: bool = False  # this node reaches all disks of the group
 
     @property
     def resources(self) -> frozenset[ResourceId]:
@@ -74,23 +76,29 @@ class Needs:
             disks,
             known=True,
             member=seen.disks[disk.dev] in group.disks,
-            volumes=await self._claims(group, wanted, {**missing, **here}, of_copy=of_copy) if wanted else {},
+            volumes=await self._claims(group, wanted, here, missing, of_copy=of_copy) if wanted else {},
             missing=frozenset().union(*missing.values()),
+            complete=not missing,
         )
 
     async def whole_disks(self, need: Need) -> frozenset[ResourceId]:
         """For a group that is leased whole: its disks, and of the missing ones those that another node has."""
         away = {*need.missing, *(around(around(claim)) for claim in need.volumes)} - need.disks
-        theirs = await self._of_others() if away else []
+        theirs = [lease.resource for lease in await self._of_others()] if away else []
         return need.disks | {disk for disk in away if any(map(disk.meets, theirs))}
 
     async def _claims(
-        self, group: Group, wanted: list[Volume], places: Places, *, of_copy: bool
+        self, group: Group, wanted: list[Volume], here: Places, missing: Places, *, of_copy: bool
     ) -> dict[ResourceId, str]:
         """This node may never have seen a disk, or may take a copy for it. The leases of its users have its name."""
+        places = {**missing, **here}
         parts = {VOLUME + names.sanitise(part.uuid): part for part in group.tied_to(wanted)}
         found = {(place, key) for key, part in parts.items() for uuid in part.disks() for place in places[uuid]}
-        theirs = [] if of_copy and all(places.values()) else await self._of_others()
+        leases = [] if of_copy and all(places.values()) else await self._of_others()
+        if not missing:  # a missing disk may be the very LUN that a rule calls a copy by mistake
+            of_parts = (each for each in leases if each.resource.path and each.resource.path[-1] in parts)
+            leases = [each for each in of_parts if not self._is_apart(each, here)]
+        theirs = [each.resource for each in leases]
         elsewhere = {(around(r), r.path[-1]) for r in theirs if r.path and r.path[-1] in parts} - found
         labels = await self._labels(disk for disk, _ in elsewhere)
         # vgimportclone gives new UUIDs to the disks of a copy, but not to its volumes.
@@ -103,12 +111,22 @@ class Needs:
         shown |= {part.name: part.name for part in parts.values() if part.visible or part.name not in shown}
         return {inside(place, key, CHANGE): shown[parts[key].name] for place, key in sorted(found)}
 
+    def _is_apart(self, lease: Lease, here: Places) -> bool:
+        """Tell whether a lease is on other LUNs than the whole group here, and one of the two is called a copy."""
+        disks = [disk for place in here.values() for disk in place]
+        if any(disk.lun == lease.resource.lun for disk in disks):
+            return False
+        are_copies = self._groups.are_copies
+        if any(map(are_copies, here.values())):
+            return are_copies(disks)  # with one disk of the origin, the command changes the origin
+        return COPY in lease.facts or are_copies((lease.resource,))
+
     async def _labels(self, disks: Iterable[ResourceId]) -> dict[ResourceId, str | None]:
         asked = list(set(disks))
         return dict(zip(asked, await asyncio.gather(*map(self._groups.label_at, asked)), strict=True))
 
-    async def _of_others(self) -> list[ResourceId]:
-        return [held.lease.resource for held in await self._client.store.leases() if not self._client.is_mine(held)]
+    async def _of_others(self) -> list[Lease]:
+        return [held.lease for held in await self._client.store.leases() if not self._client.is_mine(held)]
 
     def _resources(self, dev: DevNum) -> tuple[ResourceId, ...]:
         known = self._devices.known.get(dev)

@@ -31,7 +31,9 @@ class VolumeParts:
         notice: Callable[[str, str], None],
     ) -> None:
         self.devices, self.leases, self.maps = devices, leases, maps
-        self.groups, self.wishes, self.upkeep = Groups(devices, maps.disks), Wishes(client), Upkeep(devices, leases)
+        self.groups = Groups(devices, maps.disks, devices.copies.cover)
+        self.wishes = Wishes(client)
+        self.upkeep = Upkeep(devices, leases)
         self.old_maps = OldMaps(devices, maps, self.groups, leases.uses, notice)
         self.needs = Needs(client, devices, self.groups)
         self.double_writes = DoubleWrites(client.me, devices, leases, self.wishes, WriteCounts(maps.disks.root))

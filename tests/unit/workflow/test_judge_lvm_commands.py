@@ -18,10 +18,10 @@ from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect
-from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.lease import COPY, HeldLease, Liveness
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
-from enforcer.policy.rules import RuleMode
+from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import guests, sources
 from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
@@ -221,6 +221,56 @@ def test_a_copy_of_a_disk_does_not_hide_the_use_of_its_original(lvm, original_he
     lvm.store.hold(FAR_THERE, extents=((100, 8),))
     assert lvm.opens("lvremove vg/far").reason.startswith("vg/far is in use")
     assert lvm.opens("vgimportclone /dev/sdb /dev/sdf").token
+
+
+def call_copies(lvm, *luns):
+    lvm.court.rules(replace(SAN, id="copies", match=Match(device=tuple(each.lun for each in luns)), copy=True), SAN)
+
+
+@pytest.mark.parametrize("told_by", ["rule", "lease"])
+@pytest.mark.parametrize("copy_here", [False, True])
+def test_a_command_on_the_origin_runs_while_another_node_uses_the_copy(lvm, copy_here, told_by):
+    lvm.plug()
+    if copy_here:
+        lvm.plug_third("near")
+    used = inside(THIRD, "lv-xid")
+    lvm.store.hold(used, extents=((100, 8),))
+    remedy = lvm.opens("lvcreate -s vg/x").remedy
+    assert remedy.startswith("first look for the other machine") and remedy.endswith("copy = true in its rule")
+    if told_by == "rule":
+        call_copies(lvm, THIRD)
+    else:
+        lvm.store.hold(used, extents=((100, 8),), facts={COPY: "yes"})
+    assert lvm.opens("lvcreate -s vg/x").token
+
+
+@pytest.mark.parametrize("copy_comes_first", [False, True])
+def test_a_group_does_not_take_the_copy_of_its_other_disk_for_that_disk(lvm, copy_comes_first):
+    lvm.plug()
+    lvm.plug_third("away")
+    copy = FAR if copy_comes_first else THIRD
+    call_copies(lvm, copy)
+    lvm.store.hold(inside(copy, "lv-farid"), extents=((100, 8),))
+    assert lvm.opens("lvremove vg/far").token
+    assert copy.lun not in {resource.lun for resource in lvm.store.ours()}
+
+
+@pytest.mark.parametrize(("copies", "works"), [((B, FAR), True), ((FAR,), False)])
+def test_a_command_runs_beside_a_use_of_the_origin_only_if_all_its_disks_are_copies(lvm, copies, works):
+    lvm.plug()
+    call_copies(lvm, *copies)
+    lvm.store.hold(inside(THIRD, "lv-farid"), extents=((100, 8),))
+    assert refuses(lvm.opens("lvremove vg/far")) is not works
+
+
+@pytest.mark.parametrize("reached", [False, True])
+def test_a_wrong_key_frees_no_volume_of_the_group_itself(lvm, reached):
+    if reached:
+        lvm.plug()
+    call_copies(lvm, B, FAR)
+    lvm.store.hold(FAR_THERE, extents=((100, 8),), facts={COPY: "yes"})
+    verdict = lvm.opens("lvremove vg/far")
+    assert verdict.reason.startswith("vg/far is in use") and "copy" not in verdict.remedy
 
 
 def test_an_imported_copy_is_another_group_though_its_volumes_keep_their_uuids(lvm):

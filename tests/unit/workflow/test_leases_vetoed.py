@@ -24,7 +24,11 @@ from tools.rig.disks import Does
 
 THEIRS, OURS, HOST = "node-2", ME.node, os.uname().nodename
 MAP = DevNum(254, 0)
-REMEDY = "end its use on node-2; if that node is dead for certain, tune2fs -f -E clear_mmp, with the rule in mode audit"
+REMEDY = (
+    "first look for the other machine; end its use on node-2; "
+    "if that node is dead for certain, with the rule in mode audit: tune2fs -f -E clear_mmp /dev/sdb; "
+    "only if this LUN is a copy that the storage has made, set copy = true in its rule"
+)
 
 
 def still(node: Node, dev: DevNum, owner: str, written_s: float = 0) -> None:
