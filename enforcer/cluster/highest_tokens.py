@@ -13,6 +13,7 @@ import asyncio
 import json
 from collections.abc import Mapping
 from pathlib import Path
+from shlex import quote
 
 from enforcer.linux import atomic_file
 from enforcer.model.errors import StoreUnavailable
@@ -52,7 +53,7 @@ class HighestTokens:
     @property
     def remedy(self) -> str:
         """For an administrator who knows that the tokens did begin anew."""
-        return f"end all guarded uses of this node, rm {self.path}, restart enforcerd"
+        return f"end all guarded uses of this node, rm {quote(str(self.path))}, restart enforcerd"
 
     async def raise_to(self, seen: Mapping[str, int]) -> None:
         """Remember what is higher than before; returns when it is on disk. Raises StoreUnavailable."""

@@ -13,6 +13,7 @@ import os
 from dataclasses import asdict
 from functools import lru_cache
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from enforcer.cluster.session import SessionFacts
@@ -48,7 +49,9 @@ def holder(name: str, run_dir: Path) -> Holder:
         atomic_file.create(path, os.urandom(16).hex(), mode=0o600)
     session = path.read_text().strip()
     if len(session) != 32:
-        raise BadConfiguration(f"{path} is damaged", hint=f"rm {path}, then start enforcer-keeper and enforcerd again")
+        raise BadConfiguration(
+            f"{path} is damaged", hint=f"rm {quote(str(path))}, then start enforcer-keeper and enforcerd again"
+        )
     return Holder(name, boot_id(), session)
 
 

@@ -20,6 +20,7 @@ import stat
 import tomllib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from shlex import quote
 
 from enforcer.model.errors import BadConfiguration
 
@@ -121,7 +122,7 @@ def read_bytes(file: str, problems: list[Problem], *, euid: int | None = None) -
             problems.append(Problem(file, 0, f"is {kind}", "Remove it, or put a TOML file in its place"))
             return None
         if euid == 0 and status.st_mode & stat.S_IWOTH:
-            problems.append(Problem(file, 0, "can be written by everybody", f"Run: chmod o-w {file}"))
+            problems.append(Problem(file, 0, "can be written by everybody", f"Run: chmod o-w {quote(str(file))}"))
             return None
         if status.st_size > MAX_BYTES:
             problems.append(Problem(file, 0, f"is larger than {MAX_BYTES >> 20} MiB", "Split it into several files"))

@@ -26,6 +26,7 @@ import logging
 import os
 import stat
 from collections.abc import Mapping
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from enforcer.cluster.etcd.client import EtcdClient, EtcdRefused, Json
@@ -165,7 +166,7 @@ class EtcdAccess:
         if _WRONG in text:
             return _unusable(
                 f"etcd does not take the password in {store.password_file} for {user}",
-                f"etcdctl user passwd {store.username}, or correct {store.password_file}",
+                f"etcdctl user passwd {quote(store.username)}, or correct {store.password_file}",
             )
         if _COMMON_NAME in text:
             return _unusable(
@@ -222,9 +223,11 @@ def read_password(path: str) -> tuple[object, str]:
             if not stat.S_ISREG(found.st_mode):
                 raise _unusable(f"{path} is no regular file", "put the password into a file")
             if found.st_mode & 0o077:
-                raise _unusable(f"{path} holds a password and is not private", f"chmod 600 {path}")
+                raise _unusable(f"{path} holds a password and is not private", f"chmod 600 {quote(str(path))}")
             if found.st_uid not in (0, os.geteuid()):
-                raise _unusable(f"{path} holds a password and belongs to somebody else", f"chown root {path}")
+                raise _unusable(
+                    f"{path} holds a password and belongs to somebody else", f"chown root {quote(str(path))}"
+                )
             raw = stream.read(MAX_SECRET + 1)
     except OSError as error:
         remedy = "put it there, or correct password_file in [store] of enforcer.toml"

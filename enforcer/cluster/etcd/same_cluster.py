@@ -25,6 +25,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from enforcer.cluster.etcd.api import Etcd, get, get_written, if_modified_at, if_written_since, put, take_last_pages
@@ -165,7 +166,9 @@ class SameCluster:
 
     def _doubt(self, past: Past, found: str) -> StoreStopped:
         known = self.known
-        remedy = f"{REBUILD}; on nodes of an older version also rm {self._path} and restart keeper and daemon"
+        remedy = (
+            f"{REBUILD}; on nodes of an older version also rm {quote(str(self._path))} and restart keeper and daemon"
+        )
         if past is Past.FOREIGN:
             return StoreStopped(
                 f"this is another etcd cluster ({found}) than the one that holds this node's leases ({known.id})",
@@ -276,7 +279,7 @@ class SameCluster:
     def _unreadable(self, why: object) -> StoreUnavailable:
         return StoreUnavailable(
             f"which etcd cluster holds this node's leases is not known: {self._path}: {why}",
-            hint=f"if the endpoints are right: rm {self._path}, then restart enforcer-keeper and enforcerd",
+            hint=f"if the endpoints are right: rm {quote(str(self._path))}, then restart enforcer-keeper and enforcerd",
         )
 
 

@@ -24,6 +24,7 @@ import ssl
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
+from shlex import quote
 
 from enforcer.linux.descriptors import memfd_create
 from enforcer.model.errors import StoreUnavailable
@@ -210,7 +211,7 @@ def _load_from_memory(context: ssl.SSLContext, pem: bytes) -> None:
 def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
     key, mode = _read(files.key)
     if mode & 0o007:
-        raise _unusable(files.key, "is a private key that everybody may reach", f"chmod 600 {files.key}")
+        raise _unusable(files.key, "is a private key that everybody may reach", f"chmod 600 {quote(str(files.key))}")
     if b"ENCRYPTED" in key:
         raise _unusable(files.key, "needs a passphrase", "store the key without one, readable by root alone")
     try:

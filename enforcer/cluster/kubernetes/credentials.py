@@ -22,6 +22,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
+from shlex import quote
 from typing import TypeVar
 
 from enforcer.cluster.etcd.tls import Tls, TlsFiles
@@ -217,7 +218,7 @@ def _plugin(path: str) -> Plugin:
     content, found = _content(path)
     if found.st_uid not in (0, os.geteuid()) or found.st_mode & 0o022:
         what = f"{path} names a program that root runs, and others can change it"
-        raise StoreUnavailable(what, hint=f"chown root {path}; chmod 600 {path}")
+        raise StoreUnavailable(what, hint=f"chown root {quote(str(path))}; chmod 600 {quote(str(path))}")
     try:
         table = json.loads(content)
     except (ValueError, RecursionError):

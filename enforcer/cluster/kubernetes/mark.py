@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from shlex import quote
 from typing import NamedTuple
 
 from enforcer.cluster.kubernetes.objects import number, text
@@ -37,7 +38,7 @@ def read_mark(directory: Path) -> Mark:
     except (FileNotFoundError, NotADirectoryError):
         return Mark()
     except (OSError, ValueError, KeyError, TypeError, RecursionError) as error:
-        hint = f"if the cluster's etcd was not restored: rm {path}"
+        hint = f"if the cluster's etcd was not restored: rm {quote(str(path))}"
         raise StoreUnavailable(f"{path} cannot be read: {error}", hint=hint) from None
 
 

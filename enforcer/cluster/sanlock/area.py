@@ -41,6 +41,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from shlex import quote
 from typing import Final
 
 from enforcer.model.errors import BadConfiguration, StoreUnavailable
@@ -215,21 +216,22 @@ class Area:
         magic, _, _, _, _, _, owner, generation, lver, space, name, stamp = record
         if (magic, _text(space), _text(name)) != (_PAXOS, self.space, LOCK):
             raise self._trouble(
-                f"holds no lease {self.space}/{LOCK} of sanlock", f"enforcer sanlock init {self.device}"
+                f"holds no lease {self.space}/{LOCK} of sanlock", f"enforcer sanlock init {quote(self.device)}"
             )
         return Leader(lver, owner, generation, stamp != 0)
 
     def _deltas(self, fd: int, hosts: int) -> Mapping[int, Delta]:
         (sector,) = struct.unpack_from("<I", _pread(fd, 0, BLOCK), 12)
         if sector not in (512, BLOCK):
-            raise self._trouble("holds no lock space of sanlock", f"enforcer sanlock init {self.device}")
+            raise self._trouble("holds no lock space of sanlock", f"enforcer sanlock init {quote(self.device)}")
         data = _pread(fd, 0, -(-hosts * sector // BLOCK) * BLOCK)
         found = {}
         for number in range(1, hosts + 1):
             at = (number - 1) * sector
             magic, *_, generation, _lver, space, _name, stamp = _RECORD.unpack_from(data, at)
             if magic != _DELTA or _text(space) != self.space:
-                raise self._trouble(f"has no delta lease of {self.space} for host id {number}", "sanlock direct dump")
+                dump = "sanlock direct dump " + quote(self.device.replace(":", r"\:"))  # a colon would end the path
+                raise self._trouble(f"has no delta lease of {self.space} for host id {number}", dump)
             found[number] = Delta(generation, stamp, *_IO_TIMEOUT.unpack_from(data, at + _IO_TIMEOUT_AT))
         return found
 
@@ -237,7 +239,7 @@ class Area:
         data = _pread(fd, HEAD_AT, BLOCK)
         magic, version, hosts, body_bytes, first_token, space = _HEAD.unpack_from(data)
         if not _genuine(data, _HEAD.size) or magic != _HEAD_MAGIC or version != VERSION:
-            hint = f"enforcer sanlock init {self.device}, once, on one node"
+            hint = f"enforcer sanlock init {quote(self.device)}, once, on one node"
             raise BadConfiguration(f"{self.device} is no record area of enforcer, or a damaged one", hint=hint)
         if _text(space) != self.space:
             hint = "set [store] cluster, or another device"

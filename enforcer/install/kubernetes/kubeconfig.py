@@ -14,6 +14,7 @@ import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from shlex import quote
 
 from enforcer.cluster.kubernetes.exec_plugin import TOKEN
 from enforcer.install.kubernetes import certificate, plugin
@@ -71,7 +72,9 @@ def read(file: Path, of_kubelet: Mapping[str, str] | None = None) -> Access:
         raise _without_proof(file, user)
     if status.st_uid not in (0, os.geteuid()) or status.st_mode & 0o022:
         what = f"{file} names a program that root would run, and others can change it"
-        raise BadConfiguration(what, hint=f"check its content; then chown root {file}; chmod go-w {file}")
+        raise BadConfiguration(
+            what, hint=f"check its content; then chown root {quote(str(file))}; chmod go-w {quote(str(file))}"
+        )
     return replace(access, exec_file=plugin.described(file, user["exec"], cluster, of_kubelet or {}))
 
 

@@ -18,6 +18,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
+from shlex import quote
 
 from enforcer.cluster.identity import read_tiers
 from enforcer.cluster.store import Joins, Telling
@@ -143,7 +144,7 @@ class NamedLeases:
             raise BadConfiguration(why, hint='[store] kind = "etcd" in enforcer.toml')
         if self._blind:
             file = self._run_dir / NAMED
-            hint = f"end all commands under leases of this node, rm {file}, systemctl restart enforcerd"
+            hint = f"end all commands under leases of this node, rm {quote(str(file))}, systemctl restart enforcerd"
             raise EnforcerError(f"{file} is damaged, so nobody knows which names are in use here", hint=hint)
         return resource
 

@@ -141,7 +141,6 @@ def _as_the_kernel(request: Request) -> Verdict | None:
     """
     if request.decision.mode is RuleMode.AUDIT or b"ro" in request.entry.options.split(b","):  # mount(2) heeds it
         return GO_ON
-    names = request.found.device.name.split(", ") if request.found.device else []
-    remedy = "to write: blockdev --setrw " + " ".join(f"/dev/{name}" for name in names)
+    remedy = f"to write: blockdev --setrw {request.found.device.path if request.found.device else 'DEVICE'}"
     remedy += ", or the same for its whole disk; a reader leaves that flag set"
     return replace(request.refuse(Source.POLICY, "the device is read-only", remedy), errno=errno.EACCES, final=False)

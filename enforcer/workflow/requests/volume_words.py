@@ -35,6 +35,8 @@ def reworded(request: Request, refusal: Verdict) -> Verdict:
     lease, words = _lasting(refusal), None
     if lies_on_volumes(device):
         words = _of_volume(request, device, lease)
+        if words and words[1] and not volume_name(device) and _needs_names(lease):
+            words = words[0], _who_has(lease)  # such as LUKS on a volume: LVM's commands do not know its name
     elif is_volume(lease.resource) and not any(map(is_volume, device.resources)):
         verb = "taken as a whole" if request.kind is UseKind.DM_LOAD else "written"
         words = f"{device.name} holds volumes in use on {lease.holder.node}; not {verb}", _who(_name(lease))
@@ -104,10 +106,11 @@ def _handed_over(name: str, node: str, handover: Handover) -> Words:
 def _of_whole_disk(group: str, lease: Lease) -> Words:
     node = lease.holder.node
     if lease.facts.get("kind", UseKind.DM_LOAD) != UseKind.DM_LOAD and not is_command(lease.facts.get("comm", "")):
-        return f"a disk of {group} is in use on {node} as a whole since {lease.since}", f"enforcer who {lease.resource}"
+        return f"a disk of {group} is in use on {node} as a whole since {lease.since}", _who_has(lease)
+    again = f"on {node}, after its upgrade: vgchange -an {group}; vgchange -ay {group}"
     return (
         f"{group} is used by one node at a time, as during an upgrade: {node} has its disks whole since {lease.since}",
-        f"on {node}, after its upgrade: vgchange -an {group}; vgchange -ay {group}",
+        _who_has(lease) if " " in group else again,  # a group that cannot be read has no name
     )
 
 
@@ -123,6 +126,15 @@ def _being_changed(lease: Lease) -> str:
 
 def _name(lease: Lease) -> str:
     return for_terminal(lease.facts.get("volume", "")) or "a volume"
+
+
+def _needs_names(lease: Lease) -> bool:
+    """Tell whether the remedy for this lease is a command with the name of a group or a volume."""
+    return not is_change(lease.resource) and lease.handover is None
+
+
+def _who_has(lease: Lease) -> str:
+    return f"enforcer who {lease.resource}"
 
 
 def _who(name: str) -> str:

@@ -85,7 +85,8 @@ class WholePool:
         denied = refusal(blocking)
         first = blocking[0].lease
         remedy = denied.remedy or f"end the use of {first.resource} on {first.holder.node}"
-        remedy += f"; if that disk has left, erase its label alone: wipefs -a -t {_LABELS[pool.kind]}"
+        wipe = f"wipefs -a -t {_LABELS[pool.kind]} DEVICE"  # which layer has the label is known only to its holder
+        remedy += f"; if that disk has left, erase its label alone, on {first.holder.node}: {wipe}"
         return replace(
             denied,
             reason=f"{device.name} is in the {pool}, whose member {first.resource} is {denied.reason}",

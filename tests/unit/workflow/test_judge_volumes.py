@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 from lab_court import refuses
-from lab_node import ME, OTHER, SAN, SECOND, B, run, turn
+from lab_node import DISK, ME, OTHER, SAN, SECOND, B, run, turn
 from lab_volumes import Shared, X, Y, resource, volume
 from lab_waiting import until
 
@@ -17,7 +17,7 @@ from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import UsageError
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Claim, Handover, NodeRecord
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, inside
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import guests
@@ -209,3 +209,17 @@ def test_an_open_disk_keeps_the_lease_of_a_change_after_the_metadata_was_granted
     change = inside(disk, "lv-x", CHANGE)
     vg.node.devices.set_grips({change: Grip(Hold.LIVE, 7), inside(B, METADATA): Grip(Hold.LIVE, 8)})
     assert vg.node.devices.counted_for(change) == [SECOND]
+
+
+@pytest.mark.parametrize(("first", "before"), [(200, ""), (1000, "partx --update /dev/sda; ")])
+def test_a_volume_that_has_moved_beyond_the_old_end_of_its_partition_needs_that_updated_first(vg, first, before):
+    vg.node.add(replace(vg.node.there[SECOND], start=2048, size_bytes=1000 * 512, below=(DISK,)))
+    vg.written["x"] = first, 10
+    assert run(vg.open(X)).remedy == f"{before}lvchange --refresh vg/x"
+
+
+def test_no_remedy_takes_the_kernel_name_of_a_map_on_a_volume_for_its_group(vg):
+    luks = DevNum(253, 7)
+    vg.node.add(replace(vg.node.there[X], dev=luks, name="dm-7", aliases=(str(resource("x")),), below=(X, SECOND)))
+    vg.node.store.hold(B)
+    assert run(vg.open(luks)).remedy == f"enforcer who {B}"
