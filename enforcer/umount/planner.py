@@ -16,7 +16,7 @@ from enforcer.model.escape import for_terminal, from_bytes
 from enforcer.storage.mounts import Mount
 from enforcer.umount import guests, never, places, unit_facts
 from enforcer.umount.guests import Guest
-from enforcer.umount.plan import Plan, Resource, Step, Stop
+from enforcer.umount.plan import Plan, Resource, Step, Stop, shown
 from enforcer.umount.units import USES, Stops, Unit, mount_unit
 from enforcer.uses import answer as answers
 from enforcer.uses import kernel_uses, managers
@@ -295,8 +295,8 @@ def mounted_again(mount: Mount, own: Collection[Mount]) -> tuple[str, ...]:
     """A sentence if an automounter waits below the filesystem, at the same place."""
     if not any((each.fstype, each.id, each.target) == ("autofs", mount.parent, mount.target) for each in own):
         return ()
-    unit = mount_unit(mount.target).removesuffix(".mount")
-    return (f"whoever looks there next has it mounted again; to prevent that: systemctl stop {unit}.automount",)
+    unit = mount_unit(mount.target).removesuffix(".mount") + ".automount"
+    return (f"whoever looks there next has it mounted again; to prevent that: {shown(('systemctl', 'stop', unit))}",)
 
 
 def _lies_on(mount: int, parents: dict[int, int], some: Collection[int]) -> bool:

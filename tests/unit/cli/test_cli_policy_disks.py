@@ -293,3 +293,13 @@ def test_which_and_show_tell_the_transport(enforcer: Enforcer, rules: Path, caps
     assert "transport = fc" in text and "or by transport: local" in text
     enforcer("show", "--dir", str(rules))
     assert "transport=fc" in printed(capsys)
+
+
+def test_which_says_that_a_rule_calls_a_disk_a_copy(
+    enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    write(rules, "0x5000C500*", name="10-backup", more="copy = true\n")
+    write(rules, "wwn-*", name="20-san")
+    for name, is_copy in (("sdd1", True), ("mpatha", False)):
+        assert enforcer("which", "--dir", str(rules), name) == Exit.OK
+        assert ("rule backup calls it a copy" in capsys.readouterr().out) is is_copy

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -152,3 +153,13 @@ def test_the_rules_that_are_never_reached_are_those_that_comparing_every_two_rul
     every_two = [warning for place, rule in enumerate(rules) for warning in unreached(rule, rules[:place])]
     told = lint(replace(some, rules=tuple(rules)))
     assert [warning for warning in told if "is never reached" in warning.message] == every_two
+
+
+def test_the_command_of_a_warning_works_as_typed_on_a_path_with_a_blank(tmp_path: Path) -> None:
+    directory = tmp_path / "our rules"
+    directory.mkdir()
+    (directory / "10-a.toml").write_text("[defaults]")
+    directory.chmod(0o775)
+    (found,) = (each for each in lint(load([directory])) if "written" in each.message)
+    subprocess.run(["sh", "-c", found.remedy.removeprefix("Run: ")], check=True)
+    assert not directory.stat().st_mode & 0o020

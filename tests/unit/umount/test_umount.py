@@ -187,7 +187,7 @@ def test_an_automounter_that_would_mount_it_again_is_told() -> None:
         b"32 1 8:18 / /srv/other rw - ext4 /dev/sdb2 rw\n"
     )
     (said,) = mounted_again(db, (waits, db, other))
-    assert said.endswith(r"systemctl stop srv-my\x2ddb.automount")
+    assert said.endswith(r"systemctl stop 'srv-my\x2ddb.automount'")
     assert mounted_again(other, (waits, db, other)) == ()
 
 
