@@ -13,13 +13,16 @@ from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.model.intent import Source, Verdict
+from enforcer.model.resource import Device
 from enforcer.storage.blkpg import Change, read_change
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.parttable import update_command
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests import hidden_memory
 from enforcer.workflow.requests.request import GO_ON, Request
 
 ARGUMENT = Patience(2.0, at_once=4)  # the caller's memory may be a file of a dead server
+_MOST_PARTITIONS = 256  # DISK_MAX_PARTS, include/linux/blkdev.h
 
 
 class PartitionStage:
@@ -40,6 +43,8 @@ class PartitionStage:
             return GO_ON
         try:
             change = await self._disks.ask(ARGUMENT, entry.mount_ns, partial(read_change, entry.tid, entry.arg))
+        except PermissionError:
+            return self._unseen(request, disk)
         except (OSError, ValueError) as error:  # also TimeoutError, which says nothing
             request.because = f"it cannot be told what happens to which partition: {str(error) or 'no answer'}"
             return GO_ON
@@ -51,6 +56,19 @@ class PartitionStage:
         is_not = f"partition {change.number} would not be"
         request.because = await self._leases.partitions.misfit(disk, is_not, place)
         return GO_ON if request.because else _harmless(request, "it will lie where the partition table has it")
+
+    def _unseen(self, request: Request, disk: Device) -> Verdict | None:
+        """Judge a change that the daemon may not read. The lease of the whole disk permits any.
+
+        Beside another node that lease cannot be had, but the kernel alone can tell a new partition from a new size. It
+        permits the first, which is safe unless the lease of a partition here could cover the new one.
+        """
+        verdict = hidden_memory.left_to_kernel("the change of a partition", self._disks.root)
+        held_here = any(self._leases.holds_part(disk, number) for number in range(1, _MOST_PARTITIONS))
+        if self._leases.held_by_others(disk) and not held_here:
+            return verdict
+        request.because = verdict.reason
+        return GO_ON
 
 
 def _harmless(request: Request, reason: str) -> Verdict:

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
-from lab_court import TABLE, Court, entry
-from lab_node import DISK, SECOND, A, run
+from lab_court import TABLE, Court, entry, refuses
+from lab_node import A2, DISK, PART, SECOND, A, run
 from lab_pool_site import Site
 
 from enforcer.cli.node_checks import callers_memory
@@ -114,6 +114,16 @@ def test_the_disks_of_a_hidden_zfs_command_are_refused_with_the_sysctl(
 def test_a_hidden_change_of_a_partition_takes_the_lease_of_a_free_disk(hardened: Court) -> None:
     verdict = hardened.judge(BLKPG)[1]
     assert verdict.effect is Effect.PERMIT and not verdict.left_to_kernel and set(hardened.node.store.ours()) == {A}
+
+
+def test_beside_another_node_it_is_left_to_the_kernel_unless_a_lease_here_could_cover_it(hardened: Court) -> None:
+    node = hardened.node
+    node.store.hold(A2)
+    run(node.leases.refresh())
+    assert hardened.judge(BLKPG)[1].left_to_kernel
+    run(node.take(node.there[PART]))
+    verdict = hardened.judge(BLKPG)[1]
+    assert refuses(verdict) and SYSCTL in verdict.reason
 
 
 def test_doctor_warns_at_the_scope_3_alone(tmp_path: Path) -> None:

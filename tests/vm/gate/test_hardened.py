@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tools.lab import pace
 from tools.lab.cluster import Cluster
 from tools.lab.story import Story
@@ -76,3 +78,18 @@ def test_mount_options_loops_and_arrays_need_no_memory(cluster: Cluster, story: 
         story.works(one, begin)
         assert len(cluster.leases(one)) == leases, begin
         story.works(one, end)
+
+
+@pytest.mark.parametrize("held", [False, True], ids=["free", "held"])
+def test_partitions_are_added_and_only_those_of_a_free_disk_resized(
+    cluster: Cluster, story: Story, one: Node, two: Node, held: bool, spoils: None
+) -> None:
+    disk = two.device(cluster.disk)
+    if held:
+        story.works(one, f"mkfs.ext4 -qF {story.part(one)} && mount {story.part(one)} /run/m")
+        cluster.wait_free(two, story.part(two), states=("elsewhere",))
+    story.works(two, f"{HARDEN} && partx -d -n 2 {disk} && partx -a -n 2 {disk}")
+    if held:
+        refused_for_the_sysctl(cluster, two, f"resizepart {disk} 2 2048")
+    else:
+        story.works(two, f"resizepart {disk} 2 2048")
