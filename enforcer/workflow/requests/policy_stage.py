@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from enforcer.kernel import abi
-from enforcer.model.intent import Intent, Judged, Verdict
+from enforcer.model.intent import Intent, Judged, Source, Verdict
 from enforcer.model.resource import Device
 from enforcer.policy.engine import MULTIPATH_TARGET, Decision, Facts, PolicyVerdict, decide, under_guard
 from enforcer.policy.loops import decide_loop
@@ -20,6 +20,19 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import widened
 from enforcer.workflow.requests.request import GO_ON, Found, Request, Stage
+
+_EXCLUSIVE_READ = abi.AskFlag.EXCLUSIVE | abi.AskFlag.READ_ONLY
+
+
+def _is_path_probe(request: Request) -> bool:
+    """True for the exclusive read by which ``find_multipaths smart`` leaves a busy path out of multipath for good.
+
+    Only this node's uses count for that, and the kernel still refuses the open for those. Any other program may ask
+    so before it destroys the disk, and must hear of the other nodes too.
+    """
+    entry = request.entry
+    probes = entry.op is abi.Op.FILE_OPEN and _EXCLUSIVE_READ in entry.flags
+    return probes and request.caller.exe.endswith("/multipath")
 
 
 class PolicyStage:
@@ -45,6 +58,9 @@ class PolicyStage:
         request.judged = self._judged(found, decision)
         by_default = decision.action is PolicyVerdict.REFUSE and not decision.rule
         guarded = decision.action is PolicyVerdict.LEASE or by_default
+        if guarded and _is_path_probe(request):
+            probe = request.permit(Source.POLICY, "multipath only asks whether this node uses the path")
+            return replace(probe, commands_only=True, final=False)
         if self._tools and guarded and (verdict := await self._tools(request)):
             return verdict
         if decision.action is PolicyVerdict.REFUSE:
