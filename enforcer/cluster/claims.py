@@ -47,7 +47,7 @@ from enforcer.model.lease import (
 )
 from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import Mode, ResourceId
-from enforcer.model.volumes import around, is_volume
+from enforcer.model.volumes import around, is_change, is_volume
 
 _Record = TypeVar("_Record", Lease, CleanRelease)
 
@@ -225,6 +225,12 @@ def may_take_over(held: HeldLease) -> bool:
     return held.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT)
 
 
+def needs_takeover(held: HeldLease) -> bool:
+    """True for a writer that is gone, and that would have its disk again if it came back before anybody took it."""
+    gone = held.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE, Liveness.SILENT)
+    return gone and held.lease.mode is not Mode.PR
+
+
 def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, preempts: bool = False) -> Ruling:
     """Hold the wanted set against all leases on its LUNs (more do no harm).
 
@@ -232,6 +238,8 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
     """
     records = sorted(held, key=lambda h: (h.lease.resource, h.lease.holder.node, h.lease.holder.boot_id))
     ours = {h.lease.resource: h.lease for h in records if _same_boot(h.lease.holder, me)}
+    claims = tuple(claims)
+    takes_over = all(claim.takes_over for claim in claims)
     wanted = by_resource(claims)
     for resource, claim in wanted.items():
         if resource in ours:
@@ -241,7 +249,8 @@ def judge(claims: Iterable[Claim], me: Holder, held: Iterable[HeldLease], *, pre
     for record in records:
         if not _same_boot(record.lease.holder, me) and _in_the_way(record, me, wanted, ours):
             preempted = preempts and record.liveness is Liveness.PREEMPTIBLE and record.lease.resource in wanted
-            (taken_over if preempted or may_take_over(record) else blocking).append(record)
+            spared = not takes_over and needs_takeover(record)
+            (taken_over if (preempted or may_take_over(record)) and not spared else blocking).append(record)
     mine = {r: ours[r] for r in wanted if r in ours}
     return Ruling(me, {r: claim.mode for r, claim in wanted.items()}, tuple(blocking), tuple(taken_over), mine, wanted)
 
@@ -319,6 +328,13 @@ def refusal(blocking: tuple[HeldLease, ...]) -> Denied:
     reason += f"; {doubt}" if (doubt := why_unproven(blocking[0])) else ""
     commands = dict.fromkeys(fence_command(held.lease.holder) for held in blocking)
     return Denied(Standing.ELSEWHERE, reason + _others(blocking), blocking, "; ".join(commands))
+
+
+def taken_by(blocking: Iterable[HeldLease]) -> str:
+    """Name the program that has taken the lease of a live holder, as the end of a reason; "" if none is known."""
+    live = (held.lease for held in blocking if held.liveness is Liveness.LIVE)
+    programs = (lease.facts.get("comm") for lease in live if not is_change(lease.resource))  # LVM's words name it
+    return next((f"; the lease was taken by {program}" for program in programs if program), "")
 
 
 def why_unproven(held: HeldLease) -> str:

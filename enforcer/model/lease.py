@@ -78,6 +78,7 @@ class Claim:
     extents: Extents = ()
     handover: Handover | None = None
     in_use: bool = field(default=False, compare=False, repr=False)  # already: to delay its lease protects nobody
+    takes_over: bool = field(default=True, compare=False, repr=False)  # False: a writer that is only gone stays
 
 
 @dataclass(frozen=True, slots=True)

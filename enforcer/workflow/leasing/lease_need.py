@@ -23,6 +23,7 @@ class Need:
     others: tuple[DevNum, ...] = ()  # further devices that the same use opens
     pools: frozenset[Pool] = frozenset()  # whose leases it needs too
     ties: bool = False  # nobody asks: the device is leased and in use, and only its pools are new
+    takes_over: bool = True  # False: its caller only looks, so a holder that is gone keeps its lease
 
     @property
     def resources(self) -> frozenset[ResourceId]:

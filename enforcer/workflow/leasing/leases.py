@@ -185,6 +185,10 @@ class Leases:
         """List the leases that name a pool."""
         return self._held.members_of(pool.resource)
 
+    def members_of_lease(self, pool: ResourceId) -> tuple[ResourceId, ...]:
+        """Do the same for the resource of a pool."""
+        return self._held.members_of(pool)
+
     def look_soon(self, resources: Iterable[ResourceId]) -> None:
         """Look soon whether these leases can go."""
         self._releases.look_soon(resources)
@@ -207,6 +211,7 @@ class Leases:
         vouched: bool = False,
         others: tuple[DevNum, ...] = (),
         pools: frozenset[Pool] = frozenset(),
+        takes_over: bool = True,
     ) -> Granted | Denied:
         """Take all that a use of ``device`` touches, or nothing, within ``budget_s`` seconds.
 
@@ -215,11 +220,13 @@ class Leases:
         is silent, a request that has waited for as long as its budget is denied for the reason of the one before.
 
         ``vouched``: the cluster manager has seen to it that no other node uses the device. ``others``: further devices
-        that the same use opens. ``pools``: whose leases an exclusive use needs in the same grant.
+        that the same use opens. ``pools``: whose leases an exclusive use needs in the same grant. ``takes_over``:
+        a holder that is gone may be evicted, or taken over after its cut.
         """
         pools = pools if want.mode is Mode.EX else frozenset()
+        need = Need(device, request, facts, want, vouched, others, pools, takes_over=takes_over)
         with self._releases.queue.behind_caller():
-            return await self._taking.take(Need(device, request, facts, want, vouched, others, pools), budget_s)
+            return await self._taking.take(need, budget_s)
 
     async def tie(self, device: Device, pools: frozenset[Pool], *, budget_s: float) -> Granted | Denied:
         """Lease pools that run here already, together with a member that has its lease. It evicts nobody.

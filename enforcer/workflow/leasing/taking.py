@@ -206,7 +206,7 @@ class Taking:
 
         reservations, writes = self._ledger.reservations, need.want.mode is not Mode.PR
         outcome = await self._ask_store(wanted, need, asked_ns=asked_ns, left_s=left_s())
-        if isinstance(outcome, Granted) or need.in_use or need.ties or not writes:
+        if isinstance(outcome, Granted) or need.in_use or need.ties or not (writes and need.takes_over):
             return outcome
         request_clock.step(("the checks of {} before an eviction", need.device.dev))
         if denied := await foreseen(self._vetoes, outcome, wanted, need.want):
@@ -229,8 +229,8 @@ class Taking:
         facts = {**pools, **self._client.facts, **copy, **others}
         claims = self._held.claims(need.device, need.want.mode, need.want.handover)
         claims |= {Claim(pool.resource) for pool in need.pools}
-        if need.in_use:
-            claims = frozenset(replace(claim, in_use=True) for claim in claims)
+        if need.in_use or not need.takes_over:
+            claims = frozenset(replace(claim, in_use=need.in_use, takes_over=need.takes_over) for claim in claims)
         request_clock.step(STORE)
         return await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=left_s)
 

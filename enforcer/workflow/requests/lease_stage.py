@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+from enforcer.cluster.claims import may_take_over, needs_takeover
 from enforcer.cluster.view import Stance
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
@@ -24,6 +25,7 @@ from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.purpose import Purpose, purpose_of
 from enforcer.workflow.requests.read_only import read_only_way
 from enforcer.workflow.requests.request import GO_ON, NotYet, Request
 from enforcer.workflow.requests.whole_pool import WholePool
@@ -83,9 +85,10 @@ class LeaseStage:
         device, asked_ns = request.found.device, boot_ns()
         assert device is not None, "can_be_leased has refused it"
         request.unfinished |= request.decision.mode is not RuleMode.AUDIT and not self._leases.covered(device)
-        outcome = await self._ask(request, device)
+        takes_over = await purpose_of(request) is Purpose.USE
+        outcome = await self._ask(request, device, takes_over=takes_over)
         if isinstance(outcome, Denied):
-            return await self._denied(request, outcome)
+            return await self._denied(request, outcome, takes_over=takes_over)
         shares = any(lease.mode is Mode.CW for lease in outcome.leases)
         if shares and request.ask_writers and (denied := await during(_WRITERS, request.ask_writers())):
             self._leases.permit_over(request.permit_number)
@@ -105,7 +108,7 @@ class LeaseStage:
         permit = request.permit(Source.STORE, reason)
         return replace(permit, token=outcome.token, shared=request.want.mode is Mode.CW or request.for_process)
 
-    async def _ask(self, request: Request, device: Device) -> Granted | Denied:
+    async def _ask(self, request: Request, device: Device, *, takes_over: bool) -> Granted | Denied:
         intent = request.intent
         facts = {
             "fstype": intent.fstype,
@@ -129,6 +132,7 @@ class LeaseStage:
                 vouched=request.opinion.stance is Stance.VOUCHES,
                 others=tuple(other.dev for other in request.found.others),
                 pools=request.pools,
+                takes_over=takes_over,
             )
 
         try:
@@ -136,14 +140,16 @@ class LeaseStage:
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
 
-    async def _denied(self, request: Request, denied: Denied) -> Verdict | NotYet:
+    async def _denied(self, request: Request, denied: Denied, *, takes_over: bool = True) -> Verdict | NotYet:
         if denied.blocking and not request.holder_fenced:
             step(("the fencings of the cluster manager", None))
             request.holder_fenced = await self._fencings.freed(denied.blocking)
             if request.holder_fenced:
                 return NotYet(self._refusal(request, denied), at_once=True)
         denied = self._fencings.explain(denied)
-        if self._fences is not None and request.decision.mode is not RuleMode.AUDIT:
+        if not takes_over:
+            denied = _spared(request, denied)
+        elif self._fences is not None and request.decision.mode is not RuleMode.AUDIT:
             denied = self._fences.on_demand(denied)
         refusal = self._refusal(request, denied)
         return NotYet(refusal, step=self._awaited(denied)) if denied.standing is Standing.ELSEWHERE else refusal
@@ -182,6 +188,21 @@ class LeaseStage:
         )
         pools = ", ".join(map(str, pools_in(lease.facts)))
         return f"{said} ({pools})" if pools else said
+
+
+def _spared(request: Request, denied: Denied) -> Denied:
+    """Say why a holder that is gone was left alone."""
+    if not denied.blocking or not all(map(needs_takeover, denied.blocking)):
+        return denied
+    reason = denied.reason
+    if all(map(may_take_over, denied.blocking)):
+        reason = f"{denied.blocking[0].lease.holder.node} is gone, and its time to cut itself off is over"
+    name = request.found.device.name if request.found.device else ""
+    return replace(
+        denied,
+        reason=f"{reason}; {request.caller.comm} only looks at /dev/{name}, and starts no takeover",
+        remedy=f"to use it here, mount it or open it for writing; if its holder is off for certain: {denied.remedy}",
+    )
 
 
 def _remedy(request: Request, denied: Denied) -> str:

@@ -126,6 +126,25 @@ def test_a_mirror_is_taken_over_by_reservation_with_nobody_typing(san, commands)
     _stays_alone(s, marks)
 
 
+@pytest.mark.parametrize(
+    ("commands", "look", "take"),
+    [
+        (MD, "mdadm -E $A $B; mdadm --incremental --export $A --offroot", "mdadm --assemble /dev/md0 $A $B"),
+        (ZFS, "zpool import -d $A -d $B", "zpool import -f -d $A -d $B -a"),
+    ],
+    ids=["md", "zfs"],
+)
+def test_a_look_at_a_pool_evicts_nobody_and_its_start_does(san, commands, look, take):
+    s = _running(san, commands)
+    s.one.link(False)
+    pace.until(60, lambda: {x["liveness"] for x in san.leases(s.two)} == {"preemptible"}, "node-1 stays", every_s=1)
+    since = san.now_ns(s.two)
+    s.works(s.two, f"{{ {look}; }} || true")
+    assert "starts no takeover" in san.new_records(s.two, since)[0]["reason"]
+    assert [_roles(san, lun) for lun in s.disks.values()] == [{"node-1": "writer"}] * 2
+    s.works(s.two, f"{take}; {commands['whole']}")
+
+
 def test_the_holder_is_evicted_from_a_member_that_the_taker_does_not_ask_for(san):
     s = _running(san, MD)
     s.one.pause()
