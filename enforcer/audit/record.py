@@ -134,6 +134,7 @@ def _holder(blocking: tuple[HeldLease, ...]) -> dict[str, object] | None:
         "token": lease.token,
         "others": len(blocking) - 1,
         **{name: for_terminal(lease.facts[name]) for name in (POD, CLAIM) if lease.facts.get(name)},
+        **({"program": for_terminal(lease.facts["comm"])} if lease.facts.get("comm") else {}),
         **({"pools": for_terminal(pools)} if pools else {}),
     }
 

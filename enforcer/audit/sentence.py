@@ -62,7 +62,8 @@ def clause(record: Record, zone: tzinfo | None = None) -> str:
         return f"is held by {holder.node}, which is gone but not proven silent"
     if holder.liveness in (Liveness.FENCED, Liveness.REBOOTED, Liveness.SILENT):
         return f"is still held by {holder.node}, which is {holder.liveness}"
-    return f"is in use on {holder.node}{since(holder, record, zone)}"
+    program = f", taken by {holder.program}" if holder.program else ""
+    return f"is in use on {holder.node}{since(holder, record, zone)}{program}"
 
 
 def since(holder: HolderView, record: Record, zone: tzinfo | None = None) -> str:

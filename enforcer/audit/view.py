@@ -31,6 +31,7 @@ class HolderView:
     token: int
     others: int
     pools: str = ""  # in words, such as "ZFS pool tank"
+    program: str = ""  # for which the holder took its lease
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +178,7 @@ def _holder_view(raw: Mapping[str, object]) -> HolderView | None:
         token=number(raw, "token"),
         others=number(raw, "others"),
         pools=text(raw, "pools"),
+        program=text(raw, "program"),
     )
 
 
