@@ -29,6 +29,7 @@ from enforcer.keeper.watchdog_hold import Sight
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
+from enforcer.model.volumes import WISHES
 from enforcer.storage.in_time import InTime
 
 T = TypeVar("T")
@@ -109,9 +110,9 @@ class LockSpaces:
             return False
 
     def _has_lease(self, space: Space) -> bool:
-        """True if the records name this boot. Damaged ones give no other node a disk either."""
+        """True if this boot has a lease other than a wish. Damaged records give no other node a disk either."""
         leases = self._from_disk(space, lambda area: records.load(area.read().body).leases)
-        return boot_id() in {lease.holder.boot_id for lease in leases or ()}
+        return boot_id() in {lease.holder.boot_id for lease in leases or () if lease.resource.lun != WISHES}
 
     def _from_disk(self, space: Space, read: Callable[[Area], T]) -> T | None:
         """None if the disk was read, and has something else. A disk that cannot be read proves nothing."""

@@ -49,10 +49,10 @@ class Node:
         (place / "system").write_text("stopping\n")
         (place / "enforcerd").write_text("active\n")
 
-    async def join(self, boot: str, *, lease: bool) -> None:
+    async def join(self, boot: str, *, lease: bool, of: ResourceId = LUN) -> None:
         store = await self.disk.open(Holder("node-1", boot, "session"))
         if lease:
-            assert isinstance(await store.acquire(frozenset({Claim(LUN, Mode.EX)}), {}, budget_s=JOIN_S), Granted)
+            assert isinstance(await store.acquire(frozenset({Claim(of, Mode.EX)}), {}, budget_s=JOIN_S), Granted)
         await store.close()
 
     def shut_down(self, in_use: Callable[[], bool] = bool, wait_s: float = 0) -> None:
@@ -110,6 +110,12 @@ def test_only_a_shutdown_without_a_use_leaves_and_then_sanlock_ends(node: Node) 
     node.host.signal(signal.SIGTERM)
     assert node.host.process is not None and node.host.process.wait(JOIN_S) == 0
     node.shut_down()  # a sanlock that has ended is no error
+
+
+def test_a_wish_that_is_left_over_keeps_no_node_in_the_lock_space(node: Node) -> None:
+    asyncio.run(node.join(boot_id(), lease=True, of=ResourceId.parse("wishes/leaving-1")))
+    node.shut_down()
+    assert not node.is_in()
 
 
 def test_a_removal_leaves_our_lock_space_and_no_other(node: Node, capsys: pytest.CaptureFixture[str]) -> None:
