@@ -82,6 +82,7 @@ class Decision:
     generation: int = 0
     nameless: bool = False  # refused because other nodes could not know the device by its name
     beside_writer: bool = False  # a reader needs no lease
+    never_waits: bool = False  # its rule says wait = "0s"
 
     @property
     def strictness(self) -> int:
@@ -192,6 +193,7 @@ def _by_rule(policy: Policy, rule: Rule, device: Device | None, facts: Facts, fs
         generation=policy.generation,
         nameless=nameless,
         beside_writer=rule.read_beside_writer,
+        never_waits=rule.never_waits,
     )
 
 

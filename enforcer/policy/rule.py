@@ -115,7 +115,7 @@ class Rule:
     match: Match = Match()
     verdict: RuleVerdict = RuleVerdict.LEASE
     errno: int = errno.EBUSY  # positive
-    wait_s: float = 0.0  # how long a caller waits for a holder that is about to release
+    wait_s: float = 0.0  # how long a caller waits for any holder; at 0, only for one that is letting go
     message: str = ""  # template (enforcer.policy.message); "" lets the verdict's reason speak
     multi_attached: bool | None = None  # what the administrator states: other nodes see these LUNs (not)
     file: str = ""
@@ -128,3 +128,4 @@ class Rule:
     read_beside_writer: bool = False  # a reader takes no lease, so it may see the disk change
     pool_lease: bool = True  # md, ZFS and their like need the lease of the whole array or pool
     copy: bool = False  # its LUNs are copies that the storage has made, with the marks and UUIDs of their origins
+    never_waits: bool = False  # it says wait = "0s". That is not in the digest, which older versions must share

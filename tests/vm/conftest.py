@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tools.lab import pace, ways
-from tools.lab.cluster import PATIENCE, Cluster, NotFree
+from tools.lab.cluster import Cluster, NotFree
 from tools.lab.promise import promise
 from tools.lab.story import RefusedOrLate, Story
 from tools.lab.vm import Node
@@ -174,18 +174,8 @@ def promising(cluster: Cluster, one: Node) -> Node:
 @pytest.fixture(scope="module")
 def impatient(cluster: Cluster) -> Iterator[None]:
     """No rule lets a caller wait: for cases whose refusals are not about waiting."""
-
-    def load(policy: str) -> None:
-        for node in cluster.nodes:
-            if node.alive:
-                node.put("/run/policy.d/10-san.toml", policy)
-                said = cluster.ask(node, "policy-reload")
-                assert "generation" in said, said
-
-    assert PATIENCE in cluster.policy
-    load(cluster.policy.replace(PATIENCE, ""))
-    yield
-    load(cluster.policy)
+    with cluster.impatient():
+        yield
 
 
 @pytest.fixture

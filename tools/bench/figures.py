@@ -322,9 +322,9 @@ def held(cluster: Cluster) -> Iterator[str]:
 
 
 def refusal(cluster: Cluster) -> Figure:
-    """How soon a second node is told that it may not mount."""
+    """Time the refusal of a second node, without the fixed wait for a holder that may be letting go."""
     two = cluster.nodes[1]
-    with held(cluster) as dev:
+    with held(cluster) as dev, cluster.impatient():
         ours = timed(two, "mount", REFUSALS, dev, ways.MOUNT_POINT, "ext4", errno=EBUSY)
     try:
         two.run(_MMP, check=True)
@@ -337,7 +337,7 @@ def refusal(cluster: Cluster) -> Figure:
         "s",
         "ext4 MMP's refusal",
         median(bare) / 1e9,
-        f"median of {REFUSALS} mount(2); MMP: one, with mke2fs' own interval, on two loop devices over one file",
+        f"median of {REFUSALS} mount(2) without a wait; MMP: one, with mke2fs' interval, on two loop devices of a file",
     )
 
 

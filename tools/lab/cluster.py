@@ -14,7 +14,7 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -329,6 +329,21 @@ class Cluster:
         if reply and not reply.get("ok"):
             found = {"error": reply.get("error"), "hint": reply.get("hint"), "exit": reply.get("exit")}
         return found
+
+    @contextlib.contextmanager
+    def impatient(self) -> Iterator[None]:
+        """Let no rule make a caller wait, also not for a holder that is letting go. Raises CommandFailed."""
+        self._load(self.policy.replace(PATIENCE, "").replace("[[rule]]\n", '[[rule]]\nwait = "0s"\n'))
+        try:
+            yield
+        finally:
+            self._load(self.policy)
+
+    def _load(self, policy: str) -> None:
+        for node in (node for node in self.nodes if node.alive):
+            node.put("/run/policy.d/10-san.toml", policy)
+            if "generation" not in (said := self.ask(node, "policy-reload")):
+                raise CommandFailed(f"{node.name} does not reload its policy: {said}")
 
     def alarms(self) -> dict[str, dict[str, Any]]:
         """The status of each node that has raised an alarm, has dropped an event, or has become strict.

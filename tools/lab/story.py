@@ -158,8 +158,7 @@ class Story:
         self.untouched(self.two, mark)
         self.say("  node-2's mount is refused still: umount(2) returning 0 proves nothing")
         holder.kill()
-        self.cluster.wait_free(self.one, self.part(self.one))
-        self.say("that namespace ends: node-1 gives the lease back")
+        self.say("that namespace ends")
 
     def handed_over(self) -> None:
         before = max(r["token"] for r in self.cluster.records(self.one) if r.get("effect") == "permit")
@@ -241,7 +240,7 @@ def main(arguments: Sequence[str] = ()) -> int:
             say(
                 f"both nodes enforce (kernel {cluster.lab.kernel.version}): one policy, one rule for the LUN they share"
             )
-            say(f"now the story, which takes about {pace.here(50)}")
+            say(f"now the story, which takes about {pace.here(70)}")
             story = Story(cluster, say)
             story.tell()
             show_audit(story.audit, cluster.lab.workdir)

@@ -42,6 +42,7 @@ from tools.mutants import (
     lint,
     model,
     modes,
+    neighbours,
     opens,
     paths,
     pools,
@@ -59,7 +60,7 @@ from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
-    *(drivers, gone, giving_back, shared_block, model, cluster, chaos, lint),
+    *(drivers, gone, giving_back, neighbours, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]

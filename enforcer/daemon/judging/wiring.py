@@ -24,6 +24,7 @@ from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.cut_maps import CutMaps, refuse_dead_map
+from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.requests.judge import Judge, PodStages
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.lease_stage import LeaseStage
@@ -39,6 +40,7 @@ from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.reservation_tools import ReservationTools
 from enforcer.workflow.requests.resolver import Resolver
 from enforcer.workflow.requests.whole_pool import WholePool
+from enforcer.workflow.volumes.letting_go import LettingGo
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +70,8 @@ async def wired(
     pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)
     whole = WholePool(core.client, leases, devices.table.pools, pools.readings)
     lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole)
-    agreement = Agreement(consent, lease, volumes.wishes)
+    agreement = Agreement(consent, lease, volumes.wishes, DefaultWait(core.client, volumes.wishes))
+    letting_go = LettingGo(devices, leases, volumes.wishes)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
     judge = Judge(
@@ -102,8 +105,8 @@ async def wired(
                 recorder.tally.status,
                 kernel.status,
             ),
-            on_kernel_event=(passed.hear, reactions.handle),
-            loops=(kernel.watch, resolver.reloads.run),
+            on_kernel_event=(passed.hear, reactions.handle, letting_go.hear),
+            loops=(kernel.watch, resolver.reloads.run, letting_go.run),
         )
     finally:
         await requests.close()

@@ -5,11 +5,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
+from enforcer.cluster.claims import taken_by
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Verdict
+from enforcer.model.lease import HeldLease
 from enforcer.model.request_clock import step
 from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.requests.lease_stage import LeaseStage
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.requests.volume_words import reworded
@@ -29,28 +33,37 @@ def soon_ns(request: Request) -> int:
 class Agreement:
     """Asks the cluster manager first, for its objection costs no lease; then the store."""
 
-    def __init__(self, consent: Consent, lease: LeaseStage, wishes: Wishes | None = None) -> None:
+    def __init__(
+        self, consent: Consent, lease: LeaseStage, wishes: Wishes | None = None, default_wait: DefaultWait | None = None
+    ) -> None:
         self.consent, self._lease = consent, lease
         self._wishes = wishes
+        self._default_wait = default_wait
 
     async def possible(self, request: Request) -> Verdict | None:
         """Refuse what cannot be leased."""
         return await self._lease.can_be_leased(request)
 
     async def reach(self, request: Request, goes_soon: Callable[[Verdict], Awaitable[bool]] | None = None) -> Verdict:
-        """The verdict. A caller is tried again while its rule lets it wait, or ``goes_soon(refusal)`` says so."""
+        """The verdict. A caller is tried again while its rule lets it wait, or ``goes_soon(refusal)`` says so.
+
+        A rule without ``wait`` lets it wait for a holder that is letting go.
+        """
         wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9) * request.waits)
+        seemed_gone: tuple[HeldLease, ...] = ()
         while True:
             answer = await self.consent.ask(request) or await self._lease.take(request)
             if isinstance(answer, Verdict):
                 return answer
             if answer.at_once:
                 continue
-            refusal = reworded(request, answer.verdict)
+            refusal = _with_program(reworded(request, answer.verdict))
             request.waited_for = refusal.reason
             step(answer.step)
             if goes_soon is not None and boot_ns() < soon_ns(request) and await goes_soon(answer.verdict):
                 await asyncio.sleep(SOON_POLL_S)
+            elif refusal.blocking != seemed_gone and await self._holder_lets_go(request, refusal):
+                seemed_gone = refusal.blocking  # a store may refuse for a lease that it does not list
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
                 request.waited_for = ""
                 return refusal
@@ -58,3 +71,14 @@ class Agreement:
                 if self._wishes is not None:
                     self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)
+
+    async def _holder_lets_go(self, request: Request, refusal: Verdict) -> bool:
+        decision = request.decision
+        if self._default_wait is None or decision.wait_s or decision.never_waits or not request.waits:
+            return False
+        end_ns = soon_ns(request)
+        return boot_ns() < end_ns and await self._default_wait.until_gone(request, refusal.blocking, end_ns)
+
+
+def _with_program(refusal: Verdict) -> Verdict:
+    return replace(refusal, reason=refusal.reason + taken_by(refusal.blocking))

@@ -55,6 +55,7 @@ class Court:
     pods: PodStages | None = None
     pools: Stage | None = None
     whole: Any = None
+    default_wait: Any = None
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
@@ -87,7 +88,7 @@ class Court:
         consent = Consent(self.view, node.leases)
         fencings = ManagerFencings(self.view, node.store, ME.node)
         lease = LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences, self.whole)
-        agreement = Agreement(consent, lease)
+        agreement = Agreement(consent, lease, default_wait=self.default_wait)
         volumes = self.volumes(agreement)
         return Judge(
             Resolver(node.devices, node.leases, node.tables, node.disks),

@@ -8,9 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.lab import pace
+from tools.lab import moves, pace
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
+from tools.lab.story import Story
 
 HERE = "/run/m/a"
 PROMISED_S = 30
@@ -62,3 +63,10 @@ def test_a_pair_refuses_a_live_holders_lun_and_takes_that_of_a_paused_one(pair: 
     writers = [write.node for write in pair.array.writes(pair.lun)]
     assert one.name in writers and set(writers[writers.index(two.name) :]) == {two.name}
     assert not pair.alarms().get(two.name)
+
+
+def test_ten_moves_in_a_row_need_no_second_try(pair: Pair) -> None:
+    for host_id, node in enumerate(pair.nodes, 1):
+        assert (done := pair.set_up(node, host_id)).ok, done
+    moves.move(Story(pair, print), lambda _: Initiator.device(pair.lun), 10)
+    assert not [record for node in pair.nodes for record in pair.records(node) if record.get("effect") == "refuse"]

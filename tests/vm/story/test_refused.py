@@ -15,7 +15,7 @@ from tools.lab.ways import Way
 
 
 @pytest.fixture
-def held(story: Story, one: Node, cluster: Cluster) -> Iterator[str]:
+def held(impatient: None, story: Story, one: Node, cluster: Cluster) -> Iterator[str]:
     """node-1 has the ext4 LUN mounted, whose rule answers EPERM; its name on node-2."""
     dev = one.device(cluster.ext4)
     story.works(one, f"mount -t ext4 {dev} {ways.MOUNT_POINT}")

@@ -1,0 +1,196 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A caller waits for a holder that is letting go, and the holder tells that. Only a pause moves the clock here."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from lab_court import Court, entry, mount, refuses
+from lab_node import A1, ME, OTHER, PART, SAN, SECOND, B, run, turn
+
+from enforcer.cluster.etcd.records import trim_facts
+from enforcer.kernel.abi import EventKind
+from enforcer.model import clock
+from enforcer.model.intent import Effect
+from enforcer.model.lease import Lease
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.model.volumes import WISHES
+from enforcer.policy.parse import parse
+from enforcer.workflow.leasing.lease_client import LeaseClient
+from enforcer.workflow.requests import default_wait
+from enforcer.workflow.requests.default_wait import DefaultWait
+from enforcer.workflow.volumes import letting_go
+from enforcer.workflow.volumes.letting_go import LettingGo, are_leaving
+from enforcer.workflow.volumes.wishes import Wishes
+
+NOTE = ResourceId(WISHES, ("leaving-1",))
+
+
+class Site:
+    """This node, and another that holds B. ``at``: what happens by which second."""
+
+    def __init__(self, node, monkeypatch):
+        self.node = node
+        self.now_s = 0.0
+        self.at = {}
+        began_ns = clock.boot_ns()
+        still = {"clock_gettime_ns": lambda _: began_ns + round(self.now_s * 1e9)}
+        monkeypatch.setattr(clock, "time", SimpleNamespace(**vars(time) | still))
+        for module in default_wait, letting_go:
+            monkeypatch.setattr(module, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": self._sleep}))
+        client = LeaseClient(node.store, ME, lambda: None)
+        self.wishes = Wishes(client)
+        self.court = Court(node, default_wait=DefaultWait(client, self.wishes))
+
+    async def _sleep(self, seconds):
+        self.now_s += max(0.001, seconds)
+        for moment in [moment for moment in self.at if moment <= self.now_s]:
+            self.at.pop(moment)()
+        await asyncio.sleep(0)
+
+    def tell(self, *leases):
+        self.node.store.hold(NOTE, mode=Mode.CW, facts=letting_go._facts([*map(letting_go._mark, leases)]))
+
+    def end(self, resource):
+        del self.node.store.records[resource, OTHER.node]
+
+    def ask(self, asked=None):
+        """The verdict, and the seconds until it."""
+        began_s = self.now_s
+        return self.court.judge(asked or mount())[1], self.now_s - began_s
+
+
+@pytest.fixture
+def site(node, monkeypatch):
+    return Site(node, monkeypatch)
+
+
+@pytest.fixture
+def lease(node):
+    return node.store.hold(B, facts={"comm": "postgres"})
+
+
+def test_a_disk_in_use_is_refused_within_two_seconds_with_the_holders_program(site, lease):
+    verdict, took_s = site.ask()
+    assert refuses(verdict) and verdict.reason.endswith("the lease was taken by postgres")
+    assert 1 < took_s < 1.5
+    assert site.node.store.calls.count("acquire") == 1, "a caller that waits only reads"
+
+
+def test_a_quick_release_needs_no_note(site, lease):
+    site.at[0.5] = lambda: site.end(B)
+    verdict, took_s = site.ask()
+    assert verdict.effect is Effect.PERMIT and took_s < 0.8
+
+
+def test_a_caller_waits_for_a_holder_that_says_that_it_is_letting_go(site, lease):
+    site.at = {1: lambda: site.tell(lease), 5: lambda: site.end(B)}
+    assert site.ask()[0].effect is Effect.PERMIT
+
+
+def test_a_note_that_is_away_for_a_moment_ends_no_wait(site, lease):
+    site.tell(lease)
+    site.at = {2.2: lambda: site.end(NOTE), 3: lambda: site.tell(lease), 5: lambda: site.end(B)}
+    assert site.ask()[0].effect is Effect.PERMIT
+
+
+def test_a_note_about_an_earlier_lease_keeps_nobody(site, lease):
+    site.tell(replace(lease, token=lease.token - 1))
+    assert site.ask()[1] < 1.5
+
+
+def test_a_note_frees_nothing_and_costs_a_program_one_deadline(site, lease):
+    site.tell(lease, site.node.store.hold(A1))
+    verdict, took_s = site.ask()
+    assert refuses(verdict) and verdict.blocking and 17 < took_s < 19
+    assert site.ask(entry(dev=PART))[1] == 0
+
+
+def test_a_program_that_tries_many_disks_waits_once(site, lease):
+    site.node.store.hold(A1)
+    took_s = [site.ask(entry(dev=dev))[1] for dev in (SECOND, SECOND, PART)]
+    assert took_s[0] > 1 and sum(took_s[1:]) < 0.1
+    assert site.ask(entry(dev=PART, tgid=4194306))[1] > 1, "another program may come after another umount"
+
+
+def test_a_program_that_comes_back_to_a_disk_waits_again(site, lease):
+    site.ask()
+    site.now_s += 1
+    site.at[site.now_s + 0.5] = lambda: site.end(B)
+    assert site.ask()[0].effect is Effect.PERMIT
+
+
+def test_nobody_waits_for_a_holder_that_is_gone(site, lease):
+    site.tell(lease)
+    del site.node.store.present[OTHER.node]
+    assert site.ask()[1] == 0
+
+
+def test_a_store_that_falls_silent_leaves_the_refusal_its_holder(site, lease):
+    site.at[0.3] = lambda: setattr(site.node.store, "out_of_reach", True)
+    assert site.ask()[0].blocking[0].lease == lease
+
+
+def test_an_explicit_wait_of_nothing_refuses_at_once_and_has_the_digest_of_none(site, lease):
+    rule = '[[rule]]\nid = "san"\non = ["mount"]\nmatch = { device = "wwn-*" }\n'
+    policy = parse(rule + 'wait = "0s"\n')
+    assert policy.digest == parse(rule).digest
+    site.court.rules(*policy.rules)
+    site.tell(lease)
+    assert site.ask()[1] == 0
+
+
+def test_an_explicit_wait_is_not_lengthened(site, lease):
+    site.court.rules(replace(SAN, wait_s=0.1))
+    site.tell(lease)
+    assert site.ask()[1] == 0
+
+
+def test_a_full_note_fits_the_facts_of_a_store():
+    leases = [Lease(B, Mode.EX, OTHER, token, "") for token in range(letting_go._IN_A_NOTE)]
+    facts = {"for": "", "guest": "", **letting_go._facts([*map(letting_go._mark, leases)])}
+    note = Lease(NOTE, Mode.CW, OTHER, 1, "", facts=trim_facts(facts))
+    assert are_leaving(leases, [note])
+    assert not are_leaving([replace(leases[0], holder=ME)], [note])
+
+
+def told_after_a_close(site, facts, steps):
+    """Close B here, and return for each later step whether a note then lists its lease."""
+    node = site.node
+
+    async def scenario():
+        holder = LettingGo(node.devices, node.leases, site.wishes)
+        (mine,) = (await node.leases.acquire(node.devices.known[SECOND].device, 1, facts, budget_s=5)).leases
+        holder.hear(SimpleNamespace(kind=EventKind.USE_END, dev=SECOND))
+        task = asyncio.create_task(holder.run())
+        told = []
+        for step in steps:
+            step()
+            await turn(15)
+            told.append(are_leaving([mine], [x for x in node.store.records.values() if x.resource.lun == WISHES]))
+        task.cancel()
+        await asyncio.wait([task])
+        return told
+
+    return run(scenario())
+
+
+def test_a_holder_takes_its_note_back_when_the_disk_is_used_again(site):
+    assert told_after_a_close(site, {}, [lambda: None, lambda: site.node.count(SECOND, 1)]) == [True, False]
+
+
+def test_a_holder_takes_its_note_back_when_the_release_is_stuck(site):
+    assert told_after_a_close(site, {}, [lambda: None, lambda: setattr(site, "now_s", 20)]) == [True, False]
+
+
+def test_a_note_is_written_once_the_store_answers(site):
+    steps = [lambda away=away: setattr(site.node.store, "out_of_reach", away) for away in (True, False)]
+    assert told_after_a_close(site, {}, steps) == [False, True]
+
+
+def test_the_volume_of_a_pod_costs_no_note(site):
+    assert told_after_a_close(site, {"claim": "default/data"}, [lambda: None]) == [False]
