@@ -209,7 +209,9 @@ def _remedy(request: Request, denied: Denied) -> str:
     """What to type. A program that may only want to read is told how."""
     if denied.blocking and all(is_pool(held.lease.resource.lun) for held in denied.blocking):
         first = denied.remedy or f"end its use on {denied.blocking[0].lease.holder.node}"
-        return f"{first}; to reuse a disk that has left it: wipefs -a; for a snapshot: pool_lease = false in its rule"
+        device = request.found.device
+        wipe = f"wipefs -a {device.path if device and not request.found.others else 'DEVICE'}"
+        return f"{first}; to reuse a disk that has left it: {wipe}; for a snapshot: pool_lease = false in its rule"
     way = read_only_way(request.intent.caller.comm) if request.kind is UseKind.WRITE_OPEN else ""
     if request.kind is UseKind.MOUNT and request.intent.read_only:
         way = _reader_way(request, denied)
