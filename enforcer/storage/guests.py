@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise
@@ -33,6 +34,8 @@ class Process:
     guest: str = ""  # the same in both QEMUs of a migration; empty for another program, or without -uuid and -id
     incoming: bool = False  # it was started to listen for a migration, which may be long over
     unproven: Channel = Channel.NONE  # it was started to take a state in this other way, perhaps a saved one
+    sockets: frozenset[str] = frozenset()  # the paths that its -chardev options name
+    has_tpm: bool = False  # of the kind that another process emulates
 
     @classmethod
     def of(cls, comm: str, line: Sequence[str]) -> Process:
@@ -46,12 +49,36 @@ class Process:
         if way is not Channel.NONE and not options.keys().isdisjoint(_SNAPSHOTS):
             way = Channel.OTHER
         listens = way is Channel.SOCKET
-        return cls(comm, name and QEMU + name, listens, Channel.NONE if listens else way)
+        paths = (_keys(value).get("path") for option, value in given if option == "chardev")
+        sockets = frozenset(socket_path(path) for path in paths if path)
+        has_tpm = any(option == "tpmdev" and "chardev" in _keys(value) for option, value in given)
+        return cls(comm, name and QEMU + name, listens, Channel.NONE if listens else way, sockets, has_tpm)
+
+    @property
+    def may_be_target(self) -> bool:
+        """True if another QEMU may send it a running guest."""
+        return self.incoming or self.unproven is Channel.DEFERRED
+
+    @property
+    def may_have_helpers(self) -> bool:
+        """True if another process may write a volume for this guest."""
+        return self.has_tpm or bool(self.sockets)
 
     @property
     def heir_as(self) -> str:
         """What a hand-over must name to be for this process."""
         return self.guest or PROGRAM + self.comm
+
+
+def _keys(value: str) -> dict[str, str]:
+    """Split ``KEY=VALUE,...``. Two commas stand for one in a value."""
+    pairs = (each.replace("\0", ",").partition("=") for each in value.replace(",,", "\0").split(","))
+    return {key: text for key, _, text in pairs}
+
+
+def socket_path(path: str) -> str:
+    """Spell the path of a socket in one way, without asking a filesystem."""
+    return re.sub("^/var/run/", "/run/", os.path.normpath(path))
 
 
 def command_line(pid: int) -> list[str]:

@@ -23,6 +23,7 @@ class Volumes:
 
     def __init__(self, client: LeaseClient, parts: VolumeParts, *, managers: GuestManagers | None = None) -> None:
         self._me, self._parts, self.old_maps = client.me, parts, parts.old_maps
+        self._client = client
         self.handovers = Handovers(
             client.me,
             parts.devices,
@@ -39,7 +40,8 @@ class Volumes:
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:
         """``programs``: those of LVM."""
         tables = VolumeTables(self._parts, agreement)
-        changes, uses = VolumeChanges(programs, self._parts, agreement), VolumeUses(self._me, self._parts, agreement)
+        changes = VolumeChanges(programs, self._parts, agreement)
+        uses = VolumeUses(self._me, self._parts, agreement, self._client)
         return VolumeStages(tables.recognise, tables.judge, changes.judge, uses.judge)
 
     async def run(self) -> None:

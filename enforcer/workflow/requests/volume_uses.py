@@ -10,15 +10,18 @@ from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.model.clock import boot_ns
-from enforcer.model.intent import Source, Verdict
+from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.lease import Denied, Holder, Lease
 from enforcer.model.resource import Device, ResourceId, UseKind
 from enforcer.model.volumes import is_change, is_volume, lies_on_volumes
-from enforcer.storage import guests
+from enforcer.storage import guest_helpers, guests
+from enforcer.storage.guest_helpers import Served
 from enforcer.storage.incoming import Channel
 from enforcer.storage.lvm.commands import is_command
 from enforcer.workflow.disks.use_counts import running
+from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests.agreement import Agreement
+from enforcer.workflow.requests.helper_volumes import HelperVolumes
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_words import all_live, of_restore
 from enforcer.workflow.volumes.guest_wishes import OwnWishes
@@ -56,10 +59,12 @@ async def is_leaving(request: Request, refusal: Verdict) -> bool:
 class VolumeUses:
     """Takes the lease of a volume, and compares its map with its group before anybody can write."""
 
-    def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement) -> None:
+    def __init__(self, me: Holder, parts: VolumeParts, agreement: Agreement, client: LeaseClient | None = None) -> None:
+        """``client``: to lease the volumes of a guest's helpers before the guest arrives."""
         self._me, self._parts, self._agreement = me, parts, agreement
         self._wishes = OwnWishes(parts.wishes)
         self._heirs: dict[ResourceId, tuple[int, int]] = {}  # who has taken an offer last, and that offer's token
+        self._helpers = HelperVolumes(client, parts, self._wishes, self._becomes_heir) if client else None
 
     async def judge(self, request: Request) -> Verdict | None:
         """Other devices go on to the next stage, unless a program opens them: it may be an heir."""
@@ -71,10 +76,14 @@ class VolumeUses:
         request.want = replace(request.want, check=check)
         request.for_process = request.kind is UseKind.DM_LOAD
         try:
-            if opens and (handover := parts.leases.as_held(device).handover) and self._writes(request, device):
+            handover = parts.leases.as_held(device).handover if opens else None
+            is_admitted = handover is not None and self._is_admitted(request, device)
+            if is_admitted:
                 request.want, request.for_process = replace(request.want, handover=handover), True
-            goes_soon = partial(self._moves_here if opens else is_leaving, request)
+            goes_soon = partial(self._moves_here, request, {}) if opens else partial(is_leaving, request)
             verdict = await self._agreement.reach(request, goes_soon)
+            if self._helpers and verdict.effect is Effect.PERMIT and request.want.handover and not is_admitted:
+                verdict = await self._helpers.lease(request) or verdict
         finally:
             parts.upkeep.start(parts.wishes.end(request.number))
             if request.for_process:
@@ -87,17 +96,26 @@ class VolumeUses:
         old = await check() if by_sectors else None  # then this map is at fault, not the other node's
         return vetoed(request, old) if old else await self._for_guest(request, device, verdict)
 
-    def _writes(self, request: Request, device: Device) -> bool:
-        """True if the caller has the device open for writing already."""
-        return request.entry.tgid in self._parts.leases.uses.writers().get(device.dev, ())
+    def _is_admitted(self, request: Request, device: Device) -> bool:
+        """True if the caller has the device open for writing already, or is the helper for which it was leased."""
+        pid = request.entry.tgid
+        if self._helpers and self._helpers.are_for(device, pid):
+            return True
+        return pid in self._parts.leases.uses.writers().get(device.dev, ())
 
-    async def _moves_here(self, request: Request, refusal: Verdict) -> bool:
-        """True for the target of a migration. It takes a hand-over that is offered, or wishes for one."""
+    async def _moves_here(self, request: Request, served: dict[int, Served | None], refusal: Verdict) -> bool:
+        """True for the target of a migration, or its helper. It takes a hand-over that is offered, or wishes for one.
+
+        ``served`` remembers the caller's guest between the tries of one request.
+        """
         device, pid = request.found.device, request.entry.tgid
         if device is None or not all_live(refusal):
             return False
         lease = refusal.blocking[0].lease
-        if not (lies_on_volumes(device) or guests.is_qemu(request.caller.comm) or lease.handover):
+        if pid not in served:
+            served[pid] = await self._arriving_guest_of(pid)
+        guest = served[pid]
+        if not (lies_on_volumes(device) or guests.is_qemu(request.caller.comm) or lease.handover or guest):
             return False
         below = {whole for resource in device.resources for whole in resource.wholes()[:-1] if is_volume(whole)}
         if any(held.lease.resource in below for held in refusal.blocking):
@@ -108,13 +126,23 @@ class VolumeUses:
                 return await is_leaving(request, refusal)
             if await asyncio.to_thread(guests.has_open, pid, device.dev):
                 return True  # it has only read so far: such a QEMU writes after the other one has closed the disk
+        guest = guest or Served(pid, caller)
         request.want = replace(request.want, handover=None)
         if self._can_be_handed_over(device, refusal):
             offer = lease.handover
-            if offer is not None and offer.goes_to(self._me) and self._wishes.is_for(offer, caller, pid):
+            named = ((caller, pid), (guest.qemu, guest.pid))
+            if offer and offer.goes_to(self._me) and any(self._wishes.is_for(offer, *each) for each in named):
                 return self._takes(request, device, caller, lease)
-            await self._wishes.make(request.number, lease.resource, caller, pid)
-        return caller.incoming or caller.unproven is Channel.DEFERRED or await is_leaving(request, refusal)
+            await self._wishes.make(request.number, lease.resource, guest.qemu, guest.pid)
+        return guest.qemu.may_be_target or await is_leaving(request, refusal)
+
+    async def _arriving_guest_of(self, pid: int) -> Served | None:
+        """Find the guest whose helper this is, if that guest may migrate to this node."""
+        try:
+            served = await self._parts.maps.disks.ask(guest_helpers.LOOK, pid, partial(guest_helpers.guest_of, pid))
+        except TimeoutError:
+            return None
+        return served if served and served.qemu.guest and served.qemu.may_be_target else None
 
     def _can_be_handed_over(self, device: Device, refusal: Verdict) -> bool:
         """False if the other node has a whole or a part of the device, or if the storage would let only one write."""
@@ -122,15 +150,21 @@ class VolumeUses:
         return same and not any(map(self._parts.reserved, device.resources))
 
     def _takes(self, request: Request, device: Device, caller: guests.Process, source: Lease) -> bool:
+        """Let the request ask under the source's hand-over, unless another process has taken that."""
+        if not self._becomes_heir(device, caller, request.entry.tgid, source):
+            return False
+        request.want, request.for_process = replace(request.want, handover=source.handover), True
+        return True
+
+    def _becomes_heir(self, device: Device, caller: guests.Process, pid: int, source: Lease) -> bool:
         """False if another process has taken it, by whatever path. Only a QEMU that listens may follow a dead one."""
-        resource, pid = device.resources[0], request.entry.tgid
+        resource = device.resources[0]
         first, token = self._heirs.get(resource, (pid, 0))
         if first != pid and ((token == source.token and not caller.incoming) or running(first) == caller.comm):
             return False
         if any(map(self._parts.leases.uses.seems_used, (device.dev, *self._parts.devices.counted_for(resource)))):
             return False
         self._heirs[resource] = pid, source.token
-        request.want, request.for_process = replace(request.want, handover=source.handover), True
         return True
 
     async def _for_guest(self, request: Request, device: Device, verdict: Verdict) -> Verdict:

@@ -17,10 +17,10 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Handover, Lease
 from enforcer.model.resource import ResourceId
 from enforcer.storage.guests import QEMU, Process
-from enforcer.storage.incoming import Channel
 from enforcer.workflow.volumes.wishes import FOR, GUEST, Wishes
 
 HEIR = "heir"  # a fact: the guest, a slash, and the number of its new process
+_HELPERS = "helpers"  # a fact: its node leases the volumes of the guest's helpers before the guest arrives
 PLAIN_NS = 45_000_000_000  # longer than an older version keeps the offer for a wish
 _HEIR = re.compile(r"(.+)/[0-9]+")
 
@@ -33,6 +33,7 @@ class GuestWish:
     guest: str
     handover: Handover  # that would fulfil it
     listens: bool  # its QEMU waits on a socket
+    minds_helpers: bool = False  # its QEMU does not start unless the guest's helpers get their volumes too
 
     @classmethod
     def read(cls, wish: Lease) -> GuestWish | None:
@@ -43,7 +44,8 @@ class GuestWish:
         if not guest.startswith(QEMU):
             return None
         handover = Handover(wish.holder.node, wish.holder.boot_id, heir[0] if heir else guest)
-        return cls(ResourceId.parse(facts.get(FOR, "")), guest, handover, bool(heir) and facts.get(GUEST) == guest)
+        listens = bool(heir) and facts.get(GUEST) == guest
+        return cls(ResourceId.parse(facts.get(FOR, "")), guest, handover, listens, _HELPERS in facts)
 
 
 class OwnWishes:
@@ -55,13 +57,14 @@ class OwnWishes:
 
     async def make(self, request: int, resource: ResourceId, caller: Process, pid: int) -> None:
         """Write the wish of a caller, if it may be the target of a migration."""
-        if not caller.guest or not (caller.incoming or caller.unproven is Channel.DEFERRED):
+        if not caller.guest or not caller.may_be_target:
             return
         if caller.incoming:
             self._until_ns = {guest: ns for guest, ns in self._until_ns.items() if ns > boot_ns()}
             self._until_ns[caller.guest] = boot_ns() + PLAIN_NS
         guest = caller.guest if caller.incoming else ""
-        await self._wishes.make(request, str(resource), guest, {HEIR: _heir(caller, pid)})
+        helpers = {_HELPERS: "yes"} if caller.may_have_helpers else {}
+        await self._wishes.make(request, str(resource), guest, {HEIR: _heir(caller, pid), **helpers})
 
     def is_for(self, offer: Handover, caller: Process, pid: int) -> bool:
         """True if the offer names this process. Or only its name, if it listens or the offer must be one by hand."""

@@ -12,6 +12,7 @@ the guest's manager on this node must say that a migration begins.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
@@ -19,10 +20,11 @@ from functools import partial
 from enforcer.cluster.claims import may_take_over
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
 from enforcer.model.lease import Claim, Guarantee, Handover, HeldLease, Holder, Lease
 from enforcer.model.resource import DevNum, Mode, ResourceId
 from enforcer.model.volumes import is_change
-from enforcer.storage import guests
+from enforcer.storage import guest_helpers, guests
 from enforcer.storage.disk_access import PROCESSES, DiskAccess, Patience
 from enforcer.storage.guest_managers import WITHIN_S, GuestManagers
 from enforcer.workflow.disks.devices import Devices
@@ -78,13 +80,17 @@ class Handovers:
 
     async def only_writer(self, resources: Collection[ResourceId]) -> guests.Process:
         """Raises EnforcerError unless one process, and nothing else, uses these; TimeoutError."""
+        return (await self._only_writer(resources))[1]
+
+    async def _only_writer(self, resources: Collection[ResourceId]) -> tuple[int, guests.Process]:
         pids = self._of(resources, await self._writers(resources))
         if not pids or not all(map(self._leases.of, resources)):
             raise EnforcerError("it has no lease of its own here", hint="run this where it is in use; enforcer who")
         if len(pids) > 1 or KERNEL in pids:
             why = "it is mounted or mapped here" if KERNEL in pids else f"{len(pids)} processes write to it"
             raise EnforcerError(f"{why}, and only the disk of one guest is handed over", hint="enforcer uses DEVICE")
-        return await asyncio.to_thread(guests.process, pids.pop())
+        pid = pids.pop()
+        return pid, await asyncio.to_thread(guests.process, pid)
 
     async def offer(self, resources: Collection[ResourceId], handover: Handover, for_s: float = OFFER_S) -> None:
         """Name the heir by hand. Raises EnforcerError.
@@ -126,17 +132,43 @@ class Handovers:
             self._asking.pop(wish.handover, None)
 
     async def _grant(self, wish: GuestWish) -> None:
-        """With it all counted disks of the guest, so that its new QEMU waits only at the first."""
+        """Offer it with all counted disks of the guest and its helpers, so that the new QEMU waits only once."""
         self._not_reserved([wish.resource])
         if not wish.listens:
             await self._disks.ask(MANAGER, wish.guest, partial(self._managers.confirm_migration, wish.guest))
-        if (await self.only_writer([wish.resource])).guest != wish.guest:
-            raise EnforcerError("another guest uses it")
+        pid, writer = await self._only_writer([wish.resource])
+        if (writer.guest or await self._guest_served_by(pid)) != wish.guest:
+            raise EnforcerError("another guest uses it" if writer.guest else "its writer is not tied to that guest")
+        helpers = []
+        if writer.may_have_helpers:
+            helpers = await self._disks.ask(guest_helpers.LOOK, pid, partial(guest_helpers.helpers_of, pid))
         writers = await self._writers([wish.resource])
-        qemu = self._of([wish.resource], writers)
+        for helper in helpers:
+            if not wish.minds_helpers:
+                self._none_left_behind(helper, wish.handover.node, writers)
+            elif helper.tied:
+                with contextlib.suppress(EnforcerError):  # then the target wishes for that volume, and the log says why
+                    await self._offer_all_of(helper.pid, wish, writers)
+        await self._offer_all_of(pid, wish, writers)
+
+    async def _guest_served_by(self, pid: int) -> str:
+        served = await self._disks.ask(guest_helpers.LOOK, pid, partial(guest_helpers.guest_of, pid))
+        return served.qemu.guest if served else ""
+
+    def _none_left_behind(self, helper: guest_helpers.Helper, node: str, writers: dict[DevNum, set[int]]) -> None:
+        """Raise EnforcerError for a helper's volume that is not offered by hand. The guest would die on arrival."""
+        for lease, _ in self._leases.held():
+            offered = lease.handover is not None and lease.handover.node == node
+            if not offered and helper.pid in self._of([lease.resource], writers):
+                name = for_terminal(lease.facts.get("volume", "")) or lease.resource
+                said = f"{node} would refuse {name} to the guest's {for_terminal(helper.process.comm)}"
+                raise EnforcerError(f"{said}; upgrade it, or first type: enforcer handover {name} --to {node}")
+
+    async def _offer_all_of(self, pid: int, wish: GuestWish, writers: dict[DevNum, set[int]]) -> None:
+        """Offer what only this process writes."""
         free = [lease for lease, _ in self._leases.held() if self._unoffered(lease) and not self._is_reserved(lease)]
         known = [lease.resource for lease in free if lease.resource == wish.resource or self._counted([lease.resource])]
-        if resources := [r for r in known if qemu and self._of([r], writers) == qemu]:
+        if resources := [r for r in known if self._of([r], writers) == {pid}]:
             self._wished.update(resources)
             await self._offer(resources, wish.handover, OFFER_S, self._of(resources, self._leases.uses.writers()))
 
