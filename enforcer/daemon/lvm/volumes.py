@@ -15,6 +15,7 @@ from enforcer.workflow.requests.volume_changes import VolumeChanges
 from enforcer.workflow.requests.volume_tables import VolumeTables
 from enforcer.workflow.requests.volume_uses import VolumeUses
 from enforcer.workflow.volumes.handovers import Handovers
+from enforcer.workflow.volumes.hidden_parts import HiddenParts
 from enforcer.workflow.volumes.parts import VolumeParts
 
 
@@ -39,7 +40,7 @@ class Volumes:
 
     def stages(self, programs: Sequence[str], agreement: Agreement) -> VolumeStages:
         """``programs``: those of LVM."""
-        tables = VolumeTables(self._parts, agreement)
+        tables = VolumeTables(self._parts, agreement, HiddenParts(self._client, self._parts))
         changes = VolumeChanges(programs, self._parts, agreement)
         uses = VolumeUses(self._me, self._parts, agreement, self._client)
         return VolumeStages(tables.recognise, tables.judge, changes.judge, uses.judge)

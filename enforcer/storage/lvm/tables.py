@@ -106,6 +106,11 @@ def fits(table: Stretches, uuid: LvmUuid, disks: Mapping[DevNum, str], group: Gr
     return True
 
 
+def is_part(map_name: str, uuid: LvmUuid) -> bool:
+    """Tell whether a map may be a hidden part or a layer of a volume."""
+    return bool(uuid.layer or _PART.search(map_name))
+
+
 def became_part(mapped_as: str, uuid: LvmUuid, group: Group) -> bool:
     """True if a volume that was activated with the name ``mapped_as`` is a hidden part of another one now.
 

@@ -13,10 +13,12 @@ from functools import partial
 
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import DevNum
-from enforcer.storage import dmtable
+from enforcer.storage import dmtable, names
+from enforcer.workflow.disks.known import widened
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.request import GO_ON, Request
 from enforcer.workflow.requests.volume_uses import is_leaving, vetoed
+from enforcer.workflow.volumes.hidden_parts import HiddenParts
 from enforcer.workflow.volumes.loads import Load
 from enforcer.workflow.volumes.parts import VolumeParts
 
@@ -24,8 +26,9 @@ from enforcer.workflow.volumes.parts import VolumeParts
 class VolumeTables:
     """For tables with LVM's uuid that lie right on a disk. One that lies only on other maps is a use of these."""
 
-    def __init__(self, parts: VolumeParts, agreement: Agreement) -> None:
+    def __init__(self, parts: VolumeParts, agreement: Agreement, hidden: HiddenParts | None = None) -> None:
         self._parts, self._agreement = parts, agreement
+        self._hidden = hidden
 
     async def recognise(self, request: Request) -> Verdict | None:
         """Before the policy: whatever that says, the kernel must not count the map as a use of the whole disk."""
@@ -47,6 +50,7 @@ class VolumeTables:
         """Refuse a table that is not what the group says. Take leases only if something can write through it."""
         load, parts = request.volume, self._parts
         if load is None:
+            await self._add_disks_of_other_parts(request)
             return GO_ON
         if await self._agreement.consent.has_a_say(request, load.coming):
             request.volume = None  # a cluster manager moves a group as a whole
@@ -60,7 +64,10 @@ class VolumeTables:
         if denied := await parts.old_maps.against_table(load.table, command):
             return vetoed(request, denied)
         unused = request.permit(Source.POLICY, "a volume needs no lease until it is used")
-        if first and not parts.maps.disks.exists(dev):
+        table = load.table
+        if first and self._hidden and await self._hidden.must_ask(table.map_name, table.uuid, table.disks, load.coming):
+            load = replace(load, passive=False)
+        elif first and not parts.maps.disks.exists(dev):
             if asks:
                 parts.devices.new_maps.add(dev, request.entry.tgid)
             return unused  # its first table: whoever opens it is judged
@@ -75,6 +82,23 @@ class VolumeTables:
             return await self._lease(request, load)
         finally:
             parts.upkeep.start(parts.upkeep.await_table(request.permit_number, request.entry.tgid, load.coming))
+
+    async def _add_disks_of_other_parts(self, request: Request) -> None:
+        """In a group that is leased whole, let a part ask for the disks that another node has of its volume."""
+        found, disks = request.found, self._parts.maps.disks
+        if self._hidden is None or found.table is None or found.device is None or found.problem:
+            return
+        below = [device.dev for device in (found.device, *found.others) if device.start is not None]
+        try:
+            table = found.named or await asyncio.to_thread(dmtable.named, disks, found.table)
+        except OSError:
+            return
+        uuid = names.lvm_uuid(table.uuid)
+        if not below or uuid is None or table.dev is None or disks.exists(table.dev):
+            return
+        if elsewhere := await self._hidden.disks_elsewhere(table.name, uuid, below):
+            request.found = replace(found, device=widened(found.device, elsewhere))
+            request.because = f"another part of this volume lies on {', '.join(each.name for each in elsewhere)}"
 
     def _in_use(self, dev: DevNum) -> bool:
         return self._parts.leases.uses.busy(dev) or self._parts.devices.used_uncounted([dev])
