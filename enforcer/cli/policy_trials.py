@@ -14,6 +14,7 @@ from enforcer.audit.reading import Reading
 from enforcer.audit.unread import status
 from enforcer.cli import node_down, this_node
 from enforcer.cli.client import Client
+from enforcer.cli.objections import Cause, objections
 from enforcer.cli.output import Output
 from enforcer.cli.survey import Survey
 from enforcer.cli.viewer import answers, choice, views
@@ -36,9 +37,12 @@ def _generate(options: Namespace, output: Output) -> int:
     survey = Survey(this_node.look(options.socket))
     policy = generate.text(survey.groups, survey.left_out)
     if options.json:
-        output.json({"schema": 1, "policy": policy, "rules": len(survey.groups), "left_out": survey.left_out})
+        told = {"rules": len(survey.groups), "left_out": survey.left_out, "warnings": survey.warnings}
+        output.json({"schema": 1, "policy": policy, **told})
         return Exit.OK
     output.line(policy.removesuffix("\n"))
+    for warning in survey.warnings:
+        choice.remark(f"warning: {warning}")
     if not survey.groups:
         choice.remark("no disk was found that could be shared, so this policy has no rule")
     return Exit.OK
@@ -64,7 +68,13 @@ def _replay(options: Namespace, output: Output) -> int:
 
 
 def _promote(options: Namespace, output: Output) -> int:
-    rule = _promotable(_load(options.dir), options.rule)
+    policy = _load(options.dir)
+    against = objections(policy, this_node.look(options.socket), options.rule)
+    rule = _promotable(policy, options.rule, for_sbd=any(each.cause is Cause.SETTINGS for each in against.found))
+    warnings = [f"{rule.id} should not enforce: {each.sentence}; {each.remedy}" for each in against.found]
+    warnings += against.doubts
+    for warning in warnings:
+        choice.remark(f"warning: {warning}")
     changed, generation = rule.mode is RuleMode.AUDIT, 0
     try:
         if changed:
@@ -87,13 +97,14 @@ def _promote(options: Namespace, output: Output) -> int:
     except NotRunning as error:
         said = f"It is not in force yet: {error}"
     if options.json:
-        output.json({"schema": 1, "rule": rule.id, "file": rule.file, "changed": changed, "generation": generation})
+        done = {"changed": changed, "generation": generation, "warnings": warnings}
+        output.json({"schema": 1, "rule": rule.id, "file": rule.file, **done})
     else:
         output.line(said)
     return Exit.OK
 
 
-def _promotable(policy: Policy, name: str) -> Rule:
+def _promotable(policy: Policy, name: str, *, for_sbd: bool) -> Rule:
     """Raises EnforcerError."""
     rule = policy.rule(name)
     if rule is None:
@@ -103,7 +114,8 @@ def _promotable(policy: Policy, name: str) -> Rule:
         hint = 'remove that line, and give mode = "audit" to the rules that are to go on recording'
         raise EnforcerError(f'{policy.all_audit}: with mode = "audit" in [defaults], no rule enforces', hint=hint)
     if rule.mode is RuleMode.OFF:
-        raise EnforcerError(f"{rule.file}:{rule.line}: {name} is off", hint='try it with mode = "audit" first')
+        hint = "leave it off, or SBD cannot fence" if for_sbd else 'try it with mode = "audit" first'
+        raise EnforcerError(f"{rule.file}:{rule.line}: {name} is off", hint=hint)
     if rule.mode is RuleMode.AUDIT and Path(rule.file).is_relative_to(parse.DIRECTORIES[0]):
         raise EnforcerError(f"an upgrade would replace {rule.file}", hint=f"copy it to {parse.DIRECTORIES[1]} first")
     return rule

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What this node does with its disks, for ``policy generate``: fstab, mounts, LVM, multipath, Pacemaker, Proxmox."""
+"""The uses of this node's disks, for ``policy generate``: fstab, mounts, LVM, DRBD, SBD, Pacemaker, Proxmox."""
 
 from __future__ import annotations
 
 import glob
+import json
 import os
 import re
 from collections.abc import Callable, Iterator
@@ -11,20 +12,22 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.cli import proxmox_storage
+from enforcer.cli import proxmox_storage, written_by_all
 from enforcer.cli.find_device import find
 from enforcer.cli.pool_survey import find_pools
 from enforcer.cli.this_node import ThisNode
 from enforcer.linux import fstab
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import GIVE_A_NAME, Device
+from enforcer.model.resource import GIVE_A_NAME, Device, DevNum, ResourceId
 from enforcer.policy.generate import Group
+from enforcer.policy.rules import RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
 
 _VOLUME = re.compile(r"/dev/(?!disk/|mapper/|md/)([\w+.-]+)/[\w+.-]+|/dev/mapper/((?:[\w+.]|--)+)-(?!part\d)\w.*", re.A)
 _GROUP = re.compile(r"[\w+.-]+", re.A)  # lvm(8), "valid names"
+_DRBD = re.compile(r"drbd\d+")
 _MORE_DEVICES = ("device", "logdev", "rtdev", "journal_path")  # options of btrfs, XFS and ext4
 _WITHIN_S = 30.0
 _READ_WITHIN_S = 5.0  # for one label, and for storage.cfg, which is on FUSE
@@ -39,7 +42,7 @@ def cluster_configuration() -> bytes:
 
 
 class Survey:
-    """``groups`` get a rule each. ``left_out`` says what gets none."""
+    """``groups`` get a rule each. ``left_out`` says what gets none. ``warnings`` are for the terminal, too."""
 
     def __init__(
         self,
@@ -51,23 +54,61 @@ class Survey:
         self._by_name: dict[str, Group] = {}  # by LUN, and by "vg:NAME"
         self.left_out: list[str] = []
         self._own = {resource.lun for device in node.devices if device.system for resource in device.resources}
+        self._copies = _drbd_copies(node.devices)
+        self._off: dict[tuple[ResourceId, ...], Group] = {}  # by the resources of a device of SBD
+        self._exempt: dict[DevNum, Group] = {}  # the devices that such a rule fits
+        search = written_by_all.search(node, disks, lambda device: not device.system)
+        self.left_out += search.doubts
+        for each in search.found:
+            if each.named_at:
+                self._switch_off(each)
         self._proxmox(disks)  # first: these two join LUNs that would otherwise get a rule each
         self._pools(disks)
         self._disks()
         self._fstab()
         self._mounts()
         self._pacemaker(configuration)
-        self.groups = sorted({id(each): each for each in self._by_name.values()}.values(), key=lambda each: each.name)
+        for each in search.found:
+            self._warn(each)
+        watched = sorted({id(each): each for each in self._by_name.values()}.values(), key=lambda each: each.name)
+        self.groups = [*(self._off[key] for key in sorted(self._off)), *watched]  # the first rule that fits decides
+        self.warnings = list(dict.fromkeys([*search.doubts, *(x for each in self.groups for x in each.warnings)]))
+
+    def _switch_off(self, disk: written_by_all.WrittenByAll) -> None:
+        """Give a device of SBD a rule of its own, which no other device can join."""
+        device = disk.device
+        if why := device.problem or device.unidentified:
+            self.left_out.append(f"{disk.sentence}, and no rule may guard it: {why}")
+            return
+        notes = [disk.sentence, "Keep this rule off, and before the others. If sbd is refused, it cannot fence."]
+        group = self._off[device.resources] = Group("sbd", set(disk.masks), notes, mode=RuleMode.OFF)
+        same = [each for each in self._node.devices if _lies_in(each, device)]
+        self._exempt |= {each.dev: group for each in same}
+        others = [each.name for each in same if each != device and not each.carrier and each.dev not in device.below]
+        if others:
+            notes.append(f"it also leaves {', '.join(others)} unguarded")
+
+    def _warn(self, disk: written_by_all.WrittenByAll) -> None:
+        """Say at the rule of its LUN that a device has a header of SBD or ASM, or is exempt."""
+        name = disk.device.name
+        for lun in self._by_name.keys() & {resource.lun for resource in disk.device.resources}:
+            if disk.named_at:
+                said = f"{name} is left to SBD by a rule above, and this rule guards the rest of its LUN"
+                said += "; keep that LUN out of [lost], because a reservation or a cut would shut sbd out"
+            else:
+                said = f"{disk.sentence}. A guest may have written that header. If the nodes do write it, do not"
+                said += f' enforce this rule: put one with mode = "off" for {json.dumps(disk.masks)} before it'
+            self._by_name[lun].warnings.append(said)
 
     def _disks(self) -> None:
-        devices = self._node.devices
+        devices = (each for each in self._node.devices if each.dev not in self._exempt)
         for device in sorted(devices, key=lambda each: not _alias(each, "vg:")):  # volumes first: they join LUNs
-            luns = sorted({resource.lun for resource in device.resources})
+            luns = _luns(device)
             why = self._why_no_rule(device)
-            if why and not device.below:
+            if why and (not device.below or _DRBD.fullmatch(device.name)):
                 self.left_out.append(f"{device.name}: {why}")
             elif luns and not why:
-                self._group([*filter(None, [_alias(device, "vg:")]), *luns]).notes += self._facts(device, luns)
+                self._group([*filter(None, [_alias(device, "vg:")]), *luns]).notes += self._facts(device)
 
     def _pools(self, disks: DiskAccess | None) -> None:
         from enforcer.storage.disk_access import DiskAccess
@@ -80,20 +121,22 @@ class Survey:
         # A label inside a logical volume may be a guest's, and its group gets a rule anyway.
         devices = (each for each in self._readable() if not self._why_no_rule(each) and not _alias(each, "vg:"))
         for pool, members in find_pools(devices, disks or DiskAccess(root=self._root), unread).items():
-            group = self._group(sorted({resource.lun for each in members for resource in each.resources}))
+            group = self._group(sorted({lun for each in members for lun in _luns(each)}))
             group.notes.append(f"{pool} on {', '.join(each.name for each in members)}")
             if group.name in self._by_name and not group.name.startswith("vg:"):
                 group.name = pool.name or f"{pool.kind}-{pool.id}"
 
     def _readable(self) -> list[Device]:
-        """The devices with storage below. A standby path cannot be read, so its multipath map stands for it."""
-        devices = [each for each in self._node.devices if each.resources and each.size_bytes]
-        paths = {dev for each in devices if each.carrier and not _alias(each, "vg:") for dev in each.below}
-        return [each for each in devices if each.dev not in paths]
+        """The devices whose labels count. A disk below DRBD shows those of its volume."""
+        devices = written_by_all.readable(self._node.devices)
+        return [each for each in devices if each.dev not in self._exempt and each.dev not in self._copies]
 
     def _why_no_rule(self, device: Device) -> str:
-        if any(resource.lun in self._own for resource in device.resources):
+        if not self._own.isdisjoint(_luns(device)):
             return "the system itself lives on it"
+        if device.dev in self._copies and not device.below and device.attached_by == "local" and not self._seen(device):
+            volume = self._copies[device.dev]
+            return f"it holds this node's copy of {volume}, which has the rule; one here would refuse drbdadm up"
         return device.problem or (device.unidentified and f"{device.unidentified}; {GIVE_A_NAME}")
 
     def _group(self, names: list[str]) -> Group:
@@ -102,17 +145,26 @@ class Survey:
             self._by_name.setdefault(name, found).masks.add(glob.escape(name))
         return found
 
-    def _facts(self, device: Device, luns: list[str]) -> Iterator[str]:
-        if volume := _alias(device, "lv:"):
+    def _seen(self, device: Device) -> list[str]:
+        return sorted({node for lun in _luns(device) for node in (self._node.seen or {}).get(lun, ())})
+
+    def _facts(self, device: Device) -> Iterator[str]:
+        size = f"{device.name}: {device.size_bytes / 2**30:.1f} GiB"
+        if device.dev in self._copies:
+            copy = f"{device.name} holds this node's copy of {self._copies[device.dev]}"
+            yield f"{copy}; once this rule enforces, hold {device.name} open for writing while drbdadm up runs"
+        if _DRBD.fullmatch(device.name):
+            yield f"{size}, a DRBD volume, which its peers have too; keep this rule on all nodes"
+        elif volume := _alias(device, "lv:"):
             yield f"LVM volume {volume.removeprefix('lv:')}"
         elif device.carrier and (name := _alias(device, "dm:")):
             yield f"multipath map {name.removeprefix('dm:')}"
         elif not device.below:
             local = "looks local; remove the rule if no other node can see it"
             how = local if device.attached_by == "local" else f"attached by {device.attached_by}"
-            if seen := sorted({node for lun in luns for node in (self._node.seen or {}).get(lun, ())}):
+            if seen := self._seen(device):
                 how = f"also seen by {', '.join(seen)}"
-            yield f"{device.name}: {device.size_bytes / 2**30:.1f} GiB, {how}"
+            yield f"{size}, {how}"
 
     def _use(self, source: str, note: str, name: str) -> None:
         """Note a use at the rule of its disk. ``source`` is a path or a tag, and never a mask."""
@@ -133,7 +185,10 @@ class Survey:
         self._group([f"vg:{name}"]).notes += [note, *absent]
 
     def _note(self, device: Device, note: str, name: str) -> None:
-        for lun in {resource.lun for resource in device.resources} & self._by_name.keys():
+        if device.dev in self._exempt:
+            self._exempt[device.dev].warnings.append(f"{device.name} is {note}, but SBD's rule leaves it unguarded")
+            return
+        for lun in self._by_name.keys() & _luns(device):
             group = self._by_name[lun]
             group.notes.append(note)
             if group.name == lun:
@@ -194,7 +249,7 @@ class Survey:
         for storage in storages:
             where, mask = f"{proxmox_storage.FILE}:{storage.line}", f"vg:{storage.group}"
             devices = members.get(mask, [])
-            luns = {resource.lun for each in devices if not self._why_no_rule(each) for resource in each.resources}
+            luns = {lun for each in devices if not self._why_no_rule(each) for lun in _luns(each)}
             if devices and not luns:
                 why = self._why_no_rule(devices[0])
                 self.left_out.append(f"{where}: storage {storage.name} is on {devices[0].name}: {why}")
@@ -239,6 +294,29 @@ class Survey:
             else:
                 found.setdefault(mask, []).append(device)
         return found
+
+
+def _luns(device: Device) -> list[str]:
+    """List the LUNs that a rule must name. A DRBD volume has one name on all nodes, and the disks below it do not."""
+    return sorted({resource.lun for resource in device.resources} - {below for _, below in device.backing})
+
+
+def _drbd_copies(devices: tuple[Device, ...]) -> dict[DevNum, str]:
+    """Map each device right below a DRBD volume to the name of that volume's device."""
+    below = {each.dev: each.below for each in devices}
+    found: dict[DevNum, str] = {}
+    for volume in (each for each in devices if _DRBD.fullmatch(each.name)):
+        deeper = {dev for each in volume.below for dev in below.get(each, ())}
+        found |= {dev: volume.name for dev in volume.below if dev not in deeper}
+    return found
+
+
+def _lies_in(device: Device, whole: Device) -> bool:
+    """Tell whether the masks of ``whole`` fit a device."""
+    if volume := _alias(whole, "lv:"):
+        return volume in device.aliases
+    inside = (any(each in (part, ResourceId(part.lun)) for each in whole.resources) for part in device.resources)
+    return bool(device.resources) and all(inside)
 
 
 def _group_in_label(disks: DiskAccess, device: Device) -> str:

@@ -32,6 +32,7 @@ class ThisNode:
     alone: bool = False  # the lease store is for this node only
     judged: SeenBy = field(default_factory=dict)  # device number -> the nodes that see it, as the daemon has found out
     root: Path = Path("/")  # where /dev, /etc, /proc and /sys are
+    conflicts: SeenBy = field(default_factory=dict)  # resource -> the nodes that use it at once now, if they are known
 
 
 def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
@@ -50,7 +51,9 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         seen = remembered(root / paths.state_dir.lstrip("/") / "seen.json")
     judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
     alone = settings.store.kind is StoreKind.SQLITE
-    return ThisNode(devices(root, settings), seen, status, alone, {} if seen is None else judged, root)
+    return ThisNode(
+        devices(root, settings), seen, status, alone, {} if seen is None else judged, root, _conflicts(told, status)
+    )
 
 
 def devices(root: Path, settings: Settings) -> tuple[Device, ...]:
@@ -65,6 +68,18 @@ def _ask(socket: Path | str, verb: str) -> Mapping[str, object]:
         return Client(socket, timeout=WAIT_S).ask(verb)
     except EnforcerError:
         return {}
+
+
+def _conflicts(told: Mapping[str, object], status: Mapping[str, object]) -> SeenBy:
+    if "conflicts" not in told:  # an older daemon, or one that waits for its store
+        from enforcer.history.sightings import in_conflict
+
+        return dict.fromkeys(filter(None, map(in_conflict, texts(status, "warnings"))), frozenset())
+    found: dict[str, frozenset[str]] = {}
+    for use in mappings(told, "conflicts"):
+        resource = text(use, "resource")
+        found[resource] = found.get(resource, frozenset()) | {text(use, "node"), *texts(use, "holders")}
+    return found
 
 
 def _seen_by_daemon(told: Mapping[str, object]) -> SeenBy | None:

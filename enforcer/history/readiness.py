@@ -10,6 +10,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from enforcer.audit.line import Line
+from enforcer.history.sightings import in_conflict
 from enforcer.model.left_out import LEFT_OUT
 from enforcer.policy.rules import RULE_USES
 
@@ -51,9 +52,13 @@ class Trials:
         self.decided, self._refused = Counter[str](), Counter[str]()
         self._disks = set[tuple[str, tuple[str, ...]]]()  # a rule, and the resources of a device that it has judged
         self._cases: dict[str, dict[tuple[str, ...], Case]] = {}
+        self.conflicts: dict[str, str] = {}  # by resource: when two nodes were last found to use it at once
 
     def take(self, lines: list[Line]) -> None:
         """The next records."""
+        for line in [line for line in lines if line.kind == "conflict"]:
+            if resource := in_conflict(line.reason):
+                self.conflicts[resource] = max(line.time, self.conflicts.get(resource, ""))
         lines = [x for x in lines if (x.source not in _UNTRIED if x.effect == "permit" else x.effect)]
         self.decided.update([line.rule or line.default for line in lines])
         self._disks.update([(line.rule, line.device.resources) for line in lines if line.device])
@@ -82,9 +87,13 @@ class Trials:
         decided = self.decided[rule] + sum(case.count for case in others)
         return Readiness(rule, complete and decided > 0 and not cases, decided, self._refused[rule], cases)
 
+    def judged_by(self, rule: str) -> set[str]:
+        """The resources of all devices that a rule has judged."""
+        return {resource for name, resources in self._disks if name == rule for resource in resources}
+
     def _on_its_disks(self, rule: str) -> list[Case]:
         """The cases of other rules and of defaults. Once one rule enforces on a device, all do."""
-        own = {resource for name, resources in self._disks if name == rule for resource in resources}
+        own = self.judged_by(rule)
         met = own | {resource.partition("/")[0] for resource in own}
         others = (case for name, cases in self._cases.items() if name != rule for case in cases.values())
         return [case for case in others if case.subject in met or case.subject.partition("/")[0] in own]

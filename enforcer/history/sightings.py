@@ -30,6 +30,12 @@ _BOOT = re.compile(r"\bboot (\S+(?: and \S+)*) (?:of|is) ")
 _TOKENS = (1 << 53) - 1  # what a float holds exactly
 
 
+def in_conflict(sentence: str) -> str:
+    """Return the resource of a conflict's record or warning, which have no field for it; "" for any other sentence."""
+    found = _CONFLICT.match(sentence)
+    return found[1] if found else ""
+
+
 class Note(NamedTuple):
     """Something that happened at one moment. Times are seconds since 1970."""
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from enforcer.model.escape import for_terminal
-from enforcer.policy.rules import RULE_USES
+from enforcer.policy.rules import RULE_USES, RuleMode
 
 LENIENT_DEFAULTS = """\
 # Remove this table when all rules enforce. Then disks that no rule names are protected, too.
@@ -32,6 +32,8 @@ class Group:
     name: str
     masks: set[str] = field(default_factory=set)
     notes: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)  # these stand first, and are never cut short
+    mode: RuleMode = RuleMode.AUDIT
 
 
 def text(groups: Iterable[Group], left_out: Iterable[str]) -> str:
@@ -39,9 +41,10 @@ def text(groups: Iterable[Group], left_out: Iterable[str]) -> str:
     lines, taken = [_HEAD], set[str]()
     for group in groups:
         notes = list(dict.fromkeys(group.notes))
+        lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(group.warnings))
         lines += _comments([*notes[:_NOTES], *([f"and {len(notes) - _NOTES} more"] if notes[_NOTES:] else [])])
         masks = json.dumps(sorted(group.masks))
-        lines += ["[[rule]]", f'id    = "{_free_id(group.name, taken)}"', 'mode  = "audit"']
+        lines += ["[[rule]]", f'id    = "{_free_id(group.name, taken)}"', f'mode  = "{group.mode}"']
         lines += [f"on    = {json.dumps(RULE_USES)}", f"match = {{ device = {masks} }}", ""]
     if not taken:
         lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")

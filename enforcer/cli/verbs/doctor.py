@@ -6,7 +6,7 @@ from __future__ import annotations
 from argparse import Namespace
 from dataclasses import asdict
 
-from enforcer.cli import node_checks
+from enforcer.cli import disk_checks, node_checks
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
@@ -28,6 +28,7 @@ def run(options: Namespace, output: Output) -> int:
     ok = all(item.ok for item in found)
     checks = [node_checks.Check("protection", True, gap, trial.GAP_REMEDY) for gap in trial.gaps(found)]
     checks += node_checks.check(options.config, Client(options.socket))
+    checks += disk_checks.check(options.config, options.socket)
     wrong = [each for each in checks if not each.ok]
     if options.json:
         keys = ("name", "ok", "sentence", "remedy", "commands")

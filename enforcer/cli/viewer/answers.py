@@ -13,6 +13,7 @@ from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words, counted,
 from enforcer.cli.words import milliseconds
 
 if TYPE_CHECKING:
+    from enforcer.cli.objections import Objections
     from enforcer.history.readiness import Readiness
     from enforcer.history.replay import Replay
     from enforcer.history.scan import Scope
@@ -157,10 +158,19 @@ def _events(events: Sequence[Event]) -> Grid:
     return Grid(("time", "node", "what happened"), rows, prose=True)
 
 
-def of_readiness(found: Readiness, mount_points: Mapping[str, str] | None = None) -> Iterator[Block]:
+def of_readiness(
+    found: Readiness, mount_points: Mapping[str, str] | None = None, against: Objections | None = None
+) -> Iterator[Block]:
     """Whether a rule can enforce."""
     requests, places = counted(found.decided, "request"), _places(mount_points)
     yield Words(f"Can {found.rule} enforce?", "title")
+    objected = against.found if against else ()
+    for each in objected:
+        yield Words(f"No: {each.sentence}.", "warning")
+        yield Words(f"What to do: {each.remedy}.")
+    yield from (Words(f"In doubt: {doubt}.", "warning") for doubt in (against.doubts if against else ()))
+    if objected and not found.cases:
+        return
     if found.cases:
         yield Words(f"Not yet: it would have refused {sum(x.count for x in found.cases):,} of {requests}.", "warning")
     elif not found.ready:
@@ -179,6 +189,8 @@ def of_readiness(found: Readiness, mount_points: Mapping[str, str] | None = None
         for line in advice.lines(f"To let it pass: {case.change}"):
             yield Words(line, "code" if advice.offers_confirm(line) else "")
         yield from (Words(line, "code") for line in case.exception.split("\n") if line)
+    if objected:
+        return
     yield Words("If all of these are meant to fail, on each node" if found.cases else "On each node", "heading")
     if found.rule in DEFAULTS:
         yield Words(f"Remove {found.rule} from [defaults] in your policy, and reload it.")

@@ -8,10 +8,11 @@ import gc
 import os
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from enforcer.audit import reader
 from enforcer.audit.line import Line, decoder
@@ -30,6 +31,9 @@ from enforcer.history.summary import Summing
 from enforcer.history.timeline import Timeline, overlap_counts, timeline
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.options import meant
+
+if TYPE_CHECKING:
+    from enforcer.cli.objections import Objections
 
 #: No view shows these.
 _TO_CHOOSE_BY = ("caller.pid", "caller.tid", "caller.uid", "caller.exe", "caller.cgroup", "device.aliases")
@@ -93,9 +97,11 @@ def run(options: Namespace, output: Output) -> int:
         at = top if any(each.overlaps for each in held.luns) else len(blocks)  # the worst news comes first
         leases = bool(masks or options.at) or len(held.luns) == 1
         blocks[at:at] = answers.of_timeline(held, leases=leases, complete=not unread)
-    for rule in names or read.trials.unready() if "ready" in views else ():
-        found |= asdict(readiness := _readiness(read, unread, rule, alone=bool(names)))
-        blocks += answers.of_readiness(readiness, read.seen.mount_points)
+    rules = names or read.trials.unready() if "ready" in views else []
+    for rule, against in _objections(rules, read.trials, options.socket):
+        readiness = _readiness(read, unread, rule, alone=bool(names), objected=bool(against.found))
+        found |= {**asdict(readiness), "objections": [*map(asdict, against.found)], "doubts": against.doubts}
+        blocks += answers.of_readiness(readiness, read.seen.mount_points, against)
         well = well and (readiness.ready or not names)
     if options.json:
         output.json(found)
@@ -194,8 +200,28 @@ def _luns(seen: Sightings, masks: Sequence[str], *, strict: bool = True) -> Call
     return found.__contains__
 
 
-def _readiness(read: _Read, unread: Sequence[Unread], rule: str, *, alone: bool) -> Readiness:
+def _objections(rules: Sequence[str], trials: Trials, socket: Path) -> Iterator[tuple[str, Objections]]:
+    """Yield each rule with what speaks against it besides refusals. A use that began before the daemon has none."""
+    if not rules:
+        return
+    from enforcer import settings
+    from enforcer.cli import objections, this_node
+    from enforcer.policy import parse
+
+    node = this_node.look(socket)
+    try:
+        policy = parse.load(settings.load(fencing=False).paths.policy_dirs)
+    except (EnforcerError, OSError):
+        policy = None  # then the log alone tells which disks a rule has
+    for rule in rules:
+        own = policy if policy and (policy.rule(rule) or rule in answers.DEFAULTS) else None
+        yield rule, objections.against_logged_rule(own, node, rule, trials.judged_by(rule), trials.conflicts)
+
+
+def _readiness(read: _Read, unread: Sequence[Unread], rule: str, *, alone: bool, objected: bool) -> Readiness:
     trials = read.trials
+    if objected:
+        return replace(trials.result(rule, alone=alone, complete=not unread), ready=False)
     if not trials.decided[rule] and not unread:
         what = f"no record fits: {rule} has decided nothing, so nobody can tell{meant(rule, trials.decided)}"
         hint = "use its disks in mode audit first; for what is off or only permits, try enforcer policy replay"

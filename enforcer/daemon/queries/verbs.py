@@ -62,6 +62,10 @@ class Who:
             "nodes": [report.node(n) async for n in in_portions(nodes)],
             "devices": [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))],
             "disagreements": said,
+            "conflicts": [
+                {"resource": str(use.resource), "node": use.node, "holders": list(use.holders)}
+                for use in self._conflicts.known
+            ],
             "node": self._me.node,
             "boot_id": self._me.boot_id,
             "trouble": trouble,

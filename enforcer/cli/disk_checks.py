@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The check of ``enforcer doctor`` for guarded disks that all nodes write, or that two nodes use at once."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.cli import this_node
+from enforcer.cli.node_checks import Check
+from enforcer.cli.objections import Cause, Objection, objections
+from enforcer.model.errors import EnforcerError
+from enforcer.policy import parse
+
+_NAME = "shared disks"
+_IN_DOUBT = "make sure that no rule enforces on a disk that all nodes write"
+
+
+def check(config: Path | None, socket: Path) -> list[Check]:
+    """Hold the policy against this node's disks. If all is well, there is nothing to say."""
+    try:
+        policy = parse.load(settings.load(config).paths.policy_dirs)
+    except (EnforcerError, OSError):
+        return []  # the checks of the settings and the policy say so
+    against = objections(policy, this_node.look(socket))
+    found = [_finding(each) for each in against.found if each.guarded]
+    return [*found, *(Check(_NAME, True, doubt, _IN_DOUBT) for doubt in against.doubts)]
+
+
+def _finding(objection: Objection) -> Check:
+    """A header only gets a warning, because it may be a guest's, and then enforcing is right."""
+    rules = " or ".join(objection.rules)
+    how = f"{rules} enforces on it" if objection.enforced else f"{rules} would refuse a node in mode enforce"
+    wrong = objection.enforced and objection.cause is not Cause.HEADER
+    return Check(_NAME, not wrong, f"{objection.sentence}; {how}", objection.remedy)

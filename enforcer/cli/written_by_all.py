@@ -1,0 +1,177 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the disks that all nodes write by design: those of SBD and of Oracle ASM. A lease would shut out all but one.
+
+Only this host's settings are proof. A header may be left over, or a guest may have written it to escape the gate.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING
+
+from enforcer.cli import sbd_settings
+from enforcer.cli.find_device import find
+from enforcer.cli.this_node import ThisNode
+from enforcer.model.errors import EnforcerError
+from enforcer.model.resource import Device, DevNum, ResourceId, Resources
+from enforcer.policy import spellings
+
+if TYPE_CHECKING:
+    from enforcer.storage.disk_access import DiskAccess
+
+SBD = "SBD"
+ASM = "Oracle ASM"
+
+# sbd_magic in src/sbd-md.c of sbd. ASM, ASMLib and the ASM Filter Driver all write one tag, with any label behind it.
+_HEADERS = {SBD: (0, b"SBD_SBD_"), ASM: (32, b"ORCLDISK")}
+_HEAD_BYTES = 512
+_WITHIN_S = 5.0  # for one header or file
+_NAMED = 4  # devices in a sentence
+_BY_WWN = re.compile(r"((?:wwn-0x|eui-)[0-9a-f]+)(?:-part([0-9]+))?")
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenByAll:
+    """One such disk, partition or volume."""
+
+    device: Device
+    program: str  # SBD or ASM
+    named_at: str = ""  # file and line of this host's settings; empty if only a header tells
+
+    @property
+    def masks(self) -> list[str]:
+        """The masks for a rule that fits this device, and not the rest of its LUN."""
+        volume = [alias for alias in self.device.aliases if alias.startswith("lv:")]  # thin ones share their resources
+        return [glob.escape(str(name)) for name in volume or self.device.resources]
+
+    @property
+    def sentence(self) -> str:
+        """The finding in words."""
+        if self.named_at:
+            return f"{self.device.name} is a disk of {self.program} ({self.named_at}), which all nodes must write"
+        return f"{self.device.name} has a header of {self.program}, so all nodes may have to write it"
+
+
+@dataclass(slots=True)
+class Search:
+    """The disks that were found, and a sentence for each thing that could not be read or does not fit."""
+
+    found: list[WrittenByAll] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)
+
+
+def search(node: ThisNode, disks: DiskAccess | None = None, among: Callable[[Device], bool] = lambda _: True) -> Search:
+    """Read sbd's settings and the headers of the devices that ``among`` chooses. Raises nothing."""
+    result = Search()
+    named = {each.device.resources: each for each in _named(node, result.doubts) if among(each.device)}
+    devices = [each for each in readable(node.devices) if not each.system and among(each)]
+    headers = _headers(node, devices, disks, result.doubts)
+    for resources, each in named.items():
+        if resources in headers and headers[resources].program != SBD:
+            doubt = f"{each.named_at}: {each.device.name} has no header of SBD"
+            if _is_mounted(node, each.device):
+                result.doubts.append(f"{doubt} and is mounted, so it is not taken for a disk of SBD; correct that line")
+                continue
+            result.doubts.append(f"{doubt}; if that line is outdated, correct it, and guard the disk")
+        result.found.append(each)
+    result.found += [each for key, each in headers.items() if each.program and key not in named]
+    return result
+
+
+def readable(devices: tuple[Device, ...]) -> list[Device]:
+    """List the devices with storage below. A standby path cannot be read, so its multipath map stands for it."""
+    some = [each for each in devices if each.resources and each.size_bytes]
+    maps = (each for each in some if each.carrier and not any(name.startswith("vg:") for name in each.aliases))
+    paths = {dev for each in maps for dev in each.below}
+    return [each for each in some if each.dev not in paths]
+
+
+def _named(node: ThisNode, doubts: list[str]) -> Iterator[WrittenByAll]:
+    from enforcer.storage.in_time import InTime
+
+    for name in sbd_settings.FILES:
+        file = node.root / name.lstrip("/")
+        try:
+            data = InTime(_WITHIN_S).ask(file, file.read_bytes)
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        except OSError as error:
+            doubts.append(f"{name} cannot be read, so the disks of SBD are not known: {_reason(error)}")
+            continue
+        for each in sbd_settings.parse(data):
+            place = f"{name}:{each.line}"
+            if isinstance(each, sbd_settings.Unclear):
+                doubts.append(f"{place}: {each.why}")
+            elif device := _device(node, each.path):
+                yield WrittenByAll(device, SBD, place)
+            else:
+                doubts.append(f'{place}: {each.path} is no attached disk; attach it, and give it a rule in mode "off"')
+
+
+def _device(node: ThisNode, path: str) -> Device | None:
+    """Find the device of a path. A link that holds a WWN tells the LUN even while that is not attached."""
+    path = re.sub("/+", "/", path)
+    try:
+        device = find(path, node.devices, node.root, wildcards=False)
+    except EnforcerError:
+        names = [found for name in spellings.meaning(path).surely if (found := _BY_WWN.fullmatch(name))]
+        if len(names) != 1:
+            return None
+        whole, lun, number = names[0].group(0, 1, 2)
+        resource = ResourceId(lun, (f"p{number}",) if number else ())
+        return Device(DevNum(0, 0), path, (resource,), (str(resource), whole, path))
+    return device if device.resources else None
+
+
+def _headers(
+    node: ThisNode, devices: list[Device], disks: DiskAccess | None, doubts: list[str]
+) -> dict[tuple[ResourceId, ...], WrittenByAll]:
+    """Read the headers, by resources. ``program`` is empty for a device that was read and has none."""
+    from enforcer.storage.disk_access import DiskAccess
+    from enforcer.storage.in_time import InTime
+
+    disks = disks or DiskAccess(root=node.root)
+    in_time = InTime(_WITHIN_S)
+    found: dict[tuple[ResourceId, ...], WrittenByAll] = {}
+    unread: dict[str, list[str]] = {}
+    for device in devices:
+        if device.name.startswith("drbd"):
+            continue  # a Secondary cannot be read, and an opener keeps a Primary from changing its role
+        try:
+            program = in_time.ask(device.dev, partial(_program, disks, device.dev))
+        except FileNotFoundError:
+            continue  # it has gone
+        except OSError as error:
+            unread.setdefault(_reason(error), []).append(device.name)
+            continue
+        if device.resources not in found or (program and not found[device.resources].program):
+            found[device.resources] = WrittenByAll(device, program)
+    for reason, names in unread.items():
+        some = ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if names[_NAMED:] else "")
+        doubts.append(f"{some} could not be searched for a header of {SBD} or {ASM}: {reason}")
+    return found
+
+
+def _program(disks: DiskAccess, dev: DevNum) -> str:
+    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        head = disk.read(0, _HEAD_BYTES)
+    return next((program for program, (at, magic) in _HEADERS.items() if head.startswith(magic, at)), "")
+
+
+def _is_mounted(node: ThisNode, device: Device) -> bool:
+    """Tell whether a filesystem on the device is mounted here. A name such as sdb can be another disk after a boot."""
+    from enforcer.storage import mounts
+
+    own = Resources(device.resources)
+    on_it = {each.dev for each in node.devices if any(map(own.meet, each.resources))}
+    table = mounts.read(node.root / "proc/self/mountinfo")
+    return any(on_it.intersection(mounts.block_devices(node.root, mount)) for mount in table)
+
+
+def _reason(error: OSError) -> str:
+    return "no answer in time" if isinstance(error, TimeoutError) else error.strerror or str(error)
