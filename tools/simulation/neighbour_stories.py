@@ -138,3 +138,29 @@ def _daemon_ends_beside_a_note(site: Site) -> None:
     begin(site, Step("restart"))
     assert until(lambda: not daemon.alive, 20, every_s=0.01)
     assert not site.etcd.records(_NOTES)
+
+
+def _read_during_a_hand_over(site: Site) -> None:
+    """Migrate a guest. A reader on the target caches a block that the source writes afterwards."""
+    sleep(READY_S)
+    Use(site, Step("guest", for_s=60))
+    sleep(1)
+    Use(site, Step("migrate", 1, for_s=30))
+    assert until(lambda: site.counts["hand-overs"], 20, every_s=0.01)
+    site.nodes[1].boot.kernel.block.disks()[0].outdated = True
+    assert until(lambda: len(site.etcd.records("res/wwn")) == 1, 5, every_s=0.01)
+
+
+@story(Setup())
+def _open_after_a_hand_over(site: Site) -> None:
+    """The heir ends the hand-over by itself. From then on its guard lets an open pass unasked."""
+    _read_during_a_hand_over(site)
+    sleep(10)
+    assert Use(site, Step("open", 1)).worked()
+
+
+@story(Setup())
+def _mount_ends_a_hand_over(site: Site) -> None:
+    """A mount comes before the heir's next round, so its own grant ends the hand-over."""
+    _read_during_a_hand_over(site)
+    assert _mounts(site, 1)

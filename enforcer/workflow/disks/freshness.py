@@ -62,6 +62,16 @@ class Freshness:
         trouble = await self._partitions.renew(lun, wanted, seen)
         return trouble, [] if moved else answers[len(drops) + len(tables) :]
 
+    async def after_handover(self, resources: Collection[ResourceId]) -> str:
+        """Drop what was cached of these resources while another node could write too. Returns the trouble, or ""."""
+        met = {dev: self._devices.known[dev].device for r in resources for dev in self._devices.meeting(r)}
+        cached = sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
+        drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
+        for device, failed in zip(cached, await self._disks.ask_in_turn(drops, in_order=len(drops)), strict=False):
+            if failed is not None and (trouble := await self._still_cached(device, failed)):
+                return trouble
+        return ""
+
     async def _still_cached(self, device: Device, failed: Exception) -> str:
         """What is wrong if the caches of a device could not be dropped, or "" if that does not matter."""
         if isinstance(failed, FileNotFoundError) or paths.is_down(failed):

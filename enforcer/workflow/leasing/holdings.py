@@ -146,6 +146,11 @@ class Holdings(dict[ResourceId, Held]):
         """The leases that lie in a resource, or that it lies in. The others of its LUN are not looked at."""
         return [*(whole for whole in resource.wholes()[:-1] if whole in self), *self._inside.of(resource)]
 
+    def handovers_ended_by(self, granted: Iterable[Lease]) -> list[ResourceId]:
+        """List the held leases that have a hand-over, and that a grant writes without one."""
+        plain = (lease.resource for lease in granted if lease.handover is None)
+        return [resource for resource in plain if resource in self and self[resource].lease.handover is not None]
+
     def tighten(self, claim: Claim) -> None:
         """The store is about to get these terms. What they forbid is forbidden at once, for its answer may get lost."""
         held = self[claim.resource]

@@ -110,6 +110,7 @@ class Taking:
         granted = {lease.resource for lease in disks}
         pools = {lease.resource for lease in outcome.leases} - granted
         new = {resource for resource in granted if resource not in self._held}
+        handed_over = self._held.handovers_ended_by(disks)
         if denied := self._enter(outcome, need):  # first of all: whatever happens next, we know what is ours
             self._ledger.publish()
             return denied
@@ -121,6 +122,7 @@ class Taking:
             await self._client.session.until_live(budget_s)
             or await self._reserve(disks, need)
             or await self._check_map(need)
+            or await self._after_handover(handed_over, need)
             or await self._freshen(granted, need)
             or await self._client.session.until_live(budget_s)  # the disks may have taken long
             or self._lost_pool(pools)
@@ -272,6 +274,11 @@ class Taking:
             return None
         request_clock.step(("the map of {}", need.device.dev))
         return await need.want.check()
+
+    async def _after_handover(self, ended: list[ResourceId], need: Need) -> Denied | None:
+        """Drop cached blocks if this grant has ended a hand-over, under which the other node could write."""
+        trouble = await self._freshness.after_handover(ended) if ended and not need.in_use else ""
+        return Denied(Standing.UNKNOWN, trouble, remedy="try again") if trouble else None
 
     async def _freshen(self, granted: set[ResourceId], need: Need) -> Denied | None:
         """Drop cached blocks, and then look at the marks. The last writer may have been another node."""
