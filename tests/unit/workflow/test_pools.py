@@ -273,3 +273,10 @@ async def test_an_import_does_not_wait_for_a_spare(s):
     s.store.hold(C)
     await s.zfs(Command.IMPORT, Config(TANK, auxiliary=(b"/dev/c",)))
     assert s.store.calls.count("acquire") == 1
+
+
+@story
+async def test_the_remedy_for_a_disk_that_has_left_its_pool_names_its_file(s):
+    s.label(BOOKS, SECOND)
+    s.elsewhere(BOOKS)
+    assert "wipefs -a /dev/sdb;" in (await s.asks(SECOND)).remedy
