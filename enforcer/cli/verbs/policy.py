@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from enforcer.policy.fits import Findings
     from enforcer.policy.rules import Policy, Rule
 
-_USUAL = (("read_beside_writer", False), ("pool_lease", True), ("copy", False), ("never_waits", False))
+_USUAL = (("read_beside_writer", False), ("pool_lease", True), ("copy", False))
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -243,7 +243,7 @@ def _flat(value: object) -> list[tuple[str, object]]:
     if dataclasses.is_dataclass(value):
         for item in dataclasses.fields(value):
             inner = getattr(value, item.name)
-            if (item.name, inner) in _USUAL:
+            if (item.name, inner) in _USUAL or item.name == "never_waits":
                 continue  # it would widen the first column of every rule
             if isinstance(inner, (Mask, UidMask)):
                 rows.append((item.name, str(inner)))
