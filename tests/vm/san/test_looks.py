@@ -95,7 +95,7 @@ def test_inventory_on_the_standby_takes_nothing_from_a_holder_without_the_store(
 
 def test_the_commands_with_which_a_failover_begins_take_over_at_their_first_try(reserved):
     san, (one, two) = reserved, reserved.nodes
-    sizes = {name: 320 if name == "xfs_repair" else 16 for name in FAILOVERS}
+    sizes = {name: 320 if name == "xfs_repair" else 32 for name in FAILOVERS}
     volumes = {name: san.array.create(f"v{n}", ISCSI, sizes[name], lun=n + 2) for n, name in enumerate(FAILOVERS)}
     for initiator in san.initiators.values():
         initiator.rescan(ISCSI)
