@@ -65,7 +65,8 @@ class Freshness:
     async def after_handover(self, resources: Collection[ResourceId]) -> str:
         """Drop what was cached of these resources while another node could write too. Returns the trouble, or ""."""
         met = {dev: self._devices.known[dev].device for r in resources for dev in self._devices.meeting(r)}
-        cached = sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
+        upper_first = sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True)
+        cached = await asyncio.to_thread(self._perhaps_cached, upper_first)
         drops = [Question(CACHES, d.dev, partial(caches.drop_caches, self._disks, d.dev)) for d in cached]
         for device, failed in zip(cached, await self._disks.ask_in_turn(drops, in_order=len(drops)), strict=False):
             if failed is not None and (trouble := await self._still_cached(device, failed)):

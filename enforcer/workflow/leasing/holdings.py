@@ -35,6 +35,7 @@ class Held:
     unsaid: bool = False  # ``lease`` has stricter terms than the store has confirmed
     kept: Kept | None = None  # why the last try to give it back has failed, although nothing seemed to use it
     forfeit: bool = False  # this node has heard of its fencing or eviction, so another node may take the lease
+    after_handover: bool = False  # blocks may still be cached from a time in which another node could write too
 
     @property
     def for_one_process(self) -> bool:
@@ -93,6 +94,7 @@ class Holdings(dict[ResourceId, Held]):
                 if (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover):
                     self.restated += 1
                     self.on_restated()
+                held.after_handover |= held.lease.handover is not None and lease.handover is None
                 # sectors that were granted too late for their request: no map was compared for them
                 held.unsaid = isinstance(event, Stored) and grows(held.lease, lease)
                 lease = replace(lease, extents=held.lease.extents) if held.unsaid else lease
@@ -145,11 +147,6 @@ class Holdings(dict[ResourceId, Held]):
     def meeting(self, resource: ResourceId) -> list[ResourceId]:
         """The leases that lie in a resource, or that it lies in. The others of its LUN are not looked at."""
         return [*(whole for whole in resource.wholes()[:-1] if whole in self), *self._inside.of(resource)]
-
-    def handovers_ended_by(self, granted: Iterable[Lease]) -> list[ResourceId]:
-        """List the held leases that have a hand-over, and that a grant writes without one."""
-        plain = (lease.resource for lease in granted if lease.handover is None)
-        return [resource for resource in plain if resource in self and self[resource].lease.handover is not None]
 
     def tighten(self, claim: Claim) -> None:
         """The store is about to get these terms. What they forbid is forbidden at once, for its answer may get lost."""

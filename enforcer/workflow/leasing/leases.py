@@ -145,12 +145,11 @@ class Leases:
             outcome = await self._turns.ask(self._store, claims, facts, asked_ns=asked_ns, left_s=RESTATE_S)
             if isinstance(outcome, Denied):
                 return outcome
-            ended = self._held.handovers_ended_by(outcome.leases)
             for lease in outcome.leases:
                 self._held.happened(lease.resource, lifecycle.Granted(lease.token, fresh=False, idle=False), lease)
             self._ledger.publish()
-            if ended and (trouble := await self._freshness.after_handover(ended)):
-                log.info("after a hand-over: %s", trouble)
+            if denied := await self._taking.drop_after_handover(resources):
+                log.info("after a hand-over: %s; the next request tries again", denied.reason)
             return None
 
     def doubt(self) -> str:

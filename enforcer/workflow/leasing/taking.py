@@ -8,6 +8,7 @@ that returns a refusal ends the way.
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 
@@ -110,7 +111,6 @@ class Taking:
         granted = {lease.resource for lease in disks}
         pools = {lease.resource for lease in outcome.leases} - granted
         new = {resource for resource in granted if resource not in self._held}
-        handed_over = self._held.handovers_ended_by(disks)
         if denied := self._enter(outcome, need):  # first of all: whatever happens next, we know what is ours
             self._ledger.publish()
             return denied
@@ -122,7 +122,7 @@ class Taking:
             await self._client.session.until_live(budget_s)
             or await self._reserve(disks, need)
             or await self._check_map(need)
-            or await self._after_handover(handed_over, need)
+            or (None if need.in_use else await self.drop_after_handover(granted))
             or await self._freshen(granted, need)
             or await self._client.session.until_live(budget_s)  # the disks may have taken long
             or self._lost_pool(pools)
@@ -157,6 +157,8 @@ class Taking:
         if not held or len(held) < len(wanted) or not all(covers(h.lease.mode, need.want.mode) for h in held):
             return None
         if not self._held.reach(need.device) or any(h.lease.handover != need.want.handover for h in held):
+            return None
+        if any(h.after_handover for h in held):
             return None
         if not self._held.has_pools(need.device, need.pools):
             return None  # only a common grant gives the pool the weakest guarantee of its members
@@ -275,10 +277,14 @@ class Taking:
         request_clock.step(("the map of {}", need.device.dev))
         return await need.want.check()
 
-    async def _after_handover(self, ended: list[ResourceId], need: Need) -> Denied | None:
-        """Drop cached blocks if this grant has ended a hand-over, under which the other node could write."""
-        trouble = await self._freshness.after_handover(ended) if ended and not need.in_use else ""
-        return Denied(Standing.UNKNOWN, trouble, remedy="try again") if trouble else None
+    async def drop_after_handover(self, resources: Iterable[ResourceId]) -> Denied | None:
+        """Drop the cached blocks of those whose hand-over has ended, because the other node could write under it."""
+        due = {r: self._held[r] for r in resources if r in self._held and self._held[r].after_handover}
+        if due and (trouble := await self._freshness.after_handover(due)):
+            return Denied(Standing.UNKNOWN, trouble, remedy="try again")
+        for held in due.values():
+            held.after_handover = False
+        return None
 
     async def _freshen(self, granted: set[ResourceId], need: Need) -> Denied | None:
         """Drop cached blocks, and then look at the marks. The last writer may have been another node."""
