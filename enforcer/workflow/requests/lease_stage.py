@@ -197,11 +197,12 @@ def _spared(request: Request, denied: Denied) -> Denied:
     reason = denied.reason
     if all(map(may_take_over, denied.blocking)):
         reason = f"{denied.blocking[0].lease.holder.node} is gone, and its time to cut itself off is over"
-    name = request.found.device.name if request.found.device else ""
+    path = request.found.device.path if request.found.device else ""
+    take = f"exec 9<>{path}; exec 9>&-"
     return replace(
         denied,
-        reason=f"{reason}; {request.caller.comm} only looks at /dev/{name}, and starts no takeover",
-        remedy=f"to use it here, mount it or open it for writing; if its holder is off for certain: {denied.remedy}",
+        reason=f"{reason}; this open of {path} by {request.caller.comm} is only a probe, and starts no takeover",
+        remedy=f"to take it over as a mount would: {take}; if its holder is off for certain: {denied.remedy}",
     )
 
 

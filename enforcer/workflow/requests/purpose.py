@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.storage import guests
-from enforcer.workflow.requests.read_only import SG3_UTILS
 from enforcer.workflow.requests.request import Request
 
 
@@ -75,6 +74,10 @@ def _always(purpose: Purpose) -> _Rule:
     return lambda _: purpose
 
 
+def _by_word(purpose: Purpose, *telling: str) -> _Rule:
+    return lambda words: None if set(telling).isdisjoint(" ".join(words[1:]).split()) else purpose
+
+
 def _looks_with(options: str, with_value: str = "", otherwise: Purpose | None = None) -> _Rule:
     return lambda words: Purpose.LOOK if _Line.of(words, with_value).has(options) else otherwise
 
@@ -84,7 +87,7 @@ def _mdadm(words: Sequence[str]) -> Purpose | None:
     if line.has("-E --examine -D --detail -Q --query -X --examine-bitmap"):
         return Purpose.LOOK
     if line.has("-I --incremental") and line.has("--export -Y"):
-        return Purpose.PROBE  # udev's rule runs it for each disk that appears, on the standby too
+        return Purpose.PROBE  # the form in udev's rule, for a udev outside its unit
     assembles = any(len(option) > 3 and "--assemble".startswith(option) for option in line.options)
     return Purpose.USE if assembles or line.has("-A -I --incremental") else None
 
@@ -93,7 +96,7 @@ def _zpool(words: Sequence[str]) -> Purpose | None:
     line = _Line.of(words, "-c -d -o -R -T")
     if line.operands[:1] != ("import",):
         return None
-    return Purpose.USE if line.operands[1:] or line.has("-a") else Purpose.LOOK
+    return Purpose.USE if (line.operands[1:] or line.has("-a")) and not line.has("-n") else Purpose.LOOK
 
 
 def _cryptsetup(words: Sequence[str]) -> Purpose | None:
@@ -101,10 +104,6 @@ def _cryptsetup(words: Sequence[str]) -> Purpose | None:
         return Purpose.LOOK
     opens = any(word in ("open", "create", "attach") or word.endswith("Open") for word in words[1:])
     return Purpose.USE if opens else None
-
-
-def _btrfs(words: Sequence[str]) -> Purpose | None:
-    return Purpose.USE if "--repair" in words else None
 
 
 def _parted(words: Sequence[str]) -> Purpose | None:
@@ -126,22 +125,18 @@ def _xfs_db(words: Sequence[str]) -> Purpose | None:
     return None if _Line.of(words, "-c -p -l -R").has("-x") else Purpose.LOOK
 
 
-def _ceph_volume(words: Sequence[str]) -> Purpose | None:
-    return Purpose.LOOK if "inventory" in words or "list" in words else None
-
-
 _E2FSCK = _looks_with("-n", "-b -B -C -E -j -l -L -z", Purpose.USE)
 _RULES: dict[str, _Rule] = {
     # A failover begins with these, and they read exclusively first.
     **dict.fromkeys(("e2fsck", "fsck.ext2", "fsck.ext3", "fsck.ext4"), _E2FSCK),
     "xfs_repair": _looks_with("-n", "-c -l -m -o -r -t", Purpose.USE),
-    **dict.fromkeys(("btrfs", "btrfsck"), _btrfs),
+    **dict.fromkeys(("btrfs", "btrfsck"), _by_word(Purpose.USE, "--repair")),
+    **dict.fromkeys(("targetcli", "targetctl"), _by_word(Purpose.USE, "create", "restore", "restoreconfig")),
     "mdadm": _mdadm,
     "zpool": _zpool,
     **dict.fromkeys(("cryptsetup", "integritysetup", "systemd-cryptsetup", "systemd-integritysetup"), _cryptsetup),
     # These only look. Most of them open the disk for writing all the same.
-    **dict.fromkeys((*SG3_UTILS, "sg_ses", "partprobe", "smartctl", "smartd"), _always(Purpose.LOOK)),
-    **dict.fromkeys(("e2freefrag", "xfs_logprint"), _always(Purpose.LOOK)),
+    **dict.fromkeys(("partprobe", "smartctl", "smartd", "e2freefrag", "xfs_logprint"), _always(Purpose.LOOK)),
     "tune2fs": lambda words: Purpose.LOOK if _Line.of(words).options == {"-l"} else None,
     "e2label": lambda words: Purpose.LOOK if len(words) == 2 else None,
     "resize2fs": _looks_with("-P", "-d -S -z"),
@@ -150,22 +145,31 @@ _RULES: dict[str, _Rule] = {
     "gdisk": _looks_with("-l"),
     "sgdisk": _sgdisk,
     "xfs_db": _xfs_db,
-    "ceph-volume": _ceph_volume,
+    "ceph-volume": _by_word(Purpose.LOOK, "inventory", "list"),
 }
-_OTHER_FSCK = _looks_with("-n", otherwise=Purpose.USE)
+_OTHER_FSCK = _looks_with("-n --dry-run --repair-no --check", otherwise=Purpose.USE)
+# All other programs of sg3_utils write no data.
+_SG3_WRITERS = ("sg_dd", "sg_write", "sg_format", "sg_sanitize", "sg_unmap", "sg_xcopy", "sg_compare", "sg_raw")
+
+
+def _rule_for(name: str) -> _Rule | None:
+    if name.startswith("sg_") and not name.startswith(_SG3_WRITERS):
+        return _always(Purpose.LOOK)
+    return _RULES.get(name, _OTHER_FSCK if name.startswith("fsck.") else None)
 
 
 async def purpose_of(request: Request) -> Purpose:
     """Read the command line only of a program that it can tell something about."""
     entry = request.entry
+    caller = request.caller
     if entry.op not in (Op.FILE_OPEN, Op.POOL):
         return Purpose.USE
+    reads = entry.op is Op.FILE_OPEN and AskFlag.READ_ONLY in entry.flags
+    if reads and caller.unit == "systemd-udevd.service":
+        return Purpose.PROBE  # its rules run mdadm for each disk that appears or changes, on the standby too
     # A thread may have a name of its own, and a script has its interpreter as its program.
-    names = request.caller.comm, request.caller.exe.removesuffix(" (deleted)").rpartition("/")[2]
-    rule = next((_RULES[name] for name in names if name in _RULES), None)
-    if rule is None and any(name.startswith("fsck.") for name in names):
-        rule = _OTHER_FSCK
+    rule = _rule_for(caller.comm) or _rule_for(caller.exe.removesuffix(" (deleted)").rpartition("/")[2])
     words = await asyncio.to_thread(guests.command_line, entry.tgid) if rule else []
     if rule and words and (told := rule(words)):
         return told
-    return Purpose.PROBE if entry.op is Op.FILE_OPEN and AskFlag.READ_ONLY in entry.flags else Purpose.USE
+    return Purpose.PROBE if reads else Purpose.USE

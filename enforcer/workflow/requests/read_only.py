@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-SG3_UTILS: Final = (  # their manual pages, version 1.46
+_SG3_UTILS: Final = (  # their manual pages, version 1.46
     "sg_get_lba_status",
     "sg_logs",
     "sg_luns",
@@ -25,7 +25,7 @@ _OPTIONS: Final = {
     "losetup": "--read-only",
     "qemu-nbd": "--read-only",
     "xfs_io": "-r",
-    **dict.fromkeys(SG3_UTILS, "--readonly"),
+    **dict.fromkeys(_SG3_UTILS, "--readonly"),
 }
 _COMM: Final = 15  # the kernel keeps so many characters of a program's name (TASK_COMM_LEN, include/linux/sched.h)
 _WAYS: Final = {program[:_COMM]: f"{program} {option}" for program, option in _OPTIONS.items()}

@@ -63,6 +63,8 @@ def told(line, flags=0, *, comm="", op=Op.FILE_OPEN):
         "cryptsetup luksOpen /dev/sdb data",
         "systemd-cryptsetup attach data /dev/sdb",
         "integritysetup open /dev/sdb data",
+        "targetcli '/backstores/block create name=data dev=/dev/sdb'",
+        "targetctl restore",
     ],
 )
 def test_a_failover_takes_over_by_its_exclusive_read(line):
@@ -98,6 +100,9 @@ def test_any_other_exclusive_read_is_a_probe_and_its_write_is_a_use(line):
         "fsck.ocfs2 -n /dev/sdb",
         "resize2fs -P /dev/sdb",
         "zpool import",
+        "zpool import -Fn tank",
+        "fsck.f2fs --dry-run /dev/sdb",
+        "sg_ident /dev/sdb",
         "zpool import -d /dev/disk/by-id -o readonly=on",
         "mdadm -E /dev/sdb",
         "parted /dev/sdb print",
@@ -130,6 +135,8 @@ def test_a_command_that_only_looks_is_no_use_however_it_opens(line, flags):
         "sgdisk -p -Z /dev/sdb",
         "sgdisk -n 1:0:0 -p /dev/sdb",
         "gdisk /dev/sdb",
+        "sg_dd if=image of=/dev/sdb",
+        "sg_write_same /dev/sdb",
         "tune2fs -l -c 0 /dev/sdb",
         "e2label /dev/sdb data",
         "wipefs -a -t ntfs /dev/sdb",
@@ -145,6 +152,13 @@ def test_any_other_open_for_writing_is_a_use(line):
 def test_a_script_is_known_by_its_name_and_a_thread_by_its_program():
     assert told("python3 /usr/sbin/ceph-volume inventory", AskFlag.EXCLUSIVE, comm="ceph-volume") is Purpose.LOOK
     assert told("zpool import tank", READ, comm="tp_worker") is Purpose.USE
+
+
+def test_no_rule_of_udev_takes_over_by_an_exclusive_read(monkeypatch):
+    monkeypatch.setattr(guests, "command_line", lambda _: ["/sbin/mdadm", "-I", "/dev/dm-3"])
+    request = request_of("mdadm", READ)
+    request.caller = replace(request.caller, unit="systemd-udevd.service")
+    assert run(purpose_of(request)) is Purpose.PROBE
 
 
 def test_the_trial_import_of_a_listing_is_no_use():
