@@ -67,7 +67,7 @@ def callers_memory(root: Path = Path("/")) -> list[Check]:
     """Warn of a kernel that hides the arguments of ioctls from the daemon."""
     sentence = (
         f"{yama.SETTING} hides device-mapper tables and ZFS commands from enforcerd, "
-        "so multipath, LVM, LUKS and ZFS are refused on guarded disks"
+        "so multipath, LVM, LUKS and ZFS are refused on guarded disks, and all tables while a guarded map is in use"
     )
     return [Check("ptrace_scope", True, sentence, yama.REMEDY)] if yama.hides_memory(root) else []
 
