@@ -103,8 +103,7 @@ def _change(line: Line) -> str:
     if line.remedy:
         return line.remedy
     if line.holder:
-        wait = 'if that was a hand-over, wait = "10s" in the rule lets the caller wait for it'
-        return f"end the use on {line.holder.node} first; {wait}"
+        return f"end the use on {line.holder.node} first"
     if _refused_by_rule(line):
         return "put this exception before the rule"
     if line.source == "policy" and line.default in ("multi_attached", "implicit"):

@@ -164,3 +164,23 @@ def _mount_ends_a_hand_over(site: Site) -> None:
     """A mount comes before the heir's next round, so its own grant ends the hand-over."""
     _read_during_a_hand_over(site)
     assert _mounts(site, 1)
+
+
+@story(Setup())
+def _disk_fails_at_the_end_of_a_hand_over(site: Site) -> None:
+    """The heir cannot drop its cache when it ends the hand-over. The next mount must do it."""
+    _read_during_a_hand_over(site)
+    with site.nodes[1].conditions.under(Fault("bad-disks")):
+        sleep(8)
+    assert _mounts(site, 1)
+
+
+@story(Setup())
+def _heartbeat_is_a_use(site: Site) -> None:
+    """A program writes to its disk twice a second, and closes it each time."""
+    sleep(READY_S)
+    for beat in range(20):
+        begin(site, Step("open", at_s=beat / 2, for_s=0.01))
+    sleep(0.3)
+    assert _took_s(lambda: not _mounts(site, 1)) < 2
+    sleep(12)

@@ -8,35 +8,35 @@ lease back, or to say that it is about to (``volumes/letting_go.py``). If it doe
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+import contextlib
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import HeldLease, Liveness
+from enforcer.model.lease import HeldLease, Lease, Liveness
 from enforcer.model.request_clock import own_limits
-from enforcer.model.resource import ResourceId
-from enforcer.model.volumes import WISHES, is_change
+from enforcer.model.volumes import CHANGE, WISHES, is_change
+from enforcer.policy.rules import RuleMode
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests.purpose import Purpose, purpose_of
 from enforcer.workflow.requests.request import Request
-from enforcer.workflow.volumes.letting_go import are_leaving
+from enforcer.workflow.volumes.letting_go import entry_in_notes
 from enforcer.workflow.volumes.wishes import Wishes
 
 _MOMENT_NS = 1_250_000_000  # with the caller's own start and the last reads, a refusal takes less than 2 s
+_AUDIT_MOMENT_NS = 400_000_000  # this caller goes on in any case. It waits only to get its lease, and a true record
 _FIRST_POLL_S = 0.05
 _POLL_S = 0.25
-_REMEMBERED_NS = 10_000_000_000
-_SAME_TRY_NS = 500_000_000  # a program that comes back to a disk sooner is still at the same attempt
+_SWEEP_NS = 1_000_000_000  # a process that is back so soon after a refusal tries one disk after the other
+_KEPT_NS = 60_000_000_000  # longer than any request
 
 
-@dataclass(slots=True)
-class _InVain:
-    """A process has waited, and was refused. A use that had ended before it came has been told by now."""
+class _Refused(NamedTuple):
+    """The last refusal of a process. It has given the holders their moment, so it does not wait for that again."""
 
     at_ns: int
-    for_a_note: bool  # the holder had said that it was letting go
-    refused_ns: dict[ResourceId, int] = field(default_factory=dict)  # since then, the last time for each lease
+    despite_a_note: bool  # then it waits for no other note either
 
 
 class DefaultWait:
@@ -45,57 +45,56 @@ class DefaultWait:
     def __init__(self, client: LeaseClient, wishes: Wishes) -> None:
         self._client = client
         self._wishes = wishes
-        self._in_vain: dict[int, _InVain] = {}  # by process, the oldest first
+        self._refused: dict[int, _Refused] = {}  # by process, the oldest first
 
     async def until_gone(self, request: Request, blocking: Sequence[HeldLease], end_ns: int) -> bool:
-        """Wait until a lease in the way has gone. False if it stays. ``end_ns``: on the boot clock."""
+        """Wait until one lease in the way has gone. False if it stays. ``end_ns``: on the boot clock."""
         if not blocking or any(held.liveness is not Liveness.LIVE for held in blocking):
             return False
-        resource = blocking[0].lease.resource
-        before = self._recall(request.entry.tgid, resource)
-        looks = await purpose_of(request) is Purpose.LOOK  # scripts run such a command for each disk
-        moment_ns = 0 if before or looks else _MOMENT_NS
-        told = False
-        try:
-            if not (before and before.for_a_note):
-                with own_limits():  # the caller is refused without an answer
-                    gone, told = await self._watch(blocking, request.asked_ns + moment_ns, end_ns)
-                if gone:
+        before = self._recall(request)
+        moment_ns = _AUDIT_MOMENT_NS if request.decision.mode is RuleMode.AUDIT else _MOMENT_NS
+        if before or await purpose_of(request) is Purpose.LOOK:  # scripts run such a command for each disk
+            moment_ns = 0
+        stuck = before is not None and before.despite_a_note
+        if not stuck:
+            held = min(blocking, key=lambda each: is_change(each.lease.resource))
+            # Without an answer the caller is refused. That refusal names the holder, and says more than the silence.
+            with own_limits(), contextlib.suppress(EnforcerError):
+                if await self._goes(held, min(request.asked_ns + moment_ns, end_ns), end_ns):
                     return True
-        except EnforcerError:
-            pass  # its refusal names the holder, which says more than a silent store
-        if before is None or told:
-            self._in_vain.pop(request.entry.tgid, None)
-            before = self._in_vain.setdefault(request.entry.tgid, _InVain(boot_ns(), told))
-        before.refused_ns[resource] = boot_ns()
+        self._refused.pop(request.entry.tgid, None)
+        self._refused[request.entry.tgid] = _Refused(boot_ns(), stuck or boot_ns() >= end_ns)
         return False
 
-    async def _watch(self, blocking: Sequence[HeldLease], moment_end_ns: int, end_ns: int) -> tuple[bool, bool]:
-        """Tell whether the first lease has gone, and whether its holder was letting go. Raises StoreUnavailable."""
+    async def _goes(self, held: HeldLease, moment_end_ns: int, end_ns: int) -> bool:
+        """Watch one lease. If its entry in the notes changes, it was used meanwhile. Raises StoreUnavailable."""
         pause_s = _FIRST_POLL_S
-        told = False
+        first = ""
         while True:
-            await asyncio.sleep(min(pause_s, (min(moment_end_ns, end_ns) - boot_ns()) / 1e9))
+            await asyncio.sleep(min(pause_s, ((end_ns if first else moment_end_ns) - boot_ns()) / 1e9))
             pause_s = min(2 * pause_s, _POLL_S)
-            now_ns = boot_ns()
-            if (told or now_ns >= moment_end_ns) and await self._are_leaving(blocking):
-                moment_end_ns = now_ns + _MOMENT_NS  # a probe by udev takes the note away for a moment
-                told = True
-                self._wishes.wait_for(blocking)
+            waits = boot_ns() < moment_end_ns
+            if not waits and boot_ns() < end_ns:
+                entry = await self._entry(held.lease)
+                first = first or entry
+                waits = bool(entry) and entry == first
             # After the notes, because a note goes after its lease.
-            if blocking[0] not in await self._client.store.leases(blocking[0].lease.resource.lun):
-                return True, told
-            if now_ns >= min(moment_end_ns, end_ns):
-                return False, told
+            if held not in await self._client.store.leases(held.lease.resource.lun):
+                return True
+            if not waits:
+                return False
+            if first:
+                self._wishes.wait_for([held])
 
-    async def _are_leaving(self, blocking: Collection[HeldLease]) -> bool:
-        leases = [held.lease for held in blocking if not is_change(held.lease.resource)]
-        return are_leaving(leases, self._wishes.of_others(await self._client.store.leases(WISHES)))
+    async def _entry(self, lease: Lease) -> str:
+        if is_change(lease.resource):
+            return CHANGE  # it lasts for one command of LVM, and needs no note
+        return entry_in_notes(lease, self._wishes.of_others(await self._client.store.leases(WISHES)))
 
-    def _recall(self, pid: int, resource: ResourceId) -> _InVain | None:
-        """Find the wait that spares a process another one. A new attempt at the same disk waits again."""
-        now_ns = boot_ns()
-        while self._in_vain and now_ns - next(iter(self._in_vain.values())).at_ns > _REMEMBERED_NS:
-            del self._in_vain[next(iter(self._in_vain))]
-        before = self._in_vain.get(pid)
-        return None if before is None or now_ns - before.refused_ns.get(resource, now_ns) > _SAME_TRY_NS else before
+    def _recall(self, request: Request) -> _Refused | None:
+        """Find the refusal that this process had just before it asked."""
+        too_old_ns = boot_ns() - _KEPT_NS
+        while self._refused and next(iter(self._refused.values())).at_ns < too_old_ns:
+            del self._refused[next(iter(self._refused))]
+        before = self._refused.get(request.entry.tgid)
+        return before if before is not None and request.asked_ns - before.at_ns < _SWEEP_NS else None

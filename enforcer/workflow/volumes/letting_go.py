@@ -4,6 +4,9 @@
 A lease outlives its use: by the grace after a close, or by a slow release. Most releases are over before anything is
 told. For the others, this node writes a *note*, which is a wish that lists them. A note frees nothing. If it is wrong
 or lost, a caller only waits in vain, or is refused.
+
+A program may open and close its disk all the time. So each end of a use gives the lease another entry, and a caller
+that sees its entry change knows that the disk is in use.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import itertools
 import logging
 import zlib
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
@@ -34,8 +38,10 @@ _LOOK_S = 0.2
 _LOOK_AT_ONE_S = 0.001  # so a thousand leases are looked at once a second
 _MOST_NS = 15_000_000_000  # a lease that outlives its use for longer is stuck, or mdadm is still at work
 _END_S = 1.0  # for the last notes, when the daemon ends
-_IN_A_FACT = 28  # marks; a store keeps 16 facts of 256 characters
-_IN_A_NOTE = 8 * _IN_A_FACT
+_PROMPTLY = 3  # so often a lease is listed at once. After that it must be quiet first, or its notes would never end
+_QUIET_NS = 700_000_000
+_IN_A_FACT = 21  # entries; a store keeps 16 facts of 256 characters
+_IN_A_NOTE = 10 * _IN_A_FACT
 _ENDS = (EventKind.USE_END, EventKind.SB_GONE, EventKind.UMOUNT)
 
 
@@ -44,16 +50,21 @@ def _mark(lease: Lease) -> str:
     return f"{zlib.crc32(ascii((lease.token, str(lease.resource))).encode()):08x}"
 
 
-def are_leaving(leases: Iterable[Lease], wishes: Iterable[Lease]) -> bool:
-    """Tell whether the notes among these wishes list all the leases."""
-    told = {
-        (wish.holder.node, mark)
-        for wish in wishes
-        for name, fact in wish.facts.items()
-        if name.startswith(_LEAVING)
-        for mark in fact.split()
-    }
-    return all((lease.holder.node, _mark(lease)) in told for lease in leases)
+def entry_in_notes(lease: Lease, wishes: Iterable[Lease]) -> str:
+    """Find the newest entry by which its holder says that it is letting this lease go; "" if there is none."""
+    notes = sorted((wish for wish in wishes if wish.holder.node == lease.holder.node), key=lambda wish: -wish.token)
+    facts = (fact for note in notes for name, fact in note.facts.items() if name.startswith(_LEAVING))
+    mark = _mark(lease)
+    return next((entry for fact in facts for entry in fact.split() if entry.startswith(mark)), "")
+
+
+@dataclass(slots=True)
+class _Ended:
+    """A lease of which a use has just ended."""
+
+    at_ns: int = 0  # boot clock
+    listed: int = 0  # how often it has got an entry
+    entry: str = ""  # since the last use
 
 
 class LettingGo:
@@ -64,8 +75,8 @@ class LettingGo:
         self._leases = leases
         self._wishes = wishes
         self._wake = asyncio.Event()
-        self._ended_ns: dict[ResourceId, int] = {}  # the leases of which a use has just ended, on the boot clock
-        self._notes: dict[str, dict[str, ResourceId]] = {}  # by name, and by mark
+        self._ended: dict[ResourceId, _Ended] = {}
+        self._notes: dict[str, dict[str, ResourceId]] = {}  # by name, and by entry
         self._numbers = itertools.count(boot_ns())  # an earlier daemon may have left a note
 
     def hear(self, event: KernelEvent) -> None:
@@ -77,8 +88,8 @@ class LettingGo:
             lease = held.lease
             # Callers wait for an LVM command anyway. A kubelet tries again, and its cluster has one object for wishes.
             if not (is_change(lease.resource) or lease.facts.get(POD) or lease.facts.get(CLAIM)):
-                ended = (lease.resource, *(pool.resource for pool in pools_in(lease.facts)))
-                self._ended_ns.update(dict.fromkeys(ended, boot_ns()))
+                for resource in (lease.resource, *(pool.resource for pool in pools_in(lease.facts))):
+                    self._ended[resource] = _Ended(boot_ns(), self._ended.get(resource, _Ended()).listed)
                 self._wake.set()
 
     async def run(self) -> None:
@@ -86,12 +97,12 @@ class LettingGo:
         try:
             while True:
                 await self._wake.wait()
-                await asyncio.sleep(max(_LOOK_S, _LOOK_AT_ONE_S * len(self._ended_ns)))
+                await asyncio.sleep(max(_LOOK_S, _LOOK_AT_ONE_S * len(self._ended)))
                 try:
                     await self._tell(await self._leaving())
                 except (EnforcerError, OSError) as error:
                     log.info("other nodes cannot be told which leases are about to go: %s", error)
-                if not self._ended_ns and not self._notes:
+                if not self._ended and not self._notes:
                     self._wake.clear()
         finally:
             with contextlib.suppress(TimeoutError):
@@ -99,16 +110,18 @@ class LettingGo:
                     await self._end(list(self._notes))
 
     async def _leaving(self) -> dict[str, ResourceId]:
-        """Find the watched leases that nothing uses, by their marks. Stop watching those that need it no more."""
+        """Find the watched leases that nothing uses, by their entries. Stop watching those that need it no more."""
         found = {}
-        async for resource in in_portions(list(self._ended_ns)):
+        async for resource in in_portions(list(self._ended)):
             held = self._leases.of(resource)
-            if held is None or boot_ns() - self._ended_ns[resource] > _MOST_NS:
-                del self._ended_ns[resource]
-            elif self._is_unused(resource):
-                found[_mark(held.lease)] = resource
-            elif not (held.uncounted or is_pool(resource.lun)):
-                del self._ended_ns[resource]  # an event tells when that use ends
+            ended = self._ended[resource]
+            quiet_ns = boot_ns() - ended.at_ns
+            if held is None or quiet_ns > _MOST_NS:
+                del self._ended[resource]
+            elif self._is_unused(resource) and (ended.entry or ended.listed < _PROMPTLY or quiet_ns > _QUIET_NS):
+                ended.listed += not ended.entry
+                ended.entry = f"{_mark(held.lease)}.{ended.listed % 256:02x}"
+                found[ended.entry] = resource
         return found
 
     def _is_unused(self, resource: ResourceId) -> bool:
@@ -122,22 +135,21 @@ class LettingGo:
 
     async def _tell(self, leaving: dict[str, ResourceId]) -> None:
         """Write the new notes before the old ones go, so that a lease in both is listed all the time."""
-        outdated = [name for name, marks in self._notes.items() if self._is_outdated(marks, leaving)]
-        told = {mark for name, marks in self._notes.items() if name not in outdated for mark in marks}
+        outdated = [name for name, entries in self._notes.items() if self._is_outdated(entries, leaving)]
+        told = {entry for name, entries in self._notes.items() if name not in outdated for entry in entries}
         new = sorted(leaving.keys() - told)
-        self._leases.look_soon(leaving[mark] for mark in new)  # an older use has ended without an event
+        self._leases.look_soon(leaving[entry] for entry in new)  # an older use has ended without an event
         for first in range(0, len(new), _IN_A_NOTE):
-            marks = {mark: leaving[mark] for mark in new[first : first + _IN_A_NOTE]}
-            self._notes[f"{_LEAVING}-{next(self._numbers)}"] = marks
+            entries = {entry: leaving[entry] for entry in new[first : first + _IN_A_NOTE]}
+            self._notes[f"{_LEAVING}-{next(self._numbers)}"] = entries
         for name in [name for name in self._notes if name not in outdated]:
             await self._wishes.make(name, "", more=_facts(list(self._notes[name])))  # only an unwritten one is sent
         await self._end(outdated)
 
-    def _is_outdated(self, marks: dict[str, ResourceId], leaving: Collection[str]) -> bool:
-        """True if all leases of a note have gone, or if one of them stays."""
-        held = filter(None, map(self._leases.of, marks.values()))
-        left = [mark for each in held if (mark := _mark(each.lease)) in marks]
-        return not left or not all(mark in leaving for mark in left)
+    def _is_outdated(self, entries: dict[str, ResourceId], leaving: Collection[str]) -> bool:
+        """True if all leases of a note have gone, or if one of them has been used since."""
+        left = [entry for entry, resource in entries.items() if self._leases.of(resource)]
+        return not left or not all(entry in leaving for entry in left)
 
     async def _end(self, names: Iterable[str]) -> None:
         for name in names:
@@ -145,6 +157,6 @@ class LettingGo:
             await self._wishes.end(name)
 
 
-def _facts(marks: list[str]) -> dict[str, str]:
-    firsts = range(0, len(marks), _IN_A_FACT)
-    return {f"{_LEAVING}{first}": " ".join(marks[first : first + _IN_A_FACT]) for first in firsts}
+def _facts(entries: list[str]) -> dict[str, str]:
+    firsts = range(0, len(entries), _IN_A_FACT)
+    return {f"{_LEAVING}{first}": " ".join(entries[first : first + _IN_A_FACT]) for first in firsts}

@@ -71,6 +71,7 @@ CORRECTED_SINCE_0_2: tuple[tuple[str, str, str], ...] = (  # a released text, to
     ("it is silent, and nothing proves that it no longer writes", "it is gone but not proven silent", ONE_NAME),
     ("it is silent, and its reservation", "it is gone, and its reservation", ONE_NAME),
     ("foreseen); a holder that cuts itself off is taken over within 47.0 s", "foreseen)", "this node cuts nothing"),
+    ('; if that was a hand-over, wait = "10s" in the rule lets the caller wait for it', "", "it waits by default"),
     ("0 records lost: the line", "the line", "a torn line may have held a record"),
     ("0 records were lost", "a line is damaged", "a torn line may have held a record"),
 )

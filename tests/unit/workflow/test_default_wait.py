@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_node import A1, ME, OTHER, PART, SAN, SECOND, B, run, turn
+from lab_node import A1, A2, DISK, ME, OTHER, PART, SAN, SECOND, B, run, turn
 
 from enforcer.cluster.etcd.records import trim_facts
 from enforcer.kernel.abi import EventKind
@@ -20,14 +20,19 @@ from enforcer.model.lease import Lease
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.policy.parse import parse
+from enforcer.policy.rules import RuleMode
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import default_wait
 from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.volumes import letting_go
-from enforcer.workflow.volumes.letting_go import LettingGo, are_leaving
+from enforcer.workflow.volumes.letting_go import LettingGo, entry_in_notes
 from enforcer.workflow.volumes.wishes import Wishes
 
 NOTE = ResourceId(WISHES, ("leaving-1",))
+
+
+def listing(leases, use=1):
+    return letting_go._facts([f"{letting_go._mark(lease)}.{use:02x}" for lease in leases])
 
 
 class Site:
@@ -52,8 +57,8 @@ class Site:
             self.at.pop(moment)()
         await asyncio.sleep(0)
 
-    def tell(self, *leases):
-        self.node.store.hold(NOTE, mode=Mode.CW, facts=letting_go._facts([*map(letting_go._mark, leases)]))
+    def tell(self, *leases, use=1):
+        self.node.store.hold(NOTE, mode=Mode.CW, facts=listing(leases, use))
 
     def end(self, resource):
         del self.node.store.records[resource, OTHER.node]
@@ -92,9 +97,26 @@ def test_a_caller_waits_for_a_holder_that_says_that_it_is_letting_go(site, lease
     assert site.ask()[0].effect is Effect.PERMIT
 
 
-def test_a_note_that_is_away_for_a_moment_ends_no_wait(site, lease):
+def test_a_disk_that_is_used_again_meanwhile_is_refused_at_once(site, lease):
     site.tell(lease)
-    site.at = {2.2: lambda: site.end(NOTE), 3: lambda: site.tell(lease), 5: lambda: site.end(B)}
+    site.at[1.4] = lambda: site.tell(lease, use=2)
+    verdict, took_s = site.ask()
+    assert refuses(verdict) and took_s < 2
+
+
+def test_a_caller_waits_for_two_leases_that_go_one_after_the_other(site):
+    first, second = (site.node.store.hold(part) for part in (A1, A2))
+    site.tell(first, second)
+    site.at = {2: lambda: (site.end(A2), site.tell(first)), 4: lambda: site.end(A1)}
+    assert site.ask(entry(dev=DISK))[0].effect is Effect.PERMIT
+
+
+def test_mode_audit_waits_only_briefly_for_a_disk_in_use_and_records_no_move_as_refused(site, lease):
+    site.court.rules(replace(SAN, mode=RuleMode.AUDIT))
+    verdict, took_s = site.ask()
+    assert verdict.effect is Effect.WOULD_REFUSE and took_s < 0.5
+    site.tell(lease)
+    site.at[site.now_s + 3] = lambda: site.end(B)
     assert site.ask()[0].effect is Effect.PERMIT
 
 
@@ -117,9 +139,10 @@ def test_a_program_that_tries_many_disks_waits_once(site, lease):
     assert site.ask(entry(dev=PART, tgid=4194306))[1] > 1, "another program may come after another umount"
 
 
-def test_a_program_that_comes_back_to_a_disk_waits_again(site, lease):
-    site.ask()
-    site.now_s += 1
+def test_an_earlier_refusal_spoils_no_later_move_by_the_same_program(site, lease):
+    site.node.store.hold(A1)
+    site.ask(entry(dev=PART))
+    site.now_s += 2
     site.at[site.now_s + 0.5] = lambda: site.end(B)
     assert site.ask()[0].effect is Effect.PERMIT
 
@@ -152,26 +175,33 @@ def test_an_explicit_wait_is_not_lengthened(site, lease):
 
 def test_a_full_note_fits_the_facts_of_a_store():
     leases = [Lease(B, Mode.EX, OTHER, token, "") for token in range(letting_go._IN_A_NOTE)]
-    facts = {"for": "", "guest": "", **letting_go._facts([*map(letting_go._mark, leases)])}
-    note = Lease(NOTE, Mode.CW, OTHER, 1, "", facts=trim_facts(facts))
-    assert are_leaving(leases, [note])
-    assert not are_leaving([replace(leases[0], holder=ME)], [note])
+    note = Lease(NOTE, Mode.CW, OTHER, 1, "", facts=trim_facts({"for": "", "guest": "", **listing(leases)}))
+    assert all(len(entry_in_notes(lease, [note])) == 11 for lease in leases)
+    assert not entry_in_notes(replace(leases[0], holder=ME), [note])
 
 
-def told_after_a_close(site, facts, steps):
-    """Close B here, and return for each later step whether a note then lists its lease."""
+def close(holder):
+    holder.hear(SimpleNamespace(kind=EventKind.USE_END, dev=SECOND))
+
+
+def nothing(_holder):
+    pass
+
+
+def told_after_a_close(site, facts, steps, turns=15):
+    """Close B here, and return the end of its entry after each later step. A step is given the holder."""
     node = site.node
 
     async def scenario():
         holder = LettingGo(node.devices, node.leases, site.wishes)
         (mine,) = (await node.leases.acquire(node.devices.known[SECOND].device, 1, facts, budget_s=5)).leases
-        holder.hear(SimpleNamespace(kind=EventKind.USE_END, dev=SECOND))
+        close(holder)
         task = asyncio.create_task(holder.run())
         told = []
         for step in steps:
-            step()
-            await turn(15)
-            told.append(are_leaving([mine], [x for x in node.store.records.values() if x.resource.lun == WISHES]))
+            step(holder)
+            await turn(turns)
+            told.append(entry_in_notes(mine, [x for x in node.store.records.values() if x.resource.lun == WISHES])[9:])
         task.cancel()
         await asyncio.wait([task])
         return told
@@ -180,17 +210,26 @@ def told_after_a_close(site, facts, steps):
 
 
 def test_a_holder_takes_its_note_back_when_the_disk_is_used_again(site):
-    assert told_after_a_close(site, {}, [lambda: None, lambda: site.node.count(SECOND, 1)]) == [True, False]
+    assert told_after_a_close(site, {}, [nothing, lambda _: site.node.count(SECOND, 1)]) == ["01", ""]
+
+
+def test_a_use_between_two_looks_changes_the_entry(site):
+    assert told_after_a_close(site, {}, [nothing, close, nothing]) == ["01", "02", "02"]
+
+
+def test_a_program_that_opens_its_disk_all_the_time_costs_few_notes(site):
+    assert told_after_a_close(site, {}, [close] * 50 + [nothing] * 9, turns=1)[-1] == "04"
+    assert site.node.store.calls.count("acquire") == 1 + 4
 
 
 def test_a_holder_takes_its_note_back_when_the_release_is_stuck(site):
-    assert told_after_a_close(site, {}, [lambda: None, lambda: setattr(site, "now_s", 20)]) == [True, False]
+    assert told_after_a_close(site, {}, [nothing, lambda _: setattr(site, "now_s", 20)]) == ["01", ""]
 
 
 def test_a_note_is_written_once_the_store_answers(site):
-    steps = [lambda away=away: setattr(site.node.store, "out_of_reach", away) for away in (True, False)]
-    assert told_after_a_close(site, {}, steps) == [False, True]
+    steps = [lambda _, away=away: setattr(site.node.store, "out_of_reach", away) for away in (True, False)]
+    assert told_after_a_close(site, {}, steps) == ["", "01"]
 
 
 def test_the_volume_of_a_pod_costs_no_note(site):
-    assert told_after_a_close(site, {"claim": "default/data"}, [lambda: None]) == [False]
+    assert told_after_a_close(site, {"claim": "default/data"}, [nothing]) == [""]
