@@ -89,12 +89,16 @@ class HelperVolumes:
                 return Denied(Standing.ELSEWHERE, RESERVED, remedy=UNRESERVE)
             if any(h.liveness is not Liveness.LIVE or h.lease.resource not in device.resources for h in blocking):
                 return Denied(Standing.ELSEWHERE, f"{node} cannot hand it over", remedy="enforcer who")
-            if self._is_offered(source, qemu, pid, helper):
+            offered = self._is_offered(source, qemu, pid, helper)
+            if offered:
                 if self._becomes_heir(device, helper.process, helper.pid, source):
                     return await self._take(request, helper, device, source)
             elif helper.tied:
                 await self._wishes.make(request.number, source.resource, qemu, pid)
             if not (helper.tied and qemu.may_be_target) or boot_ns() >= agreement.soon_ns(request):
+                if offered:
+                    why = "another process here has taken its hand-over"
+                    return Denied(Standing.ELSEWHERE, why, remedy="end what is left of the last try, and migrate again")
                 why = f"{node} does not hand it over" if helper.tied else "no socket ties it to this QEMU"
                 by_hand = f"enforcer handover {volume_name(device) or source.resource} --to {self._client.me.node}"
                 return Denied(Standing.ELSEWHERE, why, remedy=f"migrate again after this on {node}: {by_hand}")

@@ -61,6 +61,7 @@ class Handovers:
         self._reserved = reserved
         self._until_ns: dict[ResourceId, int] = {}  # of offers; boot clock
         self._wished: set[ResourceId] = set()  # offered for a wish, and not by hand
+        self._goes_with: dict[ResourceId, Handover] = {}  # a helper's volume that is offered by hand, and its guest's
         self._asking: dict[Handover, asyncio.Task[None]] = {}
 
     async def hear(self, stored: Sequence[HeldLease]) -> None:
@@ -145,7 +146,7 @@ class Handovers:
         writers = await self._writers([wish.resource])
         for helper in helpers:
             if not wish.minds_helpers:
-                self._none_left_behind(helper, wish.handover.node, writers)
+                self._none_left_behind(helper, wish.handover, writers)
             elif helper.tied:
                 with contextlib.suppress(EnforcerError):  # then the target wishes for that volume, and the log says why
                     await self._offer_all_of(helper.pid, wish, writers)
@@ -155,14 +156,14 @@ class Handovers:
         served = await self._disks.ask(guest_helpers.LOOK, pid, partial(guest_helpers.guest_of, pid))
         return served.qemu.guest if served else ""
 
-    def _none_left_behind(self, helper: guest_helpers.Helper, node: str, writers: dict[DevNum, set[int]]) -> None:
+    def _none_left_behind(self, helper: guest_helpers.Helper, guest: Handover, writers: dict[DevNum, set[int]]) -> None:
         """Raise EnforcerError for a helper's volume that is not offered by hand. The guest would die on arrival."""
-        for lease, _ in self._leases.held():
-            offered = lease.handover is not None and lease.handover.node == node
-            if not offered and helper.pid in self._of([lease.resource], writers):
+        for lease in (lease for lease, _ in self._leases.held() if helper.pid in self._of([lease.resource], writers)):
+            if lease.handover is None or lease.handover.node != guest.node:
                 name = for_terminal(lease.facts.get("volume", "")) or lease.resource
-                said = f"{node} would refuse {name} to the guest's {for_terminal(helper.process.comm)}"
-                raise EnforcerError(f"{said}; upgrade it, or first type: enforcer handover {name} --to {node}")
+                said = f"{guest.node} would refuse {name} to the guest's {for_terminal(helper.process.comm)}"
+                raise EnforcerError(f"{said}; upgrade it, or first type: enforcer handover {name} --to {guest.node}")
+            self._goes_with[lease.resource] = guest
 
     async def _offer_all_of(self, pid: int, wish: GuestWish, writers: dict[DevNum, set[int]]) -> None:
         """Offer what only this process writes."""
@@ -195,10 +196,13 @@ class Handovers:
         others = partners(stored, self._me) if mine else {}
         alive = {*wished, *(lease.handover for lease in others.values())}
         self._wished &= self._until_ns.keys()
+        self._goes_with = {r: guest for r, guest in self._goes_with.items() if r in mine}
         for resource, handover in mine.items():
             given_up = resource in self._wished and handover not in alive  # a restore could take it
             if resource in others:
                 self._until_ns[resource] = 0  # it was taken, so it ends when the other lease does
+            elif resource in self._goes_with and self._goes_with[resource] in alive:
+                continue  # an older target takes it only when the guest has arrived, which may take hours
             elif handover.goes_to(self._me) or given_up or boot_ns() > self._until_ns[resource]:
                 await self._leases.restate([resource], partial(_with, None))
 

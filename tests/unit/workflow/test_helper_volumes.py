@@ -18,6 +18,7 @@ from enforcer.model.errors import StoreUnavailable
 from enforcer.storage import guest_helpers, guests
 from enforcer.storage.guest_helpers import Helper, Served
 from enforcer.workflow.requests import helper_volumes, volume_uses
+from enforcer.workflow.volumes import handovers
 
 SWTPM, STRAY = GUEST + 10, GUEST + 11
 STATE = resource("x")
@@ -109,6 +110,27 @@ def test_an_older_target_gets_no_disk_until_the_state_is_handed_over_by_hand(sid
 
     run(scenario())
     assert side.offered(A1) == THERE
+
+
+def test_an_offer_by_hand_lasts_for_as_long_as_its_guest_migrates(side, monkeypatch):
+    by_hand = replace(THERE, guest="program:swtpm")
+
+    async def scenario():
+        await side.runs_guest()
+        await side.volumes.handovers.offer([STATE], by_hand)
+        side.other_says(A1, LISTENS)
+        await side.round()
+        side.other_holds(A1, THERE)
+        later_ns = handovers.boot_ns() + 3600 * 10**9
+        monkeypatch.setattr(handovers, "boot_ns", lambda: later_ns)
+        await side.round()
+        assert side.offered(STATE) == by_hand
+        for key in [key for key in side.store.records if key[1] == OTHER.node]:
+            del side.store.records[key]
+        await side.round()
+        assert side.offered(STATE) is None
+
+    run(scenario())
 
 
 # -- the target --------------------------------------------------------------------------------------------------------
