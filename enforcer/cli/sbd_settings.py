@@ -2,8 +2,9 @@
 """The devices that the settings file of sbd(8) names.
 
 systemd reads that file as an ``EnvironmentFile``, and init scripts and fence agents read it with a shell. So the forms
-of both are taken, and nothing is run or expanded. The last assignment of a variable counts. sbd splits ``SBD_DEVICE``
-at semicolons and trims each part (parse_device_line() in src/sbd-inquisitor.c). ``SBD_OPTS`` can name more with ``-d``.
+of both are taken, but nothing is run, and only the variables that the file has set before are expanded. The last
+assignment of a variable counts. sbd splits ``SBD_DEVICE`` at semicolons and trims each part (parse_device_line() in
+src/sbd-inquisitor.c). ``SBD_OPTS`` can name more with ``-d``.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 
 FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")
 
@@ -22,7 +24,11 @@ _LINE = re.compile(
     rf"(?P<value>(?:{_QUOTED})*(?:{_PIECE})*))?(?P<rest>[^\n]*)\n",
     re.DOTALL,
 )
-_QUOTING = re.compile(rf"{_QUOTED}|\\.", re.DOTALL)
+_VARIABLE = r"\$\w+|\$\{\w+\}"
+_SPECIAL = re.compile(rf"{_QUOTED}|\\.|{_VARIABLE}", re.DOTALL)
+_SPECIAL_IN_QUOTES = re.compile(rf'\\[$`"\\\n]|{_VARIABLE}')
+_EXPORT = re.compile(r";[ \t]*export[ \t][\w \t]*;?[ \t]*\Z")
+_LONGEST = 4096  # a longer value is not expanded, because each line could double it
 _DEVICE_OPTION = re.compile(r"(?<!\S)-[czDPRTWZv]*d\s*(\S+)")  # these letters take no argument
 _HARMLESS = re.compile(r"[#;].*|export[\w \t]*")
 
@@ -50,7 +56,7 @@ def parse(data: bytes) -> Iterator[Named | Unclear]:
     for line in _LINE.finditer(re.sub("\r\n?", "\n", data.decode("utf-8-sig", "replace")) + "\n\n"):
         if name := line["name"]:
             before = values[name][1] if line["more"] and name in values else ""
-            values[name] = (number, before + _QUOTING.sub(_unquoted, line["value"]))
+            values[name] = (number, before + _SPECIAL.sub(partial(_meaning, values), _EXPORT.sub("", line["value"])))
         elif "SBD_DEVICE" in line["rest"] and not _HARMLESS.fullmatch(line["rest"]):
             yield Unclear(number, 'this is no plain assignment; write SBD_DEVICE="/dev/disk/by-id/..."')
         number += line[0].count("\n")
@@ -60,12 +66,15 @@ def parse(data: bytes) -> Iterator[Named | Unclear]:
     yield from (_checked(number, path.strip("\"'")) for path in _DEVICE_OPTION.findall(value))
 
 
-def _unquoted(found: re.Match[str]) -> str:
+def _meaning(values: dict[str, tuple[int, str]], found: re.Match[str]) -> str:
     text = found[0]
     if text[0] == "'":
         return text[1:-1]
     if text[0] == '"':
-        return re.sub(r'\\(?:([$`"\\])|\n)', r"\1", text[1:-1])
+        return _SPECIAL_IN_QUOTES.sub(partial(_meaning, values), text[1:-1])
+    if text[0] == "$":
+        _, value = values.get(text.strip("${}"), (0, text))
+        return value if len(value) <= _LONGEST else text
     return text[1].strip("\n")
 
 

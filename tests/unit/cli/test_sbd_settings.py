@@ -30,6 +30,11 @@ from enforcer.cli.sbd_settings import Named, Unclear, parse
         'SBD_DEVICE=/dev/a\nSBD_DEVICE+=";/dev/b"\n',
         'SBD_DEVICE=/dev/old\nSBD_DEVICE="/dev/a;/dev/b"\n#SBD_DEVICE=/dev/c\n;SBD_DEVICE=/dev/d\nOLD_SBD_DEVICE=/e',
         "NOTE=it's\nSBD_DEVICE='/dev/a;/dev/b'\n",
+        'SBD_DEVICE="/dev/a;/dev/b"; export SBD_DEVICE\n',
+        "SBD_DEVICE='/dev/a;/dev/b' ;export SBD_DEVICE SBD_OPTS; # both\n",
+        'SBD_DEVICE="/dev/a"\nSBD_DEVICE="$SBD_DEVICE;/dev/b"\n',
+        'DIR=/dev; export DIR\nSBD_DEVICE=$DIR/a";${DIR}/b"\nDIR=/later\n',
+        'SBD_OPTS="-d /dev/a"\nSBD_OPTS="$SBD_OPTS -d /dev/b"\n',
         'SBD_OPTS="-W -d /dev/a -n node-d -Pd/dev/b"\n',
     ],
 )
@@ -50,6 +55,8 @@ def test_sbd_without_a_disk_names_none(text):
     [
         ('SBD_DEVICE="/dev/a', "quote is not closed"),
         ('SBD_DEVICE="$DISKS/a"', "write the path itself"),
+        ("SBD_DEVICE='/dev/$X'", "write the path itself"),
+        ('SBD_DEVICE="/dev/\\$X"', "write the path itself"),
         ("SBD_DEVICE=`reboot`", "write the path itself"),
         ('SBD_DEVICE="/dev/a /dev/b"', '";" between them'),
         ("SBD_DEVICE=sdb", "whole paths"),
@@ -73,3 +80,8 @@ def test_it_reads_what_a_shell_reads(paths, form):
 @given(st.lists(st.sampled_from([b"SBD_DEVICE=", b"SBD_OPTS=-d", b"/a", *(bytes([x]) for x in b"\"'\\\n\r #;\0\xff")])))
 def test_any_bytes_give_whole_paths_or_doubts(pieces):
     assert all(isinstance(each, Unclear) or each.path.startswith("/") for each in parse(b"".join(pieces)))
+
+
+def test_a_value_that_doubles_on_each_line_ends_in_a_doubt():
+    (found,) = parse(b"A=a\n" + b"A=$A$A\n" * 100 + b"SBD_DEVICE=/$A")
+    assert isinstance(found, Unclear)
