@@ -35,7 +35,7 @@ def _load(places: list[Path] | None) -> Policy:
 
 def _generate(options: Namespace, output: Output) -> int:
     survey = Survey(this_node.look(options.socket))
-    policy = generate.text(survey.groups, survey.left_out)
+    policy = generate.text(survey.groups, survey.left_out, survey.doubts)
     if options.json:
         told = {"rules": len(survey.groups), "left_out": survey.left_out, "warnings": survey.warnings}
         output.json({"schema": 1, "policy": policy, **told})

@@ -42,7 +42,10 @@ def cluster_configuration() -> bytes:
 
 
 class Survey:
-    """``groups`` get a rule each. ``left_out`` says what gets none. ``warnings`` are for the terminal, too."""
+    """``groups`` get a rule each. ``left_out`` says what gets none.
+
+    ``warnings`` are for the terminal, too. ``doubts`` are those of them that stand at no rule.
+    """
 
     def __init__(
         self,
@@ -55,10 +58,10 @@ class Survey:
         self.left_out: list[str] = []
         self._own = {resource.lun for device in node.devices if device.system for resource in device.resources}
         self._copies = _drbd_copies(node.devices)
+        self._local_copies = self._on_local_luns()
         self._off: dict[tuple[ResourceId, ...], Group] = {}  # by the resources of a device of SBD
         self._exempt: dict[DevNum, Group] = {}  # the devices that such a rule fits
         search = written_by_all.search(node, disks, lambda device: not device.system)
-        self.left_out += search.doubts
         for each in search.found:
             if each.named_at:
                 self._switch_off(each)
@@ -70,9 +73,12 @@ class Survey:
         self._pacemaker(configuration)
         for each in search.found:
             self._warn(each)
+        self._warn_of_drbd()
         watched = sorted({id(each): each for each in self._by_name.values()}.values(), key=lambda each: each.name)
         self.groups = [*(self._off[key] for key in sorted(self._off)), *watched]  # the first rule that fits decides
-        self.warnings = list(dict.fromkeys([*search.doubts, *(x for each in self.groups for x in each.warnings)]))
+        at_rules = [warning for each in self.groups for warning in each.warnings]
+        self.doubts = [each for each in search.doubts if each not in at_rules]
+        self.warnings = list(dict.fromkeys([*search.doubts, *at_rules]))
 
     def _switch_off(self, disk: written_by_all.WrittenByAll) -> None:
         """Give a device of SBD a rule of its own, which no other device can join."""
@@ -82,6 +88,7 @@ class Survey:
             return
         notes = [disk.sentence, "Keep this rule off, and before the others. If sbd is refused, it cannot fence."]
         group = self._off[device.resources] = Group("sbd", set(disk.masks), notes, mode=RuleMode.OFF)
+        group.warnings += filter(None, [disk.doubt])
         same = [each for each in self._node.devices if _lies_in(each, device)]
         self._exempt |= {each.dev: group for each in same}
         others = [each.name for each in same if each != device and not each.carrier and each.dev not in device.below]
@@ -99,6 +106,21 @@ class Survey:
                 said = f"{disk.sentence}. A guest may have written that header. If the nodes do write it, do not"
                 said += f' enforce this rule: put one with mode = "off" for {json.dumps(disk.masks)} before it'
             self._by_name[lun].warnings.append(said)
+
+    def _on_local_luns(self) -> dict[str, str]:
+        """Map each LUN that carries DRBD, and that only this node has, to the name of a DRBD volume's device."""
+        disks = (each for each in self._node.devices if not each.below)
+        local = {lun for each in disks if each.attached_by == "local" and not self._seen(each) for lun in _luns(each)}
+        copies = (each for each in self._node.devices if each.dev in self._copies and local.issuperset(_luns(each)))
+        return {lun: self._copies[each.dev] for each in copies for lun in _luns(each)}
+
+    def _warn_of_drbd(self) -> None:
+        """Say at each rule that guards a device below DRBD how to start the volume under it."""
+        for device in (each for each in self._node.devices if each.dev in self._copies):
+            said = f"{device.name} holds this node's copy of {self._copies[device.dev]}"
+            said += f"; once this rule enforces, hold {device.name} open for writing while drbdadm up runs"
+            for name in self._by_name.keys() & {_alias(device, "vg:"), *_luns(device)}:
+                self._by_name[name].warnings.append(said)
 
     def _disks(self) -> None:
         devices = (each for each in self._node.devices if each.dev not in self._exempt)
@@ -134,8 +156,9 @@ class Survey:
     def _why_no_rule(self, device: Device) -> str:
         if not self._own.isdisjoint(_luns(device)):
             return "the system itself lives on it"
-        if device.dev in self._copies and not device.below and device.attached_by == "local" and not self._seen(device):
-            volume = self._copies[device.dev]
+        luns = _luns(device)
+        if luns and all(lun in self._local_copies and lun not in self._by_name for lun in luns):
+            volume = self._local_copies[luns[0]]
             return f"it holds this node's copy of {volume}, which has the rule; one here would refuse drbdadm up"
         return device.problem or (device.unidentified and f"{device.unidentified}; {GIVE_A_NAME}")
 
@@ -150,9 +173,6 @@ class Survey:
 
     def _facts(self, device: Device) -> Iterator[str]:
         size = f"{device.name}: {device.size_bytes / 2**30:.1f} GiB"
-        if device.dev in self._copies:
-            copy = f"{device.name} holds this node's copy of {self._copies[device.dev]}"
-            yield f"{copy}; once this rule enforces, hold {device.name} open for writing while drbdadm up runs"
         if _DRBD.fullmatch(device.name):
             yield f"{size}, a DRBD volume, which its peers have too; keep this rule on all nodes"
         elif volume := _alias(device, "lv:"):
@@ -321,10 +341,11 @@ def _lies_in(device: Device, whole: Device) -> bool:
 
 def _group_in_label(disks: DiskAccess, device: Device) -> str:
     """The mask "vg:NAME" for a physical volume, else "". Raises OSError and Damaged."""
+    from enforcer.storage.paths import readable
     from enforcer.storage.vetoes.look import HEAD_BYTES
     from enforcer.storage.vetoes.lvm import volume_group
 
-    with disks.opened(device.dev, os.O_RDONLY | os.O_DIRECT) as disk:
+    with readable(disks, device.dev, os.O_RDONLY | os.O_DIRECT) as disk:
         name = volume_group(disk.read(0, HEAD_BYTES), disk.read)
     return name and f"vg:{name}"
 

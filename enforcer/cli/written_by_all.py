@@ -10,7 +10,7 @@ import glob
 import os
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -30,6 +30,8 @@ ASM = "Oracle ASM"
 # sbd_magic in src/sbd-md.c of sbd. ASM, ASMLib and the ASM Filter Driver all write one tag, with any label behind it.
 _HEADERS = {SBD: (0, b"SBD_SBD_"), ASM: (32, b"ORCLDISK")}
 _HEAD_BYTES = 512
+_MBR_MAGIC = b"\x55\xaa"  # a GPT begins with an MBR too
+_MBR_MAGIC_AT = 510
 _WITHIN_S = 5.0  # for one header or file
 _NAMED = 4  # devices in a sentence
 _BY_WWN = re.compile(r"((?:wwn-0x|eui-)[0-9a-f]+)(?:-part([0-9]+))?")
@@ -42,6 +44,7 @@ class WrittenByAll:
     device: Device
     program: str  # SBD or ASM
     named_at: str = ""  # file and line of this host's settings; empty if only a header tells
+    doubt: str = ""  # why those settings may be outdated
 
     @property
     def masks(self) -> list[str]:
@@ -67,19 +70,25 @@ class Search:
 
 def search(node: ThisNode, disks: DiskAccess | None = None, among: Callable[[Device], bool] = lambda _: True) -> Search:
     """Read sbd's settings and the headers of the devices that ``among`` chooses. Raises nothing."""
+    from enforcer.storage.disk_access import DiskAccess
+
+    disks = disks or DiskAccess(root=node.root)
     result = Search()
     named = {each.device.resources: each for each in _named(node, result.doubts) if among(each.device)}
     devices = [each for each in readable(node.devices) if not each.system and among(each)]
     headers = _headers(node, devices, disks, result.doubts)
     for resources, each in named.items():
+        doubt = ""
         if resources in headers and headers[resources].program != SBD:
             doubt = f"{each.named_at}: {each.device.name} has no header of SBD"
-            if _is_mounted(node, each.device):
-                result.doubts.append(f"{doubt} and is mounted, so it is not taken for a disk of SBD; correct that line")
+            if use := _other_use(node, disks, each.device if each.device in devices else headers[resources].device):
+                result.doubts.append(f"{doubt} and {use}, so it is not taken for a disk of SBD; correct that line")
                 continue
-            result.doubts.append(f"{doubt}; if that line is outdated, correct it, and guard the disk")
-        result.found.append(each)
-    result.found += [each for key, each in headers.items() if each.program and key not in named]
+            doubt += "; if that line is outdated, correct it, and guard the disk"
+            result.doubts.append(doubt)
+        result.found.append(replace(each, doubt=doubt))
+    exempt = {each.device.resources for each in result.found}
+    result.found += [each for key, each in headers.items() if each.program and key not in exempt]
     return result
 
 
@@ -129,13 +138,11 @@ def _device(node: ThisNode, path: str) -> Device | None:
 
 
 def _headers(
-    node: ThisNode, devices: list[Device], disks: DiskAccess | None, doubts: list[str]
+    node: ThisNode, devices: list[Device], disks: DiskAccess, doubts: list[str]
 ) -> dict[tuple[ResourceId, ...], WrittenByAll]:
     """Read the headers, by resources. ``program`` is empty for a device that was read and has none."""
-    from enforcer.storage.disk_access import DiskAccess
     from enforcer.storage.in_time import InTime
 
-    disks = disks or DiskAccess(root=node.root)
     in_time = InTime(_WITHIN_S)
     found: dict[tuple[ResourceId, ...], WrittenByAll] = {}
     unread: dict[str, list[str]] = {}
@@ -158,9 +165,45 @@ def _headers(
 
 
 def _program(disks: DiskAccess, dev: DevNum) -> str:
-    with disks.opened(dev, os.O_RDONLY | os.O_DIRECT) as disk:
-        head = disk.read(0, _HEAD_BYTES)
+    head = _head(disks, dev, _HEAD_BYTES)
     return next((program for program, (at, magic) in _HEADERS.items() if head.startswith(magic, at)), "")
+
+
+def _head(disks: DiskAccess, dev: DevNum, length: int) -> bytes:
+    from enforcer.storage import paths
+
+    with paths.readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        return disk.read(0, length)
+
+
+def _other_use(node: ThisNode, disks: DiskAccess, device: Device) -> str:
+    """Say what shows that a device without SBD's header holds data. Empty if nothing does, as before sbd create."""
+    from enforcer.storage.in_time import InTime
+
+    if _is_mounted(node, device):
+        return "is mounted"
+    wholes = {whole for each in node.devices for part in each.resources for whole in part.wholes()[:-1]}
+    if not wholes.isdisjoint(device.resources):
+        return "has partitions or volumes"
+    try:
+        return InTime(_WITHIN_S).ask(device.dev, partial(_content, disks, device.dev))
+    except OSError as error:
+        return f"cannot be searched for other data ({_reason(error)})"
+
+
+def _content(disks: DiskAccess, dev: DevNum) -> str:
+    from enforcer.model.pools import PoolKind
+    from enforcer.storage import contents
+    from enforcer.storage.pools.labels import Label, read_label
+
+    head = _head(disks, dev, contents.HEAD_BYTES)
+    if any(contents.filesystems(head)):
+        return "holds a filesystem, swap, LUKS or LVM"
+    if head.startswith(_MBR_MAGIC, _MBR_MAGIC_AT):
+        return "has a partition table"
+    if any(read_label(disks, dev, kind) != Label() for kind in (PoolKind.MD, PoolKind.ZFS)):
+        return "has the label of a pool"
+    return f"has one of {ASM}" if _program(disks, dev) == ASM else ""
 
 
 def _is_mounted(node: ThisNode, device: Device) -> bool:

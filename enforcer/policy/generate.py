@@ -36,8 +36,8 @@ class Group:
     mode: RuleMode = RuleMode.AUDIT
 
 
-def text(groups: Iterable[Group], left_out: Iterable[str]) -> str:
-    """A policy file. ``left_out``: a sentence for each thing that got no rule."""
+def text(groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str] = ()) -> str:
+    """A policy file. ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings."""
     lines, taken = [_HEAD], set[str]()
     for group in groups:
         notes = list(dict.fromkeys(group.notes))
@@ -48,6 +48,7 @@ def text(groups: Iterable[Group], left_out: Iterable[str]) -> str:
         lines += [f"on    = {json.dumps(RULE_USES)}", f"match = {{ device = {masks} }}", ""]
     if not taken:
         lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
+    lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))
     lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
     return "\n".join(lines).rstrip("\n") + "\n"
 

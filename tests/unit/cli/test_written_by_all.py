@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import time
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from lab_day import answer, enforcer, log_of, records
@@ -18,7 +19,8 @@ from enforcer.cli.survey import Survey
 from enforcer.cli.this_node import look
 from enforcer.policy import generate, parse
 from enforcer.policy.engine import Facts, guards
-from enforcer.storage import disk_access
+from enforcer.storage import disk_access, sysfs
+from tools.rig import labels
 from tools.rig.disks import Does, LabDisks
 from tools.rig.machine import Machine, lv_uuid
 
@@ -134,11 +136,49 @@ def test_an_absent_device_is_exempt_if_its_path_tells_the_lun_and_is_warned_of_o
 
 
 def test_settings_that_name_a_mounted_disk_without_a_header_exempt_nothing(node):
-    node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc")
-    node.head("sdc", b"other")
-    assert "sdc has no header of SBD" in node.generate()[1][0] and node.unguarded() == {"sdc", "sdc1"}
+    node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc1")
+    node.head("sdc1", b"other")
+    assert "sdc1 has no header of SBD" in node.generate()[1][0] and node.unguarded() == {"sdc1"}
     node.mountinfo("23 22 8:33 / /srv rw - xfs /dev/sdc1 rw\n")
     assert "is mounted" in node.generate()[1][0] and node.unguarded() == set()
+
+
+@pytest.mark.parametrize(
+    ("name", "head"),
+    [
+        ("sdc1", labels.lvm_head({})),
+        ("sdc1", labels.ext4_head(b"u")),
+        ("sdc1", bytes(labels.MBR_AT) + labels.mbr((2048, 2048))),
+        ("sdc1", bytes(labels.MD_AT) + labels.md_label(b"u" * 16)),
+        ("sdc1", ASM),
+        ("sdc", b"only the kernel knows its partition"),
+    ],
+    ids=["LVM", "filesystem", "table", "pool", "ASM", "partitions"],
+)
+def test_settings_that_name_a_disk_with_other_data_exempt_nothing(node, name, head):
+    node.write("etc/default/sbd", f"SBD_DEVICE=/dev/{name}")
+    node.head(name, head)
+    assert node.unguarded() == set()
+    said = enforcer("policy", "generate")
+    assert f"# WARNING: /etc/default/sbd:1: {name} has no header of SBD and " in said.out
+    assert "No rule: /etc/default/sbd" not in said.out and "not taken for a disk of SBD" in said.err
+
+
+def test_a_blank_disk_of_sbd_stays_exempt_with_the_doubt_at_its_rule(node):
+    node.write("etc/default/sbd", "SBD_DEVICE=/dev/sdc1")
+    node.head("sdc1", b"")
+    (paragraph,) = [part for part in enforcer("policy", "generate").out.split("\n\n") if "no header" in part]
+    assert paragraph.startswith("# WARNING: /etc/default/sbd:1: sdc1 has no header") and 'mode  = "off"' in paragraph
+
+
+def test_a_disk_that_would_queue_a_read_is_not_opened_and_is_named(node):
+    node.write("etc/pve/storage.cfg", "lvm: san\n\tvgname vg\n\tshared 1\n")
+    node.policy(rule("san", "enforce", C))
+    node.head("sdc", SBD)
+    Path(sysfs.link_of(node.root, node.number("sdc")), "device/state").write_text("blocked\n")
+    assert "sdc has no live path" in node.doctor()[0].sentence
+    assert "a volume group on sdc, if any: its label is unreadable: sdc has no live path" in node.generate()[0]
+    assert node.number("sdc") not in node.disks.were_opened
 
 
 @pytest.mark.parametrize(("head", "program"), [(SBD, "SBD"), (ASM, "Oracle ASM"), (ASM_LABEL, "Oracle ASM")])
@@ -281,4 +321,22 @@ def test_a_shared_disk_below_drbd_keeps_its_own_rule_and_the_way_to_start_under_
     node.virtual("drbd0", "147:0")
     node.stack("drbd0", "sdc")
     (paragraph,) = [part for part in node.generate()[0].split("\n\n") if C in part]
-    assert "hold sdc open for writing while drbdadm up runs" in paragraph
+    assert paragraph.startswith("# WARNING: sdc holds") and "hold sdc open for writing while drbdadm up" in paragraph
+
+
+@pytest.mark.parametrize("seen", [False, True])
+@pytest.mark.parametrize("below", ["sdc1", "dm-2"])
+def test_a_local_disk_with_drbd_on_a_part_gets_a_rule_only_if_another_node_sees_it(tmp_path, monkeypatch, below, seen):
+    node = node_of_two(Node(tmp_path, monkeypatch), "one")
+    node.part("sdc", 1, "8:33")
+    node.dm(2, "vg-r0", lv_uuid("d"), "sdc1")
+    node.restack("drbd0", below)
+    here = node.look()
+    devices = {each.name: each for each in here.devices}
+    here = replace(here, seen={devices["sdc"].resources[0].lun: frozenset({"node-2"} if seen else ())})
+    survey = Survey(here, bytes, node.disks)
+    text = generate.text(survey.groups, survey.left_out)
+    policy = parse.parse(text)
+    assert guards(policy, devices["drbd0"]).guarded and guards(policy, devices[below]).guarded is seen
+    assert (f"# WARNING: {below} holds this node's copy of drbd0" in text) is seen
+    assert ("# No rule: sdc: it holds this node's copy of drbd0" in text) is not seen
