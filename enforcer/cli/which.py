@@ -16,7 +16,7 @@ from enforcer.model.errors import Exit
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Caller, Intent
 from enforcer.model.resource import TRANSPORTS, Device, UseKind
-from enforcer.policy.engine import Facts, PolicyVerdict
+from enforcer.policy.engine import Facts, PolicyVerdict, copy_rule
 from enforcer.policy.match import Answer
 from enforcer.policy.rules import Policy, Rule, RuleMode, only_recording
 from enforcer.policy.which import Judged, RuleAnswer, judge
@@ -36,6 +36,7 @@ class _Found:
     judged: Judged
     if_shared: str  # the verdict if another node sees it, where that is not known and makes a difference
     daemon: str  # how the daemon's policy differs from this one, or ""
+    copy: Rule | None  # the rule that calls the device a copy
 
 
 def run(policy: Policy, options: Namespace, output: Output) -> int:
@@ -69,7 +70,7 @@ def _answer(policy: Policy, device: Device, node: ThisNode, options: Namespace) 
         shared = judge(policy, intent, Facts(frozenset({"another node"}), device.problem, node.alone))
         if (shared.decision.action, shared.decision.mode) != (judged.decision.action, judged.decision.mode):
             if_shared = _verdict(shared)
-    return _Found(device, use, seen_by, judged, if_shared, _daemon(policy, node))
+    return _Found(device, use, seen_by, judged, if_shared, _daemon(policy, node), copy_rule(policy, device))
 
 
 def _daemon(policy: Policy, node: ThisNode) -> str:
@@ -105,8 +106,8 @@ def _print(found: _Found, output: Output) -> None:
         guarding = found.judged.guarding
         by = f"rule {guarding.rule}" if guarding.rule else f"the default {guarding.default}"
         lines.append(f"  {by} guards the device for other uses or callers, so every use needs the lease")
-    if any(each.rule.copy and each.rule.id == found.judged.guarding.rule for each in found.judged.rules):
-        lines.append(f"  rule {found.judged.guarding.rule} calls it a copy, so only a mark that changes refuses it")
+    if found.copy is not None:
+        lines.append(f"  rule {found.copy.id} calls it a copy, so only a mark that changes refuses it")
     if decision.errno:
         lines.append(f"  a refused caller gets {errno_name(decision.errno)}")
     if found.seen_by:

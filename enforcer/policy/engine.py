@@ -285,6 +285,14 @@ def guards(policy: Policy, device: Device, facts: Facts = NO_FACTS) -> Guarding:
     )
 
 
+def copy_rule(policy: Policy, device: Device) -> Rule | None:
+    """Find the rule that calls a device a copy. Only the first one counts that surely fits it and wants a lease."""
+    reached = filter(None, (policy.rule(each.rule) for each in _possible(policy, device, NO_FACTS)))
+    leasing = (rule for rule in reached if rule.mode is not RuleMode.OFF and rule.verdict is not RuleVerdict.REFUSE)
+    first = next((rule for rule in leasing if match_device(rule, device) is Answer.YES), None)
+    return first if first is not None and first.copy else None
+
+
 def under_guard(decision: Decision, guarding: Guarding, trouble: str = "") -> Decision:
     """The decision for one use of a device that has this entry in the kernel's table.
 

@@ -76,9 +76,9 @@ class TrialVerb:
         disk = (*ports.maps(), *ports.paths())[0]
         if names := [str(r) for r in disk.resources if str(r) != lun]:
             why = f"{lun} cannot be reserved: it is leased as {' and '.join(names)} too"
-            raise EnforcerError(why, hint="enforcer who DEVICE says where its names come from")
+            raise EnforcerError(why, hint=f"enforcer who {disk.path} says where its names come from")
         if disk.problem:
-            raise EnforcerError(f"{disk.name} cannot be leased: {disk.problem}", hint="enforcer who DEVICE")
+            raise EnforcerError(f"{disk.name} cannot be leased: {disk.problem}", hint=f"enforcer who {disk.path}")
         return disk
 
     async def _try(self, disk: Device) -> Findings:

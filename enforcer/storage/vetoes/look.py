@@ -23,16 +23,17 @@ def look(
     local: Callable[[], Local],
     since_release: Callable[[bytes], tuple[Mark, ...]] = lambda _: (),
     path: str = ANY_DEVICE,
+    lun: str = ANY_DEVICE,
 ) -> tuple[Mark, ...]:
     """All marks on the disk, also excusable ones. Raises OSError if it cannot be read.
 
     ``local()`` is called only for a mark that needs a name of this node. ``since_release(head)``: the marks that only
-    a record of the last release shows. ``path``: the device file, for the remedies.
+    a record of the last release shows. ``path`` and ``lun``: the device file and its LUN, for the remedies.
     """
     head, reserved = both(
         lambda: medium.read(0, HEAD_BYTES),
         lambda: _marks(
-            reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators, path)
+            reservation.LAYER, lambda: reservation.marks(medium.reserve_in, lambda: local().initiators, path, lun)
         ),
     )
     readers: dict[str, Callable[[], tuple[Mark, ...]]] = {

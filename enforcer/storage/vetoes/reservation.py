@@ -38,7 +38,7 @@ ReserveIn = Callable[[PersistentReserveIn], bytes | None]
 
 _SCSI_REMEDY = "let its holder release it, or preempt it; to see it: sg_persist --in --read-full-status {path}"
 _OWN_REMEDY = (
-    "mount-enforcer has made it; set [lost] reservation here, or on its holder: enforcer reservation clear DEVICE"
+    "mount-enforcer has made it; set [lost] reservation here, or on its holder: enforcer reservation clear {lun}"
 )
 _NVME_REMEDY = "let its holder release it, or preempt it; to see it: nvme resv-report --eds {path}"
 _HOLDER_ONLY = {1: "Write Exclusive", 3: "Exclusive Access"}
@@ -66,10 +66,13 @@ class Registrant(NamedTuple):
     initiator: str
 
 
-def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]], path: str = ANY_DEVICE) -> tuple[Mark, ...]:
+def marks(
+    reserve_in: ReserveIn, initiators: Callable[[], Set[str]], path: str = ANY_DEVICE, lun: str = ANY_DEVICE
+) -> tuple[Mark, ...]:
     """The mark of a reservation under which none of ``initiators()`` (this node's) may write.
 
-    ``path``: the device file, for the remedy. Raises Damaged, and what ``reserve_in`` raises.
+    For the remedy, ``path`` is the device file here, and ``lun`` the name that other nodes know too.
+    Raises Damaged, and what ``reserve_in`` raises.
     """
     answer = reserve_in(PersistentReserveIn.READ_RESERVATION)
     found = reservation(answer) if answer is not None else None
@@ -91,7 +94,7 @@ def marks(reserve_in: ReserveIn, initiators: Callable[[], Set[str]], path: str =
             holders or f"key {found.key:#x}",
             f"its {'NVMe' if nvme else 'SCSI'} reservation ({kind(found)}): held by {holders or f'key {found.key:#x}'}",
             excusable=False,
-            remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path),
+            remedy=(_OWN_REMEDY if ours_alone else _NVME_REMEDY if nvme else _SCSI_REMEDY).format(path=path, lun=lun),
         ),
     )
 

@@ -13,20 +13,19 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
-from enforcer.policy.engine import Guarding, guards
-from enforcer.policy.match import Answer, match_device
+from enforcer.policy.engine import copy_rule
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 
 
 def or_a_copy(remedy: str, lun: str = "this LUN") -> str:
     """Extend the remedy for a sign of use that a copy would show too. The key comes last, because it ends a check."""
-    key = f"only if {lun} is a copy that the storage has made, set copy = true in its rule"
+    key = f"if instead {lun} is a copy that the storage has made, set copy = true in its rule"
     return f"first look for the other machine; {remedy}; {key}"
 
 
 class Copies:
-    """Asks the rule that guards a device."""
+    """Asks the first rule that guards a device."""
 
     def __init__(self, devices: KnownDevices, policy: CurrentPolicy) -> None:
         self._devices = devices
@@ -39,12 +38,8 @@ class Copies:
     def _is_copy(self, resource: ResourceId) -> bool:
         around = [device for whole in resource.wholes() for device in self._devices.exactly(whole)]
         if around:
-            return any(self._says_copy(self._devices.known[device.dev].guarding, device) for device in around)
+            return any(copy_rule(self._policy.now, device) for device in around)
         # An array often shows a copy to the backup host alone. Then only its name is known here.
         lun = resource.lun
         unseen = Device(DevNum(0, 0), lun, (ResourceId(lun),), (lun,), transports=frozenset({UNKNOWN_TRANSPORT}))
-        return self._says_copy(guards(self._policy.now, unseen), unseen)
-
-    def _says_copy(self, guarding: Guarding, device: Device) -> bool:
-        rule = self._policy.now.rule(guarding.rule)
-        return rule is not None and rule.copy and match_device(rule, device) is Answer.YES
+        return copy_rule(self._policy.now, unseen) is not None

@@ -26,6 +26,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from shlex import quote
 from typing import Any
 
 from enforcer.cluster.rosters import HasRosters, Rosters
@@ -308,7 +309,8 @@ class Vetoes:
         for device in paths:
             try:
                 with medium.opened(self._disks, device.dev) as disk:
-                    return device, look(disk, here, functools.partial(self.cleans.marks, device), device.path)
+                    since_release = functools.partial(self.cleans.marks, device)
+                    return device, look(disk, here, since_release, device.path, quote(device.resources[0].lun))
             except OSError as error:
                 if error.errno not in _NOBODY_CAN:
                     trouble = error

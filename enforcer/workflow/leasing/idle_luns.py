@@ -22,7 +22,6 @@ from enforcer.workflow.leasing.ledger import Ledger
 
 log = logging.getLogger(__name__)
 ASK_S = 8.0
-_WHO = "end its uses on all nodes; enforcer who DEVICE shows them"
 
 
 class IdleLuns:
@@ -67,7 +66,7 @@ class IdleLuns:
             tops = (each for each in devices.on_lun(lun) if each.dev not in disk.below)
             if devices.watched(lun) or not all(devices.known[each.dev].guarding.guarded for each in tops):
                 why = "no rule enforces leases on all of it, so another node may use it"
-                raise _not_idle(disk, why, "guard it by a rule in mode enforce; enforcer policy which DEVICE")
+                raise _not_idle(disk, why, f"guard it by a rule in mode enforce; enforcer policy which {disk.path}")
         if objection := devices.others.objection(disk):
             raise _not_idle(disk, *objection)
 
@@ -89,4 +88,5 @@ class IdleLuns:
 
 
 def _not_idle(disk: Device, why: str, remedy: str = "") -> EnforcerError:
-    return EnforcerError(f"{disk.name} is not known to be idle: {why}", hint=remedy or _WHO)
+    hint = remedy or f"end its uses on all nodes; enforcer who {disk.path} shows them"
+    return EnforcerError(f"{disk.name} is not known to be idle: {why}", hint=hint)

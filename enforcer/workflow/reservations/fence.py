@@ -18,7 +18,7 @@ from enforcer.model.roster import Boot, Role, Roster, boot_of
 from enforcer.model.volumes import WISHES
 from enforcer.storage.reservations import is_key, key_of_node, same_node
 from enforcer.workflow.reservations.joining import DEPOSED, End
-from enforcer.workflow.reservations.lease_reservations import SHOWS, Reservations
+from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import why
 
 
@@ -121,4 +121,4 @@ def _leased(roster: Roster, node: str) -> set[Boot]:
 
 
 def _unproven(node: str, lun: str, reason: str) -> EnforcerError:
-    return EnforcerError(f"{node} is not evicted from {lun}: {reason}", hint=SHOWS)
+    return EnforcerError(f"{node} is not evicted from {lun}: {reason}", hint=shows(lun))

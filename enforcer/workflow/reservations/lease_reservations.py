@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import cached_property, partial
+from shlex import quote
 
 from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
@@ -136,7 +137,8 @@ class Reservations:
                 except EnforcerError as error:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
             if member.deposed and member.in_use():
-                return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy="umount it here; enforcer uses DEVICE")
+                remedy = f"umount it here; enforcer uses {quote(lun)}"
+                return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=remedy)
             if not named:
                 self.trouble.pop(lun, None)
             elif in_use or (member.in_use() and member.role is not Role.WRITER):
@@ -144,7 +146,7 @@ class Reservations:
             else:
                 try:
                     if refusal := await self._try(member, shared=any(r.path for r in wanted if r.lun == lun)):
-                        return Denied(Standing.UNKNOWN, refusal, remedy=SHOWS)
+                        return Denied(Standing.UNKNOWN, refusal, remedy=shows(lun))
                 except EnforcerError as error:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         return None
@@ -167,7 +169,7 @@ class Reservations:
             for lun, ours in sorted(on_luns.items()):
                 if trouble := await self._join(self.member(lun), ours):
                     reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
-                    return Denied(Standing.UNKNOWN, reason, remedy=SHOWS)
+                    return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
         finally:
             self._counted = 0
         for lun in sorted(shared):
@@ -370,6 +372,11 @@ class Reservations:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
         disks = (device for device in self._devices.beside_volumes(lun) if not device.below)
         return {lun, *(r.lun for disk in disks for r in (*disk.resources, *disk.former))}
+
+
+def shows(lun: str) -> str:
+    """Say how to see the keys of a LUN."""
+    return SHOWS.replace("DEVICE", quote(lun))
 
 
 def _holders(blocking: Iterable[HeldLease], lun: str) -> set[Boot]:

@@ -20,7 +20,7 @@ from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import Device
 from enforcer.model.roster import Roster
 from enforcer.workflow.reservations.joining import foreign
-from enforcer.workflow.reservations.lease_reservations import SHOWS, Reservations
+from enforcer.workflow.reservations.lease_reservations import Reservations, shows
 from enforcer.workflow.reservations.lun_ports import ABORT_S, MOVE_S, why
 
 AGAIN_S = 2.0  # until a path is asked again that may still have a key of the trial
@@ -68,7 +68,8 @@ class Trial:
         async with self._member.lock:
             if others := (await self._member.read()).members:
                 whose = ", ".join(f"{each.node} ({each.role})" for each in others)
-                raise EnforcerError(f"{self._member.lun} is not idle: it is still reserved for {whose}", hint=SHOWS)
+                lun = self._member.lun
+                raise EnforcerError(f"{lun} is not idle: it is still reserved for {whose}", hint=shows(lun))
             try:
                 await self._try_all()
             except _Failed:
@@ -121,7 +122,7 @@ class Trial:
     async def _no_keys(self) -> str:
         for report in await self._reports():
             _demand(not foreign(report), f"{foreign(report)}; it is left alone")
-            _demand(report == Report(), f"a node of enforcer has left a key there; {SHOWS}")
+            _demand(report == Report(), f"a node of enforcer has left a key there; {shows(self._member.lun)}")
         return "no key is registered"
 
     async def _told_apart(self) -> str:

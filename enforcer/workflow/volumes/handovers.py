@@ -16,6 +16,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from shlex import quote
 
 from enforcer.cluster.claims import may_take_over
 from enforcer.model.clock import boot_ns
@@ -89,7 +90,8 @@ class Handovers:
             raise EnforcerError("it has no lease of its own here", hint="run this where it is in use; enforcer who")
         if len(pids) > 1 or KERNEL in pids:
             why = "it is mounted or mapped here" if KERNEL in pids else f"{len(pids)} processes write to it"
-            raise EnforcerError(f"{why}, and only the disk of one guest is handed over", hint="enforcer uses DEVICE")
+            hint = f"enforcer uses {quote(str(min(resources)))}"
+            raise EnforcerError(f"{why}, and only the disk of one guest is handed over", hint=hint)
         pid = pids.pop()
         return pid, await asyncio.to_thread(guests.process, pid)
 

@@ -303,3 +303,14 @@ def test_which_says_that_a_rule_calls_a_disk_a_copy(
     for name, is_copy in (("sdd1", True), ("mpatha", False)):
         assert enforcer("which", "--dir", str(rules), name) == Exit.OK
         assert ("rule backup calls it a copy" in capsys.readouterr().out) is is_copy
+
+
+@pytest.mark.parametrize(("mode", "is_copy"), [("audit", True), ("off", False)])
+def test_which_takes_the_first_rule_that_leases_and_not_the_strictest(
+    enforcer: Enforcer, rules: Path, capsys: pytest.CaptureFixture[str], mode: str, is_copy: bool
+) -> None:
+    text = f'[[rule]]\nid = "backup"\nmode = "{mode}"\non = ["mount"]\ncopy = true\n'
+    (rules / "10-backup.toml").write_text(text + 'match = { device = "0x5000C500*" }\n')
+    write(rules, "wwn-*", name="20-san")
+    assert enforcer("which", "--dir", str(rules), "sdd1") == Exit.OK
+    assert ("rule backup calls it a copy" in capsys.readouterr().out) is is_copy

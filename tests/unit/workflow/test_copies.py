@@ -18,7 +18,9 @@ from enforcer.cluster.claims import refusal
 from enforcer.model import request_clock
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.lease import COPY, Denied, Granted, HeldLease, Liveness, Standing
-from enforcer.policy.rules import Match
+from enforcer.model.reservation import KEY_MARK
+from enforcer.model.resource import UseKind
+from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage.vetoes import recovery, reservation
 from enforcer.storage.vetoes.marks import Mark
 from enforcer.storage.vetoes.mmp import FSCK
@@ -160,3 +162,33 @@ async def test_nobody_is_evicted_before_the_mark_has_stood_still(copy):
     assert (await foreseen(copy.node.leases._vetoes, denied, [B], Want())).veto == "ext4-mmp"
     copy.now_s += 11
     assert await foreseen(copy.node.leases._vetoes, denied, [B], Want()) is None
+
+
+_MOUNTS = frozenset({UseKind.MOUNT})
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_copy"),
+    [
+        ((replace(COPIES, on=_MOUNTS, mode=RuleMode.AUDIT), SAN), True),
+        ((replace(SAN, id="off", on=_MOUNTS, mode=RuleMode.OFF), COPIES), True),
+        ((replace(SAN, on=_MOUNTS, mode=RuleMode.AUDIT), COPIES), False),
+        ((replace(SAN, mode=RuleMode.OFF), COPIES), False),
+    ],
+    ids=["before a stricter rule", "behind one that is partly off", "behind a milder rule", "never reached"],
+)
+@story
+async def test_the_first_rule_that_leases_a_lun_says_whether_it_is_a_copy(court, rules, is_copy):
+    court.rules(*rules)
+    assert court.node.leases._vetoes.are_copies([B]) is is_copy
+
+
+@story
+async def test_a_reservation_of_ours_names_the_lun_as_its_holder_knows_it(copy, monkeypatch):
+    holder = [reservation.Registrant(KEY_MARK | 1, True, "iqn.other")]
+    real = reservation.marks
+    monkeypatch.setattr(
+        reservation, "marks", lambda _, *more: real(lambda action: reservation.answer_to(action, 5, holder), *more)
+    )
+    copy.content = lambda _: b""
+    assert (await copy.asks()).remedy.endswith(f"on its holder: enforcer reservation clear {B.lun}")

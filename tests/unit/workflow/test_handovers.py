@@ -24,6 +24,7 @@ from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes import guest_wishes
+from enforcer.workflow.volumes.handovers import KERNEL
 
 
 @pytest.fixture
@@ -197,6 +198,17 @@ def test_a_lun_is_handed_over_by_hand(side):
 
     run(scenario())
     assert side.offered(B) == replace(THERE, guest="qemu:1")
+
+
+def test_a_disk_that_is_mounted_is_not_handed_over_and_the_remedy_names_it(side, monkeypatch):
+    async def scenario():
+        await side.use(SECOND)
+        monkeypatch.setattr(side.volumes.handovers, "_of", lambda *_: {KERNEL})
+        with pytest.raises(EnforcerError, match="mounted or mapped") as caught:
+            await side.volumes.handovers.only_writer([B])
+        assert caught.value.hint == f"enforcer uses {B}"
+
+    run(scenario())
 
 
 def test_an_offer_by_hand_gets_a_new_token_each_time_but_not_beside_its_heir(side):

@@ -163,6 +163,7 @@ async def test_an_old_use_does_not_get_the_lun_back(world: World, by: str) -> No
     await taker.umount()
     holder.returns()
     assert DEPOSED in await holder.mount() and not any(holder.writes())
+    assert (await holder.lease()).remedy.endswith("enforcer uses wwn-a")
     await holder.umount()
     assert await holder.mount() == "" and all(holder.writes())
 

@@ -137,8 +137,9 @@ async def test_a_reservation_that_holds_an_evicted_node_back_is_not_touched(worl
     await taker.mount()
     await taker.umount()
     before = world.array.changes()
-    with pytest.raises(EnforcerError, match=r"still reserved for node-1 \(evicted\)"):
+    with pytest.raises(EnforcerError, match=r"still reserved for node-1 \(evicted\)") as caught:
         await trial_of(taker).run()
+    assert caught.value.hint == "enforcer who wwn-a shows its keys"
     assert world.array.changes() == before and not any(holder.writes())
 
 
