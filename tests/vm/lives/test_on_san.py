@@ -129,7 +129,7 @@ def test_a_mirror_is_taken_over_by_reservation_with_nobody_typing(san, commands)
 @pytest.mark.parametrize(
     ("commands", "look", "take"),
     [
-        (MD, "mdadm -E $A $B; mdadm --incremental --export $A --offroot", "mdadm --assemble /dev/md0 $A $B"),
+        (MD, "mdadm --incremental --export $A --offroot --config=partitions", "mdadm --assemble /dev/md0 $A $B"),
         (ZFS, "zpool import -d $A -d $B", "zpool import -f -d $A -d $B -a"),
     ],
     ids=["md", "zfs"],

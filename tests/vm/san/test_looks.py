@@ -105,6 +105,7 @@ def test_the_commands_with_which_a_failover_begins_take_over_at_their_first_try(
         works(san, one, FAILOVERS[name][0].format(Initiator.device(volume)), 300)
         one.spawn(f"exec sleep 900 3<>{Initiator.device(volume)}")
     pace.until(60, lambda: all(roles(san, each) == {"node-1": "writer"} for each in volumes.values()), "no holder")
+    two.run("modprobe -a dm-crypt xts", 120, check=True)  # inside the table's load, that can outlast its permit
     lose_the_store(san, two, len(volumes))
     for name, volume in volumes.items():
         works(san, two, FAILOVERS[name][1].format(Initiator.device(volume)), 300)
