@@ -52,6 +52,7 @@ class Agreement:
         wait_until_ns = min(request.deadline_ns, boot_ns() + int(request.decision.wait_s * 1e9) * request.waits)
         seemed_gone: tuple[HeldLease, ...] = ()
         while True:
+            tried_ns = boot_ns()
             answer = await self.consent.ask(request) or await self._lease.take(request)
             if isinstance(answer, Verdict):
                 return answer
@@ -62,7 +63,7 @@ class Agreement:
             step(answer.step)
             if goes_soon is not None and boot_ns() < soon_ns(request) and await goes_soon(answer.verdict):
                 await asyncio.sleep(SOON_POLL_S)
-            elif refusal.blocking != seemed_gone and await self._holder_lets_go(request, refusal):
+            elif refusal.blocking != seemed_gone and await self._holder_lets_go(request, refusal, tried_ns):
                 seemed_gone = refusal.blocking  # a store may refuse for a lease that it does not list
             elif boot_ns() + POLL_S * 1e9 >= wait_until_ns:
                 request.waited_for = ""
@@ -72,12 +73,12 @@ class Agreement:
                     self._wishes.wait_for(answer.verdict.blocking)
                 await asyncio.sleep(POLL_S)
 
-    async def _holder_lets_go(self, request: Request, refusal: Verdict) -> bool:
+    async def _holder_lets_go(self, request: Request, refusal: Verdict, tried_ns: int) -> bool:
         decision = request.decision
         if self._default_wait is None or decision.wait_s or decision.never_waits or not request.waits:
             return False
         end_ns = soon_ns(request)
-        return boot_ns() < end_ns and await self._default_wait.until_gone(request, refusal.blocking, end_ns)
+        return boot_ns() < end_ns and await self._default_wait.until_gone(request, refusal.blocking, tried_ns, end_ns)
 
 
 def _with_program(refusal: Verdict) -> Verdict:

@@ -97,6 +97,15 @@ def test_a_caller_waits_for_a_holder_that_says_that_it_is_letting_go(site, lease
     assert site.ask()[0].effect is Effect.PERMIT
 
 
+def test_a_slow_store_gives_the_holder_more_time_for_its_note(site, lease):
+    async def slowly(call):
+        site.now_s += 0.8 * (call == "acquire")
+
+    site.node.store.during = slowly
+    site.at = {2.5: lambda: site.tell(lease), 5: lambda: site.end(B)}
+    assert site.ask()[0].effect is Effect.PERMIT
+
+
 def test_a_disk_that_is_used_again_meanwhile_is_refused_at_once(site, lease):
     site.tell(lease)
     site.at[1.4] = lambda: site.tell(lease, use=2)
