@@ -111,7 +111,7 @@ async def _metadata(agent: FenceAgent, node: str) -> bytes:
 
 def _not_off(agent: FenceAgent, node: str, what: str, said: str = "") -> NotOff:
     check = f"run {only_program(agent.program)} by hand, and look at [fencing.{node}] in enforcer.toml"
-    confirm = f"with the boot id that enforcer who shows: enforcer fence confirm {node} --boot-id ID"
+    confirm = f"find its boot id with enforcer who, and type: enforcer fence confirm {node} --boot-id ID"
     error = NotOff(f"{agent.name} {what}", hint=f"{check}; if it is without power, {confirm}")
     error.said = said
     return error
