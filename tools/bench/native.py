@@ -68,7 +68,8 @@ async def _cpu_times(server: EtcdServer, where: Path, mounts: int) -> list[Figur
 
 
 async def _mount(gate: AskingGate, dev: DevNum, expected: int) -> None:
-    found = await gate.mount(dev)
+    # Each refusal is of another process, because one process waits only once for a holder that may be letting go.
+    found = await gate.mount(dev, tgid=dev.to_kernel() if expected else 0)
     assert found == expected, f"the mount of {dev} has ended with errno {found} instead of {expected}"
     await asyncio.sleep(_AFTER_S)
 

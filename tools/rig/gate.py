@@ -138,11 +138,12 @@ class AskingGate(FakeGate):
         assert not reply.verdict, f"{dev} was refused"
         self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
 
-    async def mount(self, dev: DevNum) -> int:
+    async def mount(self, dev: DevNum, tgid: int = 0) -> int:
         """Mount an ext4. Returns the errno, or 0."""
         fstype = c_text("ext4", abi.FSTYPE_BYTES)
         flags = abi.AskFlag.REQUIRES_DEV
-        reply = await self.ask(abi.Op.SB_MOUNT, dev=dev.to_kernel(), fstype=fstype, flags=flags, syscall_nr=_MOUNT)
+        number = dev.to_kernel()
+        reply = await self.ask(abi.Op.SB_MOUNT, tgid=tgid, dev=number, fstype=fstype, flags=flags, syscall_nr=_MOUNT)
         if not reply.verdict:
             self.tables.ledger.put(dev.to_kernel(), abi.Ledger(uses=1))
             self.tell(abi.EventKind.MOUNT_DONE, dev, intent=reply.intent)
