@@ -19,9 +19,9 @@ from enforcer.workflow.disks.catalogue import KnownDevices
 
 
 def or_a_copy(remedy: str, lun: str = "this LUN") -> str:
-    """Extend the remedy for a sign of use that a copy would show too. The key comes last, because it ends a check."""
-    key = f"if instead {lun} is a copy that the storage has made, set copy = true in its rule"
-    return f"first look for the other machine; {remedy}; {key}"
+    """Extend the remedy for a sign of use that a copy would show too. Its command stays at the end of the line."""
+    key = f"only if {lun} is a copy that the storage has made, set copy = true in its rule"
+    return f"first look for the other machine; {key}; otherwise {remedy}"
 
 
 class Copies:

@@ -76,7 +76,7 @@ async def test_a_mark_of_the_origin_refuses_and_names_the_key_last_until_that_is
     copy.content = lambda _: inherited
     court.rules(SAN)
     remedy = (await copy.asks()).remedy
-    assert remedy.startswith("first look for the other machine") and remedy.endswith("set copy = true in its rule")
+    assert remedy.startswith("first look for the other machine") and "set copy = true in its rule; otherwise" in remedy
     court.rules(COPIES, SAN)
     assert isinstance(await copy.asks(), Granted)
 

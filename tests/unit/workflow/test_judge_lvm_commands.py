@@ -236,7 +236,7 @@ def test_a_command_on_the_origin_runs_while_another_node_uses_the_copy(lvm, copy
     used = inside(THIRD, "lv-xid")
     lvm.store.hold(used, extents=((100, 8),))
     remedy = lvm.opens("lvcreate -s vg/x").remedy
-    assert remedy.startswith("first look for the other machine") and remedy.endswith("copy = true in its rule")
+    assert remedy.startswith("first look for the other machine") and "copy = true in its rule; otherwise" in remedy
     if told_by == "rule":
         call_copies(lvm, THIRD)
     else:

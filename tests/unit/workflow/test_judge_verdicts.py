@@ -46,7 +46,7 @@ def test_a_mark_on_the_disk_is_named_as_the_source(court: Court) -> None:
     court.rules(replace(SAN, wait_s=5.0))
     _, verdict = court.judge(entry())
     assert refuses(verdict) and (verdict.source, verdict.veto) == (Source.VETO, "ext4-mmp")
-    assert verdict.remedy.startswith("first look for the other machine; end its use on node-2")
+    assert "end its use on node-2" in verdict.remedy
     assert "node-2" in verdict.reason and verdict.blocking == () and court.node.looked() == [SECOND]  # no wait for it
     court.rules(replace(SAN, mode=RuleMode.AUDIT))
     assert court.judge(entry())[1].effect is Effect.WOULD_REFUSE

@@ -25,9 +25,9 @@ from tools.rig.disks import Does
 THEIRS, OURS, HOST = "node-2", ME.node, os.uname().nodename
 MAP = DevNum(254, 0)
 REMEDY = (
-    "first look for the other machine; end its use on node-2; "
-    "if that node is dead for certain, with the rule in mode audit: tune2fs -f -E clear_mmp /dev/sdb; "
-    "if instead this LUN is a copy that the storage has made, set copy = true in its rule"
+    "first look for the other machine; only if this LUN is a copy that the storage has made, set copy = true in its "
+    "rule; otherwise end its use on node-2; "
+    "if that node is dead for certain, with the rule in mode audit: tune2fs -f -E clear_mmp /dev/sdb"
 )
 
 
