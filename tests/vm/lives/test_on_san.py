@@ -129,7 +129,7 @@ def test_a_mirror_is_taken_over_by_reservation_with_nobody_typing(san, commands)
 @pytest.mark.parametrize(
     ("commands", "look", "take"),
     [
-        (MD, "mdadm --incremental --export $A --offroot --config=partitions", "mdadm --assemble /dev/md0 $A $B"),
+        (MD, "mdadm --incremental --export $A --offroot --config=partitions", MD["begin"]),
         (ZFS, "zpool import -d $A -d $B", "zpool import -f -d $A -d $B -a"),
     ],
     ids=["md", "zfs"],
@@ -142,7 +142,7 @@ def test_a_look_at_a_pool_evicts_nobody_and_its_start_does(san, commands, look, 
     s.works(s.two, f"{{ {look}; }} || true")
     assert "starts no takeover" in san.new_records(s.two, since)[0]["reason"]
     assert [_roles(san, lun) for lun in s.disks.values()] == [{"node-1": "writer"}] * 2
-    s.works(s.two, f"{take}; {commands['whole']}")
+    s.works(s.two, f"{take}; grep -x synced $M/f")  # the holder works, so it may have dropped the member it lost first
 
 
 def test_the_holder_is_evicted_from_a_member_that_the_taker_does_not_ask_for(san):
