@@ -26,7 +26,7 @@ from enforcer.workflow.volumes.wishes import Wishes
 
 _MOMENT_NS = 1_250_000_000  # with the caller's own start and the last reads, a refusal takes less than 2 s
 _AUDIT_MOMENT_NS = 400_000_000  # this caller goes on in any case. It waits only to get its lease, and a true record
-_TRIES = 3  # a slow store is slow for the holder too. It gets so many times what the refused try took
+_TRIES = 3  # a slow store is slow for the holder too. The holder gets the time of so many refused tries
 _FIRST_POLL_S = 0.05
 _POLL_S = 0.25
 _SWEEP_NS = 1_000_000_000  # a process that is back so soon after a refusal tries one disk after the other
@@ -51,7 +51,7 @@ class DefaultWait:
     async def until_gone(self, request: Request, blocking: Sequence[HeldLease], tried_ns: int, end_ns: int) -> bool:
         """Wait until one lease in the way has gone. False if it stays.
 
-        The refused try began at ``tried_ns``, and the wait ends at ``end_ns`` at the latest. Both: boot clock.
+        By the boot clock, the refused try began at ``tried_ns``, and the wait ends at ``end_ns`` at the latest.
         """
         if not blocking or any(held.liveness is not Liveness.LIVE for held in blocking):
             return False

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Only a use starts a takeover. The kinds of opens are those that strace shows for Debian 12's programs."""
+"""Only a use starts a takeover. The command line and the kind of the open tell what is one."""
 
 from __future__ import annotations
 
