@@ -145,7 +145,7 @@ def _fewest(count: Callable[[], Count]) -> Count:
 def _leases(group: Group) -> int:
     """Ask etcd itself, which costs the guest nothing."""
     assert group.cluster.lab.etcd is not None
-    return len(group.cluster.lab.etcd.records("/enforcer/lab/res/"))
+    return len(group.cluster.lab.etcd.leases())
 
 
 def _check_leased(group: Group, count: int) -> None:

@@ -119,7 +119,7 @@ def tenures(changes: Iterable[Change], prefix: str) -> list[Tenure]:
     reading = _Reading()
     by_revision: dict[int, dict[str, Change]] = {}
     for change in changes:
-        if change.key.startswith(prefix):
+        if change.key.startswith(prefix) and not change.key.startswith(f"{prefix}wishes/"):
             by_revision.setdefault(change.revision, {})[change.key] = change
     for revision in sorted(by_revision):
         together = by_revision[revision].values()

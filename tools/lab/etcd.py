@@ -25,6 +25,8 @@ from typing import Any
 from tools.lab import pace, process
 from tools.lab.ports import free_ports
 
+_LEASES = "/enforcer/lab/res/"
+
 
 class EtcdError(Exception):
     """etcd does not answer, or there is none."""
@@ -184,6 +186,11 @@ class EtcdServer:
                     for kv in found
                 }
         raise EtcdError(f"no member answers a read: {trouble}")
+
+    def leases(self) -> dict[str, Record]:
+        """The leases of the lab's cluster. Wishes stand among them, but come and go whenever a release is slow."""
+        found = self.records(_LEASES)
+        return {key: record for key, record in found.items() if not key.startswith(f"{_LEASES}wishes/")}
 
     def lease_age_s(self, lease: int) -> int | None:
         """Tell how long ago a lease was renewed, rounded up; None if it has ended. Raises OSError."""

@@ -69,7 +69,7 @@ class Site:
     def leases(self) -> list[int]:
         """The token of each lease in etcd."""
         assert self.lab.etcd is not None
-        records = self.lab.etcd.records("/enforcer/lab/res/").values()
+        records = self.lab.etcd.leases().values()
         return [int(record.value.get("token", record.mod_revision)) for record in records]
 
     def refuses(self) -> bool:

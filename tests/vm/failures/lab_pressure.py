@@ -124,7 +124,7 @@ class Trial:
     def leases(self) -> int:
         """Count the leases in the store itself, so that the question costs the node nothing."""
         assert self.site.lab.etcd is not None
-        return len(self.site.lab.etcd.records("/enforcer/lab/res/"))
+        return len(self.site.lab.etcd.leases())
 
     def leases_go_back(self, limit_s: float) -> None:
         """Wait until the store has no lease. Raises TooLate, and NotAsTold as soon as a daemon is killed."""

@@ -55,7 +55,7 @@ def sessions(etcd: EtcdServer) -> dict[str, Record]:
 
 def leases(etcd: EtcdServer, node: str) -> dict[str, tuple[int, str]]:
     """What etcd says that a node holds: key -> token and session."""
-    found = etcd.records("/enforcer/lab/res/")
+    found = etcd.leases()
     return {
         key: (int(r.value.get("token", r.mod_revision)), r.value["session"])
         for key, r in found.items()

@@ -144,7 +144,7 @@ def test_who_loses_the_store_writes_nothing_after_its_session(
     used("raw", "swap")  # its open is asked for while the daemon has the CPU
     loads += [one.spawn(python(LOAD, root=root)) for root in ("/run/e", "/run/x")]
     used(*USES)
-    held = {k: r.value["guarantee"] for k, r in etcd.records("/enforcer/lab/res/").items() if k.endswith("/node-1")}
+    held = {k: r.value["guarantee"] for k, r in etcd.leases().items() if k.endswith("/node-1")}
     logs = one.run("cat /run/revoker.log; tail -n 20 /run/enforcerd.log /run/keeper.log").out
     assert len(held) == len(USES) and set(held.values()) == {"cut"}, (held, cluster.ask(one, "status")["lost"], logs)
     story.works(one, ONLY_OVERLAY)  # what it has written last is in memory still

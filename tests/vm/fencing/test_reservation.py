@@ -31,7 +31,7 @@ def names(story: Story) -> tuple[str, str]:
 def promised(cluster: Cluster) -> dict[str, str]:
     """LUN -> the guarantee in node-1's lease, as etcd has it."""
     assert cluster.lab.etcd is not None
-    found = cluster.lab.etcd.records("/enforcer/lab/res/")
+    found = cluster.lab.etcd.leases()
     return {key.split("/")[4]: r.value["guarantee"] for key, r in found.items() if key.endswith("/node-1")}
 
 

@@ -76,7 +76,7 @@ def until_fed(cluster: Cluster, node: Node) -> None:
 def promised(cluster: Cluster, name: str) -> set[str]:
     """The guarantees in the leases of a node, as etcd has them."""
     assert cluster.lab.etcd is not None
-    found = cluster.lab.etcd.records("/enforcer/lab/res/")
+    found = cluster.lab.etcd.leases()
     return {r.value["guarantee"] for key, r in found.items() if key.endswith(f"/{name}")}
 
 

@@ -147,7 +147,7 @@ def test_a_reload_and_a_restart_of_the_daemon_unmount_nothing(site: Site) -> Non
 def test_a_filesystem_that_another_node_holds_is_neither_checked_nor_mounted(site: Site) -> None:
     assert site.lab.etcd is not None
     # The record of a lease of this node serves as the pattern for the other node's.
-    key, record = next(each for each in site.lab.etcd.records("/enforcer/lab/res/").items() if OLD in each[0])
+    key, record = next(each for each in site.lab.etcd.leases().items() if OLD in each[0])
     value = json.dumps({**record.value, "boot_id": "2" * 32})
     site.lab.etcd.put(key.replace("node-1", "node-2").replace(OLD, HELD), value)
     before = site.lab.disks[-1].sha256()

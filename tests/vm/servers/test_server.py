@@ -72,7 +72,7 @@ def carry_out(node: Debian, planned: dict[str, Any]) -> dict[str, Any]:
 
 
 def leases(site: Server) -> list[str]:
-    return list(site.etcd.records("/enforcer/lab/res/"))
+    return list(site.etcd.leases())
 
 
 def all_is_given_back(site: Server) -> None:

@@ -23,7 +23,7 @@ def guarantees(cluster: Cluster) -> dict[str, str]:
     """LUN -> what node-2 has promised about it, as etcd has it."""
     assert cluster.lab.etcd is not None
     names = {disk.wwid.replace("naa.", "wwn-0x"): disk.name for disk in cluster.lab.disks}
-    found = cluster.lab.etcd.records("/enforcer/lab/res/")
+    found = cluster.lab.etcd.leases()
     return {names[key.split("/")[4]]: r.value["guarantee"] for key, r in found.items() if key.endswith("/node-2")}
 
 
