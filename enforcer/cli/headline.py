@@ -1,21 +1,28 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The first line of ``enforcer status``: whether this node is protected, and the most urgent trouble.
+"""The first line of ``enforcer status``: whether this node is protected, and its most urgent finding.
 
 Only a line that begins with "Protected" promises anything. Each line fits into 80 columns.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from enforcer.audit.loose import mapping, mappings, number, text, texts
+from enforcer.audit.loose import mapping, mappings, number, text
+from enforcer.health import answers
 from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+from enforcer.model.findings import CODES, Finding, Verdict
+from enforcer.model.places import DETACHED
 from enforcer.model.plural import counted
 
-_STYLES = {"Protected": "green", "NOT PROTECTED": "bold red", "AT RISK": "bold red"}
-_CONFLICT = "IN USE ON TWO NODES"
+_STYLES = {"Protected": "green", Verdict.NOT_PROTECTED: "bold red", Verdict.AT_RISK: "bold red"}
+_HARMS = (Verdict.NOT_PROTECTED, Verdict.AT_RISK)
+_TROUBLES = (Verdict.HERE, Verdict.BUT)
+_COLUMNS = 80
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +31,14 @@ class Headline:
 
     verdict: str
     clause: str
-    more: int = 0  # further troubles
+    more: int = 0  # further codes
+    accepted: bool = False
 
     def __str__(self) -> str:
         colon = "" if self.verdict.endswith((", but", ", and")) else ":"
-        more = f" (+{self.more} more)" if self.more else ""
-        return f"{self.verdict}{colon} {self.clause}{more}"
+        line = f"{self.verdict}{colon} {self.clause}"
+        tail = f" (+{self.more} more)" if self.more else " (accepted)" if self.accepted else ""
+        return line + tail if len(line + tail) <= _COLUMNS else line
 
     @property
     def style(self) -> str:
@@ -39,15 +48,51 @@ class Headline:
 
 def of_answer(status: Mapping[str, object]) -> Headline:
     """Judge the daemon's answer to ``status``."""
-    harms = [*_holes(status), *_risks(status)]
-    troubles = [*_refusals(status), *_chores(status)]
+    guarded = mapping(status, "guarded")
+    enforced = number(guarded, "enforce")
+    well = Headline("Protected", f"the gate guards {counted(enforced, 'device')}, and nothing needs attention")
+    # usual where disks come only with their use, but a rule may also be wrong
+    idle = Headline("Idle", "the gate is in force, but no rule guards a disk that is attached now")
+    audited = f"the policy only records for {counted(number(guarded, 'audit'), 'device')} (mode audit)"
+    return _of_findings(answers.findings(status), well if enforced else idle, {"partly-audit": audited})
+
+
+def of_cluster(cluster: Mapping[str, object]) -> Headline:
+    """Judge the answer to ``cluster-status``. The clauses of the codes speak of one node, so this one counts nodes."""
+    nodes = mappings(cluster, "nodes")
+    if cluster.get("trouble"):
+        return Headline(Verdict.UNKNOWN, "the store does not answer, so the other nodes are not known")
+    counts = Counter(text(node, "health") for node in nodes)
+    states = ", ".join(f"{counts[each]} {each}" for each in ("critical", "warning", "unknown", "ok") if counts[each])
+    idle = not any(number(mapping(node, "guarded"), "enforce") for node in nodes)
+    first = _of_findings(answers.findings(cluster), Headline("Idle" if idle else "Protected", ""), {})
+    verdict = first.verdict.removesuffix(", and")
+    if verdict == Verdict.HERE or (counts["unknown"] and verdict in ("Protected", Verdict.BUT)):
+        verdict = Verdict.UNKNOWN
+    lead = "not all is well in " if verdict == Verdict.BUT else ""
+    return Headline(verdict, f"{lead}{counted(len(nodes), 'node')} ({states})")
+
+
+def _of_findings(found: Sequence[Finding], without: Headline, clauses: Mapping[str, str]) -> Headline:
+    """Name the most urgent finding, or return ``without``. To accept a finding never makes the verdict better."""
+    lines: dict[str, Headline] = {}
+    for each in sorted(found, key=lambda each: each.accepted):
+        known = CODES.get(each.code)
+        line = Headline(known.verdict, known.clause) if known else Headline("Unknown", "enforcerd has a newer finding")
+        line = replace(line, clause=clauses.get(each.code, line.clause))
+        if not (each.accepted and line.verdict == Verdict.BUT):
+            lines.setdefault(each.code, replace(line, accepted=each.accepted))
+    harms = [line for line in lines.values() if line.verdict in _HARMS]
+    troubles = sorted((x for x in lines.values() if x.verdict in _TROUBLES), key=lambda x: x.verdict != Verdict.HERE)
     if harms:
-        return Headline(harms[0].verdict, harms[0].clause, len(harms) + len(troubles) - 1)
-    limit = _limit(status)
-    if troubles:
-        return Headline(f"{limit.verdict}, and" if limit else "Protected, but", troubles[0], len(troubles) - 1)
-    enforced = number(mapping(status, "guarded"), "enforce")
-    return limit or Headline("Protected", f"the gate guards {counted(enforced, 'device')}, and nothing needs attention")
+        return replace(harms[0], more=len(harms) + len(troubles) - 1)
+    limits = (line for line in lines.values() if line.verdict not in _TROUBLES)
+    limit = next(limits, None if without.verdict == "Protected" else without)
+    if not troubles:
+        return limit or without
+    return replace(
+        troubles[0], verdict=f"{limit.verdict}, and" if limit else troubles[0].verdict, more=len(troubles) - 1
+    )
 
 
 def without_daemon() -> Headline:
@@ -57,89 +102,21 @@ def without_daemon() -> Headline:
     try:
         Path(settings.paths_for_repair().bpffs).stat()
     except FileNotFoundError:
-        return Headline("NOT PROTECTED", "enforcerd does not answer, and no gate is loaded")
+        return Headline(Verdict.NOT_PROTECTED, "enforcerd does not answer, and no gate is loaded")
     except OSError:
-        return Headline("Unknown", "enforcerd does not answer, and only root can look for the gate")
+        return Headline(Verdict.UNKNOWN, "enforcerd does not answer, and only root can look for the gate")
     except EnforcerError:
-        return Headline("Unknown", "enforcerd does not answer, and the settings cannot be read")
+        return Headline(Verdict.UNKNOWN, "enforcerd does not answer, and the settings cannot be read")
     return Headline("Gate only", "enforcerd does not answer, so the loaded gate gets no new lease")
 
 
-def _holes(status: Mapping[str, object]) -> Iterator[Headline]:
-    """Yield the reasons for which a second writer is there, or would get through."""
-    guarded = mapping(status, "guarded")
-    if any(warning.startswith(_CONFLICT) for warning in texts(status, "warnings")):
-        yield Headline("NOT PROTECTED", "a disk is in use on two nodes")
-    if status.get("enforcing") is not True:
-        yield Headline("NOT PROTECTED", "the gate does not enforce")
-    elif text(status, "mode") != "enforce":
-        yield Headline("NOT PROTECTED", "enforcerd only records (enforcer=audit, --audit-only)")
-    elif number(guarded, "audit") and not number(guarded, "enforce"):
-        yield Headline("NOT PROTECTED", "the policy only records (mode audit)")
+def since_detach(first: Headline) -> str:
+    """Return the disks that ``enforcerd --detach`` has named, if the node is still without a gate."""
+    from enforcer import settings
 
-
-def _risks(status: Mapping[str, object]) -> Iterator[Headline]:
-    """Yield the reasons for which a lease may not keep a second writer away."""
-    lost = mapping(status, "lost")
-    risks = {
-        "this node could not cut itself off": text(lost, "failed"),
-        "a disk was found in use here without a lease": any(
-            not warning.startswith((_CONFLICT, "store: ")) for warning in texts(status, "warnings")
-        ),
-        "a path leads to another LUN than the kernel thinks": texts(status, "wrong_paths"),
-        "the store is stopped until enforcer store rebuild": mapping(status, "store").get("stopped"),
-        # The daemon gives this reason only if the settings ask for a cut.
-        "the settings ask for a cut, but enforcer-revoker cannot do it": "enforcer-revoker" in text(lost, "reason"),
-        "a LUN lacks its reservation": texts(status, "reservation_warnings"),
-    }
-    return (Headline("AT RISK", clause) for clause, found in risks.items() if found)
-
-
-def _limit(status: Mapping[str, object]) -> Headline | None:
-    """Say why a node without a fault is still not wholly protected."""
-    guarded = mapping(status, "guarded")
-    if not guarded:
-        return Headline("Unknown", "this older enforcerd does not say what it guards; try enforcer who")
-    if audited := number(guarded, "audit"):
-        return Headline("Partly protected", f"the policy only records for {counted(audited, 'device')} (mode audit)")
-    if not number(guarded, "enforce"):  # usual where disks come only with their use, but a rule may also be wrong
-        return Headline("Idle", "the gate is in force, but no rule guards a disk that is attached now")
-    if text(mapping(status, "store"), "kind") == "sqlite":
-        if text(mapping(status, "cluster"), "view") in ("", "none"):
-            return Headline("Local only", "other nodes cannot see the leases of the store sqlite")
-        return Headline("Partly protected", "only the cluster manager keeps other nodes away")
-    return None
-
-
-def _refusals(status: Mapping[str, object]) -> Iterator[str]:
-    """Yield the reasons for which this node cannot use guarded disks, or soon cannot."""
-    store = mapping(status, "store")
-    keeper = mapping(status, "keeper")
-    cluster = mapping(status, "cluster")
-    if texts(mapping(status, "lost"), "cut"):
-        yield "this node has cut itself off from its disks"
-    if "is not running" in text(keeper, "detail"):
-        yield "enforcer-keeper does not run"
-    elif store.get("reachable") is True and (store.get("no_session") or keeper.get("alive") is not True):
-        yield "this node has no session: new uses are refused"
-    if store.get("reachable") is not True and not store.get("stopped"):
-        cause = "this node has no session" if store.get("no_session") else "the store is away"
-        yield f"{cause}: new uses are refused"
-    elif store.get("joining"):
-        yield "this node is still joining the cluster"
-    if text(cluster, "view") not in ("", "none") and text(cluster, "quorum") != "held":
-        yield "the cluster manager reports no quorum"
-
-
-def _chores(status: Mapping[str, object]) -> Iterator[str]:
-    """Yield what else waits for an administrator."""
-    kernel = mapping(status, "kernel")
-    chores = {
-        "a node that is gone has stranded leases": mappings(status, "stranded"),
-        "a lease is kept without a use": mappings(status, "kept"),
-        "a reservation is left without a use": mappings(status, "reservations_left"),
-        "the gate is unlocked": number(kernel, "unlocked_s"),
-        "the gate is not pinned, and ends with enforcerd": kernel.get("pinned") is False,
-        "this kernel cannot shield all of the gate from root": text(kernel, "protection_gap"),
-    }
-    return (clause for clause, found in chores.items() if found)
+    if first.verdict != Verdict.NOT_PROTECTED:
+        return ""
+    try:
+        return for_terminal(Path(settings.paths_for_repair().run_dir, DETACHED).read_text().strip(), 2048)
+    except (OSError, ValueError, EnforcerError):
+        return ""

@@ -13,9 +13,10 @@ from rich.text import Text
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
-from enforcer.cli import advice
+from enforcer.cli import advice, finding_lines
 from enforcer.cli.narrow import NarrowTable
 from enforcer.cli.words import Explanation, waiting_caller
+from enforcer.health import answers
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.plural import counted
 
@@ -74,20 +75,11 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         )
         worst = f"; a holder that cuts itself off is taken over within {_plain(lost.get('worst_takeover_s'))} s"
         grid.add_row("if lost", cell(promise if text(lost, "guarantee") == "none" else promise + worst))
-    if texts(lost, "cut"):
-        gone = f"CUT OFF: {', '.join(texts(lost, 'cut'))}; end what uses them, or reboot this node"
-        grid.add_row("", cell(gone, "bold red"))
     programs = kernel.get("programs")
     count = len(programs) if isinstance(programs, list) else _plain(programs)
     trouble = bool(kernel.get("misses") or kernel.get("drops"))
     kept = f"{count} programs, {_some(kernel.get('misses'), 'miss', 'misses')}, {_some(kernel.get('drops'), 'drop')}"
     grid.add_row("kernel", cell(kept, "yellow" if trouble else ""))
-    if number(kernel, "unlocked_s"):
-        grid.add_row("", cell(f"UNLOCKED for another {number(kernel, 'unlocked_s')} s", "bold yellow"))
-    if kernel.get("pinned") is False:
-        grid.add_row("", cell("not pinned: the gate ends with enforcerd", "yellow"))
-    if gap := text(kernel, "protection_gap", 1024):
-        grid.add_row("", cell(gap, "yellow"))
     _add_versions(grid, data)
     grid.add_row("devices", cell(number(data, "devices")))
     if guarded := mapping(data, "guarded"):  # without the words "mode enforce", for which scripts search
@@ -99,16 +91,7 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         counts = (f"{name} {_plain(value)}" for name, value in mapping(data, "counters").items())
         grid.add_row("counters", cell(", ".join(counts)))
     _add_waiting(grid, data)
-    kept_leases = [f"{text(x, 'resource')} is kept without a use: {text(x, 'why')}" for x in mappings(data, "kept")]
-    warnings = (
-        *texts(data, "warnings"),
-        *map(_stranded, mappings(data, "stranded")),
-        *texts(data, "wrong_paths"),
-        *texts(data, "reservation_warnings"),
-        *map(advice.left_reservation, mappings(data, "reservations_left")),
-        *kept_leases,
-    )
-    return [grid, *(cell(f"! {warning}", "bold yellow") for warning in warnings)]
+    return [grid, *(cell(said, style, 4096) for said, style in finding_lines.lines(answers.findings(data)))]
 
 
 def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:
@@ -118,13 +101,6 @@ def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:
         grid.add_row("" if index else "waiting", cell(waiting_caller(caller).lstrip(), "yellow"))
     if shown and (more := number(mapping(data, "counters"), "waiting") - len(shown)) > 0:
         grid.add_row("", cell(f"and {more} more", "yellow"))
-
-
-def _stranded(boot: Mapping[str, object]) -> str:
-    """The leases of one boot. ``who`` has the remedy, with its warning."""
-    resources = texts(boot, "resources")
-    names = ", ".join(resources[:3]) + (" and more" if resources[3:] else "")
-    return f"{names}: stranded, {text(boot, 'node')} is gone but not proven silent; enforcer who says what to type"
 
 
 def _add_store(grid: Table, store: Mapping[str, object]) -> None:
@@ -139,8 +115,6 @@ def _add_store(grid: Table, store: Mapping[str, object]) -> None:
     ttl = f", time to live {_plain(store.get('ttl_s'))} s" if store.get("ttl_s") else ""
     said = f"{text(store, 'kind')}: {reach}{ttl}{detail}"
     grid.add_row("store", cell(said, "green" if reachable else "bold red"))
-    if text(store, "joining"):
-        grid.add_row("", cell(text(store, "joining"), "yellow"))
 
 
 def _add_versions(grid: Table, data: Mapping[str, object]) -> None:

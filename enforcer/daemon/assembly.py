@@ -23,13 +23,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from enforcer.daemon.backends import Guarantees, OfName, make_view
-from enforcer.daemon.control import Control
+from enforcer.daemon.control import Answer, Control
 from enforcer.daemon.core import Base, opened_base
 from enforcer.daemon.core import Start as Start
 from enforcer.daemon.disks import wiring as disks_wiring
 from enforcer.daemon.feature import Feature, together
 from enforcer.daemon.fencing import wiring as fencing_wiring
 from enforcer.daemon.gate import Gate
+from enforcer.daemon.health import wiring as health_wiring
 from enforcer.daemon.judging import wiring as judging_wiring
 from enforcer.daemon.judging.selftest_verb import SelftestVerb
 from enforcer.daemon.kubernetes import wiring as kubernetes_wiring
@@ -83,6 +84,13 @@ async def put_together(
         """The store is made before the leases, but it grants none before the gate serves."""
         return leasing.promises, named.leases.guarantee
 
+    def sections() -> Answer:
+        """The report is made before the rounds, but the first round comes after all features are there."""
+        return {key: value for section in features.status for key, value in section().items()}
+
+    def accept() -> tuple[str, ...]:
+        return configuration.accepted
+
     # The core.
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
     configuration = Configuration(start.settings, audit_only=start.audit_only)
@@ -127,8 +135,9 @@ async def put_together(
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
-    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers)
-    queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts))
+    report = health_wiring.make_report(base, core, sections, accept)
+    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report)
+    queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked))
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
@@ -137,11 +146,8 @@ async def put_together(
     reconciler = rounds.reconciler_for(features)
     selftest = SelftestVerb(devices, base.recorder, base.settings.paths, to_all(*features.on_kernel_event))
     reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder)
-    own_verbs = Feature(
-        reading={"status": Status(view, *features.status).answer},
-        acting={"policy-reload": reload.answer, "selftest": selftest.answer},
-    )
-    control = _control(base, together(features, own_verbs))
+    health = health_wiring.wire(base, report, accept, status=Status(view, sections).answer, reload=reload.answer)
+    control = _control(base, together(features, health, Feature(acting={"selftest": selftest.answer})))
 
     # The start.
     stack.push_async_callback(tasks.close)

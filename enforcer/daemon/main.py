@@ -58,6 +58,7 @@ def _detach(chosen: Settings) -> int:
     from pathlib import Path
 
     from enforcer.daemon import lock
+    from enforcer.daemon.health.detached import tell_peers
     from enforcer.kernel import program
     from enforcer.ways_out.label import unlabel
     from enforcer.ways_out.leftovers import Leftovers
@@ -69,6 +70,8 @@ def _detach(chosen: Settings) -> int:
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
         if labelled := unlabel(chosen):
             print(f"enforcerd: {labelled}", flush=True)
+        if told := tell_peers(chosen):
+            print(f"enforcerd: {for_terminal(told, 2048)}", flush=True)
         leftovers = Leftovers(chosen)
         left = leftovers.give_up_keys()
         for sentence in (*map(str, left), *leftovers.give_back_devices(left)):

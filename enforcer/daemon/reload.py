@@ -16,7 +16,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy import never
 from enforcer.policy.document import Problem
 from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings, Store
+from enforcer.settings import Settings
 from enforcer.settings import load as load_settings
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -33,6 +33,7 @@ class Configuration:
         self._settings, self._audit_only = settings, audit_only
         self.first_policy = load_policy(settings, 1, audit_only=audit_only)
         self.access = make_access(settings)
+        self.accepted = settings.findings.accept
         self._warned = set[Problem]()
         self._warn(settings, self.first_policy)
 
@@ -41,17 +42,19 @@ class Configuration:
 
         Raises EnforcerError; nothing has changed then.
         """
-        fresh, policy = await asyncio.to_thread(self._read, generation)
+        settings, policy = await asyncio.to_thread(self._read, generation)
+        self.accepted = settings.findings.accept
+        fresh = settings.store
         # not in the thread: its connections belong to the loop
         if self.access is not None and fresh.kind is self._settings.store.kind and self.access.change(fresh):
             log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
         return policy
 
-    def _read(self, generation: int) -> tuple[Store, Policy]:
+    def _read(self, generation: int) -> tuple[Settings, Policy]:
         fresh = load_settings(self._settings.file or None)
         policy = load_policy(self._settings, generation, audit_only=self._audit_only)
         self._warn(fresh, policy)
-        return fresh.store, policy
+        return fresh, policy
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""

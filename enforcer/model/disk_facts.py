@@ -16,6 +16,7 @@ entry                             means
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
 ``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
+``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
 ================================  ====================================================================================
 
@@ -37,6 +38,7 @@ _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
 _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
+STATE = f"{_DISK}state:"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
 
@@ -62,6 +64,7 @@ class Published:
     kept: Mapping[str, str] = field(default_factory=dict, compare=False)  # the same: TOKEN:RESOURCE -> why
     initiators: frozenset[str] = frozenset()
     reserves: bool = False  # it keeps rosters, and its settings name LUNs to reserve
+    state: str = field(default="", compare=False)  # only for people
 
     @property
     def older(self) -> bool:
@@ -76,6 +79,7 @@ class Published:
         said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
         said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
         said += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
+        said += [STATE + self.state] if self.state else []
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
     def _descriptions(self) -> Iterable[str]:
@@ -118,4 +122,5 @@ def read(entries: Collection[str]) -> Published:
             if size.isdecimal():
                 disks[lun] = DiskFacts(int(size), model)
     luns, reserves = frozenset(names - former), _RESERVES in entries
-    return Published(luns, frozenset(former), disks, naming, version, old, kept, initiators, reserves)
+    state = next((entry.removeprefix(STATE) for entry in entries if entry.startswith(STATE)), "")
+    return Published(luns, frozenset(former), disks, naming, version, old, kept, initiators, reserves, state)

@@ -25,6 +25,7 @@ from enforcer.settings.sections import (
     SETTINGS,
     Cluster,
     Daemon,
+    Findings,
     Keeper,
     Lvm,
     Node,
@@ -48,6 +49,7 @@ __all__ = [
     "Disks",
     "FenceAgent",
     "Fencing",
+    "Findings",
     "GivenName",
     "Keeper",
     "Known",
@@ -80,7 +82,7 @@ def load(path: str | Path | None = None, *, euid: int | None = None, fencing: bo
 
     Without ``fencing`` that section is neither read nor judged, nor who can read the file because of it: keeper and
     revoker switch nobody off, and one that did not start again for a mistake there would cost a healthy node its
-    session. For the same reason [disks] counts as empty then if it has a mistake.
+    session. For the same reason [findings] is not read, and [disks] counts as empty then if it has a mistake.
     """
     file = DEFAULT_PATH if path is None else str(path)
     if path is None and not os.path.lexists(file):
@@ -120,7 +122,7 @@ def parse(content: bytes | str, file: str = "<settings>", *, private: bool = Fal
     top = Fields(document, (), document.data, SECTIONS)
     values: dict[str, Any] = {}  # checked by kind below; the dataclass knows the types
     for section, owner in SECTIONS.items():
-        if owner is Fencing and not fencing:
+        if owner in (Fencing, Findings) and not fencing:
             continue
         if owner is Disks:
             before = len(document.problems)

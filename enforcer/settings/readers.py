@@ -69,6 +69,22 @@ def _read_groups(table: Fields, setting: Setting) -> tuple[str, ...]:
     return values
 
 
+def _read_codes(table: Fields, setting: Setting) -> tuple[str, ...]:
+    from difflib import get_close_matches
+
+    from enforcer.model.findings import CODES, NEVER_ACCEPTED
+
+    values = () if table.data[setting.key] == [] else table.strings(setting.key, one=False)
+    for index, code in enumerate(value.partition(":")[0] for value in values):
+        if code == NEVER_ACCEPTED:
+            table.problem((setting.key, index), f'"{code}" cannot be accepted: it destroys data', "Remove it")
+        elif code not in CODES:
+            near = get_close_matches(code.lower()[:100], CODES, n=1)
+            remedy = f'Write "{near[0]}"' if near else "Copy the code from the brackets in enforcer status"
+            table.problem((setting.key, index), f"{code!r} is no code of a finding", remedy)
+    return values
+
+
 def _read_word(table: Fields, setting: Setting) -> str:
     value = table.string(setting.key)
     if isinstance(table.data[setting.key], str) and (not value.strip() or not value.isprintable()):
@@ -119,6 +135,7 @@ READERS: dict[str, Callable[[Fields, Setting], object]] = {
     "paths": _read_paths,
     "strings": _read_strings,
     "groups": _read_groups,
+    "codes": _read_codes,
     "number": _read_number,
     "boolean": _read_boolean,
     "duration": _read_duration,

@@ -200,6 +200,17 @@ class Keeper:
 
 
 @dataclass(frozen=True, slots=True)
+class Findings:
+    """[findings]"""
+
+    accept: tuple[str, ...] = _setting(
+        (),
+        "Findings that need no attention here, each as CODE or CODE:SUBJECT; * and ? are wild in a subject",
+        kind="codes",
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class Settings:
     """All sections. ``settings.store.ttl_s`` is in seconds, as every name that ends in ``_s``."""
 
@@ -215,6 +226,7 @@ class Settings:
     disks: Disks = field(default_factory=Disks)
     lvm: Lvm = field(default_factory=Lvm)
     warnings: tuple[Problem, ...] = field(default=(), compare=False)  # of keys in the file that have no effect
+    findings: Findings = field(default_factory=Findings)
 
     def deadlines(self) -> Deadlines:
         """The arithmetic of this node's session, with all that [lost] wants done before its end."""
@@ -258,6 +270,7 @@ SECTIONS: dict[str, type] = {
     "paths": Paths,
     "daemon": Daemon,
     "keeper": Keeper,
+    "findings": Findings,
     "lost": Lost,
     "fencing": Fencing,
     "disks": Disks,

@@ -6,11 +6,13 @@ from __future__ import annotations
 from argparse import Namespace
 from dataclasses import asdict
 
-from enforcer.cli import disk_checks, node_checks
+from enforcer.cli import disk_checks, finding_lines, node_checks
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
-from enforcer.model.errors import Exit, PrerequisiteMissing
+from enforcer.health import answers
+from enforcer.model.errors import EnforcerError, Exit, PrerequisiteMissing
+from enforcer.model.findings import Finding
 
 SUMMARY, EXAMPLE, arguments = VERBS["doctor"]  # 0.1.0 had them here
 
@@ -30,10 +32,12 @@ def run(options: Namespace, output: Output) -> int:
     checks += node_checks.check(options.config, Client(options.socket))
     checks += disk_checks.check(options.config, options.socket)
     wrong = [each for each in checks if not each.ok]
+    findings = _findings(Client(options.socket))
     if options.json:
         keys = ("name", "ok", "sentence", "remedy", "commands")
         items = [{key: getattr(item, key) for key in keys} for item in found]
-        output.json({"schema": 1, "ok": ok, "prerequisites": items, "checks": [*map(asdict, checks)]})
+        told = {"checks": [*map(asdict, checks)], "findings": [each.as_json() for each in findings]}
+        output.json({"schema": 1, "ok": ok, "prerequisites": items, **told})
     else:
         from enforcer.cli import render
 
@@ -47,11 +51,20 @@ def run(options: Namespace, output: Output) -> int:
                 if item.commands:  # not drawn, because a folded command cannot be pasted
                     output.line("\n    ".join(("  The commands for it, as root:", *item.commands)), at_once=True)
         output.draw(*(render.cell(f"! {each.name}: {each.remedy}", "bold yellow") for each in checks if each.remedy))
+        output.draw(*(render.cell(said, style, 4096) for said, style in finding_lines.lines(findings)))
         but = f", once you have mended the {' and the '.join(each.name for each in wrong)}" if wrong else ""
         output.line(f"this machine can enforce{but}" if ok else "this machine cannot enforce")
     if not ok:
         return Exit.NOT_INSTALLED
     return Exit.NOT_CONFIGURED if wrong and options.strict else Exit.OK
+
+
+def _findings(client: Client) -> list[Finding]:
+    """Ask the daemon. This command is also for a node where none runs yet."""
+    try:
+        return answers.findings(client.ask("status"))
+    except EnforcerError:
+        return []
 
 
 def _verdict(check: node_checks.Check) -> str:

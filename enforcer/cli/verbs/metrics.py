@@ -9,16 +9,18 @@ from __future__ import annotations
 import time
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
+from enforcer.health import answers
 from enforcer.linux import atomic_file
 from enforcer.model.errors import EnforcerError, Exit, NotRunning
 from enforcer.model.escape import for_terminal
+from enforcer.model.findings import CODES, Finding
 from enforcer.model.kept import Cause
 from enforcer.model.lease import Liveness
 
@@ -30,6 +32,8 @@ METRICS = {
     "renewal_age_seconds": ("gauge", "Time since this node's session was last renewed."),
     "deadline_seconds": ("gauge", "Time until the kernel stops trusting this node's leases."),
     "waiting_callers": ("gauge", "Callers that wait for a verdict."),
+    "findings": ("gauge", "Findings of this node that the settings do not accept, by code."),
+    "findings_accepted": ("gauge", "Findings of this node that the settings accept, by code."),
     "conflicts": ("gauge", "Devices that are in use on this node and on another one."),
     "leases_kept": ("gauge", "Leases that this node keeps although it sees no use of them, by cause."),
     "wrong_paths": ("gauge", "Paths that lead to another LUN than the kernel thinks."),
@@ -88,7 +92,9 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
         if isinstance(value := mapping(status, "keeper").get(key), int | float):
             yield Sample(metric, value)
     yield Sample("waiting_callers", number(mapping(status, "counters"), "waiting"))
-    yield Sample("conflicts", sum(each.startswith("IN USE ON TWO NODES") for each in texts(status, "warnings")))
+    found = answers.findings(status)
+    yield from _of_findings(found)
+    yield Sample("conflicts", sum(each.code == "two-writers" for each in found))
     if "kept" in status:  # an older daemon does not say
         causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))
         yield from (Sample("leases_kept", causes[each], {"cause": each}) for each in Cause)
@@ -100,6 +106,15 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
         yield from (Sample(metric, number(within, le), {"stage": stage, "le": le}, "_bucket") for le in within)
         yield Sample(metric, number(mapping(latency, stage), "sum_ns") / 1e9, {"stage": stage}, "_sum")
         yield Sample(metric, number(within, "+Inf"), {"stage": stage}, "_count")
+
+
+def _of_findings(found: Sequence[Finding]) -> Iterator[Sample]:
+    """Every code has a line, so that a rule can tell a node without findings from one that does not report any."""
+    severities = {code: each.severity for code, each in CODES.items()} | {each.code: each.severity for each in found}
+    counts = Counter((each.code, each.accepted) for each in found)
+    labels = {code: {"code": code, "severity": severity.value} for code, severity in severities.items()}
+    yield from (Sample("findings", counts[code, False], labels[code]) for code in labels)
+    yield from (Sample("findings_accepted", counts[code, True], labels[code]) for code in labels if counts[code, True])
 
 
 def _lines(samples: Iterable[Sample]) -> Iterator[str]:

@@ -15,7 +15,7 @@ from enum import Enum, StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.audit.loose import number, text, texts
+from enforcer.audit.loose import mappings, number, text, texts
 from enforcer.audit.record import errno_name
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.client import Client
@@ -223,6 +223,11 @@ def _reload(options: Namespace, output: Output) -> int:
     output.line(f"policy generation {number(data, 'generation')}, digest {text(data, 'digest')[:16]}")
     for warning in texts(data, "warnings"):
         output.line(f"warning: {warning}")
+    if mappings(data, "findings"):
+        from enforcer.cli import finding_lines
+        from enforcer.health import answers
+
+        output.line("\n".join(said for said, _ in finding_lines.lines(answers.findings(data))))
     return Exit.OK
 
 

@@ -15,10 +15,13 @@ from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import SAID
 from enforcer.audit.view import Record
+from enforcer.cli import finding_lines
 from enforcer.cli.client import Client
 from enforcer.cli.words import waiting_caller
+from enforcer.health import answers
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.findings import worst
 
 REFUSALS = 5
 
@@ -68,7 +71,8 @@ class Looks:
         nodes = dict[str, bool]()
         for each in mappings(who, "nodes"):
             nodes[text(each, "node")] = nodes.get(text(each, "node")) or each.get("live") is True
-        warnings = [*texts(status, "warnings"), *filter(None, [text(who, "trouble")]), *self._unread]
+        found = [each for each in answers.findings(status) if worst([each])]
+        warnings = [*map(finding_lines.line, found), *filter(None, [text(who, "trouble")]), *self._unread]
         oldest = self._refusals[0].when if len(self._refusals) == REFUSALS else None
         unread = [for_terminal(SAID + each.what, 1024) for each in self._reading.unread(oldest)[:REFUSALS]]
         waiting, refusals = [*_waiting(status)], [*self._refusals]

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
@@ -17,6 +17,8 @@ from enforcer.model.volumes import WISHES
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.portions import in_portions
+
+Unasked = Callable[[], Awaitable[list[str]]]  # names the disks that one node guards and another does not
 
 
 class Status:
@@ -37,7 +39,16 @@ class Status:
 class Who:
     """The verb ``who``: every lease, node and device, side by side."""
 
-    def __init__(self, me: Holder, own: OwnDevices, store: LeaseStore, view: ClusterView, conflicts: Conflicts) -> None:
+    def __init__(
+        self,
+        me: Holder,
+        own: OwnDevices,
+        store: LeaseStore,
+        view: ClusterView,
+        conflicts: Conflicts,
+        unasked: Unasked | None = None,
+    ) -> None:
+        self._unasked = unasked
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 
     async def answer(self, _request: Mapping[str, object]) -> Answer:  # the argument's name is released
@@ -49,6 +60,7 @@ class Who:
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = report.disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)
             said += report.conflicts(self._conflicts.known)
+            said += await self._unasked() if self._unasked else ()
             said += own.devices.others.disagreements
             said += [*report.kept(stored, own.leases.kept), *own.leases.paths.warnings()]
             on_luns = by_lun(stored)

@@ -12,20 +12,20 @@ from enforcer.daemon.feature import Feature
 from enforcer.daemon.queries.keys_verb import KeysVerb
 from enforcer.daemon.queries.layers_verb import LayersVerb
 from enforcer.daemon.queries.own_devices import OwnDevices
-from enforcer.daemon.queries.verbs import Who
+from enforcer.daemon.queries.verbs import Unasked, Who
 from enforcer.daemon.reporting import status
 from enforcer.workflow.inspection.readers import Looking
 from enforcer.workflow.leasing.conflicts import Conflicts
 
 
 @contextmanager
-def wired(base: Base, core: Core, conflicts: Conflicts) -> Iterator[Feature]:
+def wired(base: Base, core: Core, conflicts: Conflicts, unasked: Unasked | None = None) -> Iterator[Feature]:
     """Keep the threads that read disks until the end."""
     own = OwnDevices(core.devices, core.leases, core.tables, core.session, base.me.node)
     with closing(Looking(base.me.node, base.disks)) as looking:
         yield Feature(
             reading={
-                "who": Who(base.me, own, base.store, core.view, conflicts).answer,
+                "who": Who(base.me, own, base.store, core.view, conflicts, unasked).answer,
                 "layers": LayersVerb(own, base.store, core.view, conflicts, looking).answer,
                 "reservations": KeysVerb(core.devices, core.reservations, base.store, looking).answer,
             },

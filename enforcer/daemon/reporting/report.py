@@ -75,10 +75,14 @@ def device(known: Known, tables: Tables, leases: Leases) -> dict[str, object]:
 
 def lost(run_dir: Path, worst_s: float | None) -> dict[str, object]:
     """What becomes of this node without its session: promise, reason, longest takeover (s), and what is cut off."""
-    promised, beat = offer(read_tiers(run_dir), Ready(revoker_trouble(run_dir))), read_beat(run_dir)
+    tiers = read_tiers(run_dir)
+    revoker = revoker_trouble(run_dir)
+    promised = offer(tiers, Ready(revoker))
+    beat = read_beat(run_dir)
     return {
         "guarantee": str(promised.guarantee),
         "reason": promised.reason,
+        "revoker": revoker if tiers and tiers.cut_s and not tiers.pauses else "",
         "worst_takeover_s": round(worst_s, 1) if worst_s is not None else None,
         "cut": list(beat.cut) if beat else [],
         "failed": beat.failed if beat else "",

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from enforcer import __version__
@@ -83,7 +83,13 @@ def of_store(
             **{key: said for key, said in unusual.items() if said},
         },
         "warnings": [*conflicts.warnings, *([f"store: {state.trouble}"] if state.trouble else [])],
+        "conflicts": _with_subjects(conflicts.shouted()),
+        "unleased": _with_subjects((device, said) for said, device in conflicts.without_lease.items()),
     }
+
+
+def _with_subjects(warnings: Iterable[tuple[object, str]]) -> list[Section]:
+    return [{"subject": str(subject), "message": said} for subject, said in warnings]
 
 
 def of_leases(leases: Leases) -> Section:
@@ -91,13 +97,18 @@ def of_leases(leases: Leases) -> Section:
     kept = [
         {"resource": str(lease.resource), "cause": str(cause), "why": why} for lease, (cause, why) in leases.kept.here()
     ]
-    return {"kept": kept, "wrong_paths": leases.paths.warnings()}
+    return {"kept": kept, "wrong_paths": leases.paths.warnings(), "paths_astray": _with_subjects(leases.paths.astray())}
 
 
 def of_reservations(reservations: Reservations, watch: Watch) -> Section:
     """The alarms about reservations, and the LUNs that the settings name and that could not be reserved."""
-    unreserved = [f"{lun}: no reservation is used: {why}" for lun, why in sorted(reservations.trouble.items()) if why]
-    return {"reservation_warnings": [*watch.alarms(), *unreserved]} if reservations.wanted else {}
+    if not reservations.wanted:
+        return {}
+    found = watch.alarms_by_lun()
+    found += [
+        (lun, f"{lun}: no reservation is used: {why}") for lun, why in sorted(reservations.trouble.items()) if why
+    ]
+    return {"reservation_warnings": [said for _, said in found], "unreserved": _with_subjects(found)}
 
 
 def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Protocol
 
 from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
@@ -29,6 +30,14 @@ log = logging.getLogger(__name__)
 _WRITE_S = 0.5  # then the round goes on beside the write
 
 
+class Reports(Protocol):
+    """The part that makes this node's state, and findings of the others'."""
+
+    async def state(self, names: Published) -> str: ...
+
+    def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+
+
 class Neighbours:
     """Publishes what this node sees, and tells ``Devices`` what the others see."""
 
@@ -45,6 +54,7 @@ class Neighbours:
         kept: KeptLeases | None = None,
         former: FormerNames | None = None,
         initiators: Callable[[], frozenset[str]] | None = None,
+        report: Reports | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -61,6 +71,7 @@ class Neighbours:
         self.old_maps = old_maps
         self._kept = kept
         self._former, self._initiators = former, initiators
+        self._report = report
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -69,13 +80,15 @@ class Neighbours:
     async def publish(self) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
+        state = await self._report.state(mine) if self._report else ""
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
-        wanted = (mine, old, kept, digest, self._session())  # the record hangs on the session
+        wanted = (mine, old, kept, state, digest, self._session())  # the record hangs on the session
         if wanted == self._published:
             return False
-        await self._store.publish(replace(mine, version=__version__, old_maps=old, kept=kept).entries(), digest)
+        told = replace(mine, version=__version__, old_maps=old, kept=kept, state=state)
+        await self._store.publish(told.entries(), digest)
         self._published = wanted
         return True
 
@@ -95,6 +108,8 @@ class Neighbours:
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
             leases = await now.leases()
         heard = (mine, records, leases)
+        if self._report is not None:
+            self._report.hear([each for each in nodes if each.holder.node == self._here], records)
         if heard == self._heard:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]

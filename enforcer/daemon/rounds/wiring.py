@@ -14,7 +14,7 @@ from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.former_names import FormerNames
-from enforcer.daemon.rounds.neighbours import Neighbours
+from enforcer.daemon.rounds.neighbours import Neighbours, Reports
 from enforcer.daemon.rounds.node_verbs import NodeVerbs
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
@@ -41,6 +41,7 @@ def wire(
     names: NamedLeases,
     pools: OlderPools | None = None,
     writers: UnleasedWriters | None = None,
+    report: Reports | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -57,6 +58,7 @@ def wire(
         kept=leases.kept,
         former=FormerNames(base.machine.former_names, me, store, notice, since_ns=base.began_ns),
         initiators=None if base.reserved.none else core.reservations.fitness.initiators,
+        report=report,
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)

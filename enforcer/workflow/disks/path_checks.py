@@ -98,7 +98,13 @@ class PathChecks:
 
     def warnings(self) -> list[str]:
         """Name each path that leads to another LUN, for ``status`` and ``who``."""
-        return [f"{path.disk.name}: {said}: {inquiry.rescan_command([path])}" for path, said in self._wrong.items()]
+        return [said for _, said in self.astray()]
+
+    def astray(self) -> list[tuple[str, str]]:
+        """List the same warnings, each after the name of its path."""
+        return [
+            (x.disk.name, f"{x.disk.name}: {said}: {inquiry.rescan_command([x])}") for x, said in self._wrong.items()
+        ]
 
     async def run(self) -> None:
         """For ever: ask the paths that have returned."""

@@ -47,6 +47,7 @@ class Conflicts:
         self._before: dict[ResourceId, DoubleUse] = {}
         self._told: dict[tuple[str, str, ResourceId], str] = {}  # what was shouted, and is not over
         self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
+        self.without_lease: dict[str, str] = {}  # the same warnings -> their devices
         self._objections: dict[DevNum, str] = {}  # those of them that a lease does not end
         self.known: tuple[DoubleUse, ...] = ()
         self._in_handovers = in_handovers
@@ -78,6 +79,7 @@ class Conflicts:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence)
         self._unleased[sentence] = True
+        self.without_lease[sentence] = device.name
         if denied.standing is Standing.ELSEWHERE:
             self._objections[device.dev] = sentence
 
@@ -107,6 +109,10 @@ class Conflicts:
                 without = f"{use.says} {self._where(use)}, which has no lease of it, and leased here"
                 self._shout(use, _both_write(use) or without)
         self._over()
+
+    def shouted(self) -> list[tuple[ResourceId, str]]:
+        """List the conflicts that concern this node, each with its warning."""
+        return [(resource, sentence) for (_, _, resource), sentence in self._told.items()]
 
     def _is_mine(self, use: DoubleUse) -> bool:
         return (use.node, use.boot_id) == (self._me.node, self._me.boot_id)
@@ -152,6 +158,7 @@ class Conflicts:
         self._objections = {dev: sentence for dev, sentence in self._objections.items() if sentence not in ended}
         for sentence in ended:
             self._unleased.pop(sentence, None)
+            self.without_lease.pop(sentence, None)
             if sentence in self.warnings:
                 self.warnings.remove(sentence)
             log.warning("over: %s", sentence)

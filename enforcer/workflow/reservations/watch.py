@@ -65,7 +65,11 @@ class Watch:
 
     def alarms(self) -> list[str]:
         """The alarms that stand, for people."""
-        return [f"{lun}: {_ALARMS[standing]}" for lun, standing in sorted(self._alarms.items())]
+        return [said for _, said in self.alarms_by_lun()]
+
+    def alarms_by_lun(self) -> list[tuple[str, str]]:
+        """List the same alarms, each after its LUN."""
+        return [(lun, f"{lun}: {_ALARMS[standing]}") for lun, standing in sorted(self._alarms.items())]
 
     async def run(self, every_s: float) -> None:
         """For ever, unless this node reserves nothing. A LUN that hangs delays no other."""

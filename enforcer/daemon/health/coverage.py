@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Holds the policy against the disks: how each is guarded, which shared LUN has no rule, and which rule has no disk."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from shlex import quote
+
+from enforcer.model.findings import Finding, finding, some
+from enforcer.model.node_state import Guard, LunGuard, guards_of
+from enforcer.model.volumes import lies_on_volumes
+from enforcer.policy import spellings
+from enforcer.policy.match import Answer, match_device, names_of, rules_about_device
+from enforcer.policy.rules import MultiAttached, Policy
+from enforcer.storage.names import is_node_only
+from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
+from enforcer.workflow.disks.other_names import GIVEN, VIRTIO
+
+_OF_HARDWARE = tuple(kind for kind in spellings.LUNS if kind not in ("node-", GIVEN))
+_MOST_GUESSES = 5  # each compares a name with all LUNs
+
+
+@dataclass(frozen=True, slots=True)
+class Covered:
+    guards: Mapping[str, LunGuard] = field(default_factory=dict)
+    findings: Sequence[Finding] = ()
+    for_a_cluster: bool = False  # it guards a disk that its rule does not call local
+
+
+class Coverage:
+    """Looks again only after a change. ``knows_all``: the rounds tell the LUNs of every node."""
+
+    def __init__(self, devices: Devices, policy: CurrentPolicy, *, knows_all: bool) -> None:
+        self._devices = devices
+        self._policy = policy
+        self._knows_all = knows_all
+        self._covered = Covered()
+        self._made_of: tuple[object, ...] = ()
+
+    async def now(self) -> Covered:
+        devices = self._devices
+        policy = self._policy.now
+        seen = None if devices.seen_unknown() else devices.seen()
+        made_of = (devices.catalogue.changes, devices.catalogue.judgements, policy.generation, seen or seen is None)
+        if made_of == self._made_of:
+            return self._covered
+        covered = await asyncio.to_thread(self._look, policy, tuple(devices.known.values()), seen)
+        self._covered = covered
+        self._made_of = made_of
+        return covered
+
+    def _look(self, policy: Policy, known: Sequence[Known], seen: Mapping[str, frozenset[str]] | None) -> Covered:
+        found = [*_luns_without_rule(policy, known)] if seen is not None else []
+        if seen is not None and self._knows_all:
+            found += _rules_without_disk(policy, known, seen)
+        resources = (
+            (resource, _guard(each))
+            for each in known
+            for resource in (*each.own.resources, *(r for r in each.device.former if r.lun.startswith(VIRTIO)))
+            if not is_node_only(resource.lun)
+        )
+        rules = (policy.rule(each.guarding.rule) for each in known if _guard(each) is Guard.ENFORCE)
+        return Covered(guards_of(resources), found, any(rule and rule.multi_attached is not False for rule in rules))
+
+
+def _guard(known: Known) -> Guard:
+    return Guard.OFF if not known.guarding.guarded else Guard.AUDIT if known.guarding.audit else Guard.ENFORCE
+
+
+def _luns_without_rule(policy: Policy, known: Sequence[Known]) -> Iterator[Finding]:
+    """A default that leases or permits such LUNs is a choice, and lets no mount fail."""
+    if policy.defaults.multi_attached in (MultiAttached.LEASE, MultiAttached.PERMIT):
+        return
+    disks: dict[str, list[Known]] = {}
+    for each in known:
+        if each.facts.seen_by and len(each.own.resources) == 1 and not lies_on_volumes(each.device):
+            disks.setdefault(each.own.resources[0].lun, []).append(each)
+    for lun, there in sorted(disks.items()):
+        if all(each.guarding.default == "multi_attached" and not _has_rule(policy, each) for each in there):
+            fate = "would be" if there[0].guarding.audit else "are"
+            said = f"{lun} has no rule, and {some(sorted(there[0].facts.seen_by))} can see it too: uses {fate} refused"
+            yield finding("lun-without-rule", lun, said)
+
+
+def _has_rule(policy: Policy, known: Known) -> bool:
+    return any(match_device(rule, known.device) is not Answer.NO for rule in rules_about_device(policy, known.device))
+
+
+def _rules_without_disk(policy: Policy, known: Sequence[Known], elsewhere: Collection[str]) -> Iterator[Finding]:
+    """Only a whole name of a LUN counts. A mask may wait for later LUNs, and a rule with steps attaches its own."""
+    here = {resource.lun for each in known for resource in each.device.resources}
+    names = {name for each in known for name in names_of(each.device)}
+    names.update(elsewhere, (resource.lun for each in known for resource in each.device.former))
+    guesses = 0
+    for rule in policy.rules:
+        for index, mask in enumerate(() if rule.prepare else rule.match.device):
+            meant = spellings.around(mask)
+            luns = [name for name in meant if name.startswith(_OF_HARDWARE)]
+            if not luns or spellings.WILDCARD.search(mask) or not names.isdisjoint(meant):
+                continue
+            place = f"{rule.file}:{policy.line_of(rule, 'match', 'device', index)}"
+            guesses += 1
+            hint = _nearest(luns, here) if guesses <= _MOST_GUESSES else ""
+            said = f"{place}: rule {rule.id} names {quote(mask)}, which no node sees{hint}"
+            yield finding("rule-without-disk", rule.id, said)
+
+
+def _nearest(meant: Collection[str], luns: Collection[str]) -> str:
+    """Name the LUN that differs in the fewest characters, if they are few and no other LUN is as near."""
+    slips = sorted(
+        (sum(map(str.__ne__, name, lun)) + abs(len(name) - len(lun)), lun) for name in set(meant) for lun in luns
+    )
+    if not slips or slips[0][0] > 2 or (len(slips) > 1 and slips[1][0] == slips[0][0]):
+        return ""
+    return f"; did you mean {slips[0][1]}?"

@@ -1,0 +1,69 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells the other nodes that this node's gate is detached. Its keeper may go on, so they would not notice."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from enforcer.cluster.identity import holder, node_name
+from enforcer.cluster.machine import Machine
+from enforcer.cluster.store import LeaseStore, look
+from enforcer.daemon.backends import Guarantees, make_access, make_store
+from enforcer.health import peers
+from enforcer.linux import atomic_file
+from enforcer.lost.single_instance import is_locked
+from enforcer.model import disk_facts, node_state
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import NodeRecord
+from enforcer.model.places import DETACHED
+from enforcer.settings import Settings
+
+_LIMIT_S = 10.0  # a way out must not hang
+
+
+def tell_peers(settings: Settings) -> str:
+    """Return a sentence for the administrator, or "". The caller holds the daemon's lock. Raises nothing."""
+    run_dir = Path(settings.paths.run_dir)
+    if not settings.store.renews:
+        return ""  # sqlite has no peers, and the session of an external store ends with the daemon
+    try:
+        said = asyncio.run(tell(settings))
+    except (EnforcerError, OSError) as error:
+        if not is_locked(run_dir / "keeper.lock"):
+            return ""  # the session ends by itself, and the others then call this node silent
+        why = str(error) or "the store did not answer"
+        return f"the other nodes were not told ({why}), and may count on this gate; try again: enforcerd --detach"
+    with contextlib.suppress(OSError):
+        atomic_file.write(run_dir / DETACHED, f"{said}\n", mode=0o644)
+    return said
+
+
+async def tell(settings: Settings, root: Path = Path("/")) -> str:
+    """Change the state that this boot has published. Raises EnforcerError, OSError."""
+    paths = settings.paths
+    me = Machine(holder(node_name(settings.node.name), Path(paths.run_dir)), Path(paths.state_dir), root).holder
+    store = make_store(settings, me, make_access(settings), Guarantees())
+    try:
+        async with asyncio.timeout(_LIMIT_S):
+            await store.open()
+            return await _change_state(store, me.node, await (await look(store)).nodes())
+    finally:
+        await store.close()
+
+
+async def _change_state(store: LeaseStore, node: str, records: Sequence[NodeRecord]) -> str:
+    nodes = peers.peers_of(records)
+    me = next((each for each in nodes if each.node == node), None)
+    if me is None or me.state is None or me.luns is None:
+        return ""  # the others know nothing of its gate
+    state = replace(me.state, gate=node_state.Gate.OFF, findings=())
+    if me.live:
+        entries = next(each.luns for each in records if each.holder.node == node and each.live)
+        kept = {entry for entry in entries if not entry.startswith(disk_facts.STATE)}
+        await store.publish(frozenset({*kept, disk_facts.STATE + node_state.write(state, me.luns)}), me.policy_digest)
+    found = peers.around(replace(me, state=state), (each for each in nodes if each is not me))
+    return next((each.message for each in found if each.code == "unguarded-here"), "")

@@ -1,0 +1,136 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Gathers this node's findings, and makes the state that it publishes.
+
+A round only compares a few numbers here. The findings about other nodes are made when somebody asks, because with a
+thousand nodes that takes a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
+
+from enforcer import __version__
+from enforcer.audit.loose import mapping, text
+from enforcer.daemon.control import Answer
+from enforcer.daemon.health.coverage import Coverage, Covered
+from enforcer.health import own, peers
+from enforcer.model import disk_facts, node_state
+from enforcer.model.clock import boot_ns
+from enforcer.model.findings import CODES, Finding, finding, ranked, some
+from enforcer.model.lease import Holder, NodeRecord
+from enforcer.model.node_state import Gate, NodeState, Summary
+from enforcer.workflow.current_policy import CurrentPolicy
+
+_LOOK_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
+
+
+class Report:
+    """``sections()``: the answer to ``status``, as far as it needs no wait. ``accept()``: that key of the settings.
+
+    ``cluster``: its name, or "" if this node cannot tell that it is alone there.
+    """
+
+    def __init__(
+        self,
+        me: Holder,
+        policy: CurrentPolicy,
+        coverage: Coverage,
+        sections: Callable[[], Answer],
+        accept: Callable[[], Sequence[str]],
+        cluster: str,
+    ) -> None:
+        self._me = me
+        self._policy = policy
+        self._coverage = coverage
+        self._sections = sections
+        self._accept = accept
+        self._cluster = cluster
+        self._state = NodeState(me.boot_id)  # without the guards, at the last look
+        self._covered: Covered | None = None  # at the last look
+        self._next_ns = 0
+        self._written: tuple[object, str] = (None, "")
+        self._others: Sequence[NodeRecord] | None = None
+        self._mine: Sequence[NodeRecord] = ()
+        self._compared: tuple[object, list[Finding]] = (None, [])
+
+    async def state(self, names: disk_facts.Published) -> str:
+        """Return the state to publish beside these names."""
+        covered = await self._coverage.now()
+        if covered is not self._covered or boot_ns() >= self._next_ns:
+            self._own(self._sections(), covered)
+        made_of = (self._state, covered, names)
+        if made_of != self._written[0]:
+            state = replace(self._state, guards=covered.guards)
+            self._written = made_of, node_state.write(state, names.luns | names.former)
+        return self._written[1]
+
+    def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None:
+        """Take note of a look at the store that came after this node had published."""
+        self._mine = mine
+        self._others = others
+
+    async def findings(self, status: Mapping[str, object]) -> list[Finding]:
+        """Return all findings of this node, the most urgent first."""
+        covered = await self._coverage.now()
+        return ranked([*self._own(status, covered), *await self._about_others(covered)], self._accept())
+
+    async def me(self) -> peers.Peer:
+        """Describe this node as it is now, which the store may not know yet."""
+        return self._as_peer(await self._coverage.now())
+
+    async def unasked(self) -> list[str]:
+        """Name each disk that a node can write to unasked although another one guards it, for ``who``."""
+        writers: dict[str, list[str]] = {}
+        for each in await self._about_others(await self._coverage.now()):
+            for disk in each.disks if each.code in ("peer-unguarded", "unguarded-here") else ():
+                writers.setdefault(disk, []).append(each.subject)
+        return [f"{disk}: {some(nodes)} can write to it unasked" for disk, nodes in sorted(writers.items())]
+
+    def _own(self, status: Mapping[str, object], covered: Covered) -> list[Finding]:
+        """Find what needs no other node, and keep it for the next round to publish."""
+        found = [*own.of_status(status), *covered.findings]
+        pinned = mapping(status, "kernel").get("pinned") is not False
+        gate = Gate.OFF if status.get("enforcing") is not True else Gate.ON if pinned else Gate.UNPINNED
+        ttl_s = mapping(status, "store").get("ttl_s")
+        self._state = NodeState(
+            self._me.boot_id,
+            gate,
+            text(status, "mode"),
+            float(ttl_s) if isinstance(ttl_s, int | float) else None,
+            findings=_summaries(ranked((each for each in found if CODES[each.code].published), self._accept())),
+        )
+        self._covered = covered
+        self._next_ns = boot_ns() + _LOOK_NS
+        return found
+
+    def _as_peer(self, covered: Covered) -> peers.Peer:
+        state = replace(self._state, guards=covered.guards)
+        return peers.Peer(self._me.node, True, __version__, self._policy.now.digest, frozenset(covered.guards), state)
+
+    async def _about_others(self, covered: Covered) -> list[Finding]:
+        others = self._others
+        if others is None:
+            return []
+        me = self._as_peer(covered)
+        made_of = (others, covered, self._state.gate)
+        if made_of == self._compared[0]:
+            found = self._compared[1]
+        else:
+            found = await asyncio.to_thread(lambda: [*peers.around(me, peers.peers_of(others))])
+            self._compared = made_of, found
+        told = [record for record in self._mine if record.live and record.policy_digest]
+        if told and not any(entry.startswith(disk_facts.STATE) for record in told for entry in record.luns):
+            said = "the store has no room for the state of this node, so its peers are not known for sure"
+            return [*found, finding("peers-unknown", "", said)]
+        if self._cluster and not others and covered.for_a_cluster:
+            said = f"this node guards disks, but it is alone in the cluster {self._cluster}"
+            return [finding("alone", self._cluster, said)]
+        return found
+
+
+def _summaries(found: Iterable[Finding]) -> tuple[Summary, ...]:
+    groups = ([*group] for _, group in groupby(found, key=lambda each: each.code))
+    return tuple(Summary(x[0].code, x[0].severity, len(x), x[0].accepted, x[0].subject) for x in groups)

@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The findings in the verbs ``status`` and ``policy-reload``, and the verb ``cluster-status``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+
+from enforcer.cluster.store import LeaseStore, look
+from enforcer.daemon.control import Answer, Verb
+from enforcer.daemon.health.report import Report
+from enforcer.health import peers
+from enforcer.model.errors import EnforcerError
+from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, rank, ranked, worst
+from enforcer.model.lease import NodeRecord
+
+_OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here", "peer-unguarded")
+
+
+class HealthVerbs:
+    """``status`` and ``reload`` are the verbs without findings."""
+
+    def __init__(
+        self, report: Report, store: LeaseStore, accept: Callable[[], Sequence[str]], status: Verb, reload: Verb
+    ) -> None:
+        self._report = report
+        self._store = store
+        self._accept = accept
+        self._status = status
+        self._reload = reload
+
+    async def status(self, request: Mapping[str, object]) -> Answer:
+        told = await self._status(request)
+        found = await self._report.findings(told)
+        return {**told, "health": _health(found), "findings": [each.as_json() for each in found]}
+
+    async def reload(self, request: Mapping[str, object]) -> Answer:
+        """Add the findings that a policy can cause."""
+        told = await self._reload(request)
+        found = await self._report.findings(await self._status({}))
+        return {**told, "findings": [each.as_json() for each in found if each.code in _OF_POLICY]}
+
+    async def cluster(self, _request: Mapping[str, object]) -> Answer:
+        """Describe every node from a new look at the store. If that is silent, only this node is shown."""
+        mine = await self._report.findings(await self._status({}))
+        me = await self._report.me()
+        records: Sequence[NodeRecord] = ()
+        trouble = ""
+        try:
+            records = await (await look(self._store)).nodes()
+            mine = [each for each in mine if each.code not in BETWEEN_NODES]  # the new look has these for all nodes
+        except EnforcerError as error:
+            trouble = str(error)
+        view = await asyncio.to_thread(_view, me, mine, records, self._accept())
+        return {"node": me.node, **view, "trouble": trouble}
+
+
+def _view(me: peers.Peer, mine: Sequence[Finding], records: Sequence[NodeRecord], accept: Sequence[str]) -> Answer:
+    others = peers.peers_of(record for record in records if record.holder.node != me.node)
+    nodes = sorted([me, *others], key=lambda each: each.node)
+    found = {peer.node: [*_published(peer)] for peer in others} | {me.node: [*mine]}
+    for each in ranked(peers.among(nodes), accept):
+        found[each.subject].append(each)
+    pairs = sorted(((node, each) for node in sorted(found) for each in found[node]), key=lambda x: rank(x[1].code))
+    return {
+        "health": _health([each for _, each in pairs]),
+        "nodes": [_row(peer, found[peer.node]) for peer in nodes],
+        "findings": [{"node": node, **each.as_json()} for node, each in pairs],
+    }
+
+
+def _published(peer: peers.Peer) -> Iterator[Finding]:
+    """Yield the findings that a node has told. Those of a silent node are out of date."""
+    for each in peer.state.findings if peer.state is not None and peer.live else ():
+        clause = CODES[each.code].clause if each.code in CODES else "it has a finding of a later version"
+        subjects = each.subject + (f" and {each.number - 1} more" if each.subject and each.number > 1 else "")
+        said = f"{clause}: {subjects}" if subjects else clause
+        remedy = "for the details, on that node: enforcer status"
+        yield Finding(each.code, each.severity, each.subject, said, remedy, each.accepted)
+
+
+def _row(peer: peers.Peer, found: Sequence[Finding]) -> Answer:
+    state = peer.state
+    health = _health(found)
+    return {
+        "node": peer.node,
+        "live": peer.live,
+        "health": "unknown" if peers.doubt_about(peer) and health != "critical" else health,
+        "version": peer.version,
+        "gate": state.gate.value if state else "unknown",
+        "mode": state.mode if state else "unknown",
+        "policy_digest": peer.policy_digest,
+        "ttl_s": state.ttl_s if state else None,
+        "guarded": peers.guard_counts(peer),
+        "codes": sorted({each.code for each in found}, key=rank),
+    }
+
+
+def _health(found: Sequence[Finding]) -> str:
+    severity = worst(found)
+    return severity.value if severity else "ok"

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The findings of one node by itself, from the fields of its answer to ``status``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from enforcer.audit.loose import mapping, mappings, number, text, texts
+from enforcer.model.findings import Finding, finding, some
+from enforcer.model.plural import counted
+
+Status = Mapping[str, object]
+SENTENCE = 1024
+#: The lists whose entries have a ``subject`` and a ``message``, and the code of each.
+_LISTS = {
+    "conflicts": "two-writers",
+    "unleased": "unleased-use",
+    "paths_astray": "wrong-path",
+    "unreserved": "reservation-missing",
+}
+
+
+def of_status(status: Status) -> list[Finding]:
+    listed = (
+        finding(code, text(each, "subject"), text(each, "message", SENTENCE))
+        for key, code in _LISTS.items()
+        for each in mappings(status, key)
+    )
+    return [*listed, *_modes(status), *_session(status), *_store(status), *_leases(status), *_gate(status)]
+
+
+def _modes(status: Status) -> Iterator[Finding]:
+    """Yield the reasons for which the gate lets a second writer through."""
+    guarded = mapping(status, "guarded")
+    audited = number(guarded, "audit")
+    if status.get("enforcing") is not True:
+        yield finding("gate-off")
+    elif text(status, "mode") != "enforce":
+        yield finding("daemon-audit")
+    elif not guarded:
+        yield finding("daemon-older")
+    elif audited and not number(guarded, "enforce"):
+        yield finding("policy-audit")
+    elif audited:
+        yield finding("partly-audit", "", f"the policy only records for {counted(audited, 'device')} (mode audit)")
+    if number(guarded, "enforce") and text(mapping(status, "store"), "kind") == "sqlite":
+        yield finding("manager-only" if _has_manager(status) else "local-store")
+
+
+def _has_manager(status: Status) -> bool:
+    return text(mapping(status, "cluster"), "view") not in ("", "none")
+
+
+def _session(status: Status) -> Iterator[Finding]:
+    store = mapping(status, "store")
+    keeper = mapping(status, "keeper")
+    lost = mapping(status, "lost")
+    if failed := text(lost, "failed", SENTENCE):
+        yield finding("cut-failed", "", f"this node could not cut itself off: {failed}")
+    if revoker := text(lost, "revoker", SENTENCE):
+        yield finding("revoker-down", "", f"the settings ask for a cut, but {revoker}")
+    yield from (finding("cut-off", disk, f"CUT OFF: {disk}") for disk in texts(lost, "cut"))
+    if keeper.get("running") is False:
+        yield finding("keeper-down")
+    elif store.get("no_session") or (store.get("reachable") is True and keeper.get("alive") is not True):
+        yield finding("no-session")
+
+
+def _store(status: Status) -> Iterator[Finding]:
+    store = mapping(status, "store")
+    cluster = mapping(status, "cluster")
+    detail = text(store, "detail", SENTENCE)
+    if store.get("stopped"):
+        yield finding("store-stopped", text(store, "kind"), detail and f"store: {detail}")
+    elif store.get("reachable") is not True and not store.get("no_session"):
+        yield finding("store-unreachable", text(store, "kind"), detail and f"store: {detail}")
+    elif store.get("joining"):
+        yield finding("joining", text(store, "kind"), text(store, "joining", SENTENCE))
+    if _has_manager(status) and text(cluster, "quorum") != "held":
+        yield finding("no-quorum", text(cluster, "view"), text(cluster, "detail", SENTENCE))
+
+
+def _leases(status: Status) -> Iterator[Finding]:
+    for boot in mappings(status, "stranded"):
+        node = text(boot, "node")
+        said = f"{some(texts(boot, 'resources'))}: stranded, {node} is gone but not proven silent"
+        yield finding("stranded", node, said, "to see what to type: enforcer who")
+    for kept in mappings(status, "kept"):
+        resource = text(kept, "resource")
+        yield finding("lease-kept", resource, f"{resource} is kept without a use: {text(kept, 'why', SENTENCE)}")
+    for left in mappings(status, "reservations_left"):
+        lun = text(left, "lun")
+        yield finding("reservation-left", lun, f"{lun}: {text(left, 'why', SENTENCE)}", text(left, "remedy", SENTENCE))
+
+
+def _gate(status: Status) -> Iterator[Finding]:
+    kernel = mapping(status, "kernel")
+    if seconds := number(kernel, "unlocked_s"):
+        yield finding("gate-unlocked", "", f"UNLOCKED for another {seconds} s")
+    if kernel.get("pinned") is False:
+        yield finding("gate-unpinned", "", "not pinned: the gate ends with enforcerd")
+    if gap := text(kernel, "protection_gap", SENTENCE):
+        yield finding("protection-gap", "", gap)

@@ -1,0 +1,190 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Compares the nodes' states: which node can write unasked to a disk that another one guards, and of which is that not
+known. A disk that no node guards is no finding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from shlex import quote
+
+from enforcer.model import disk_facts, node_state
+from enforcer.model.findings import Finding, finding, some
+from enforcer.model.lease import NodeRecord
+from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
+from enforcer.model.resource import ResourceId
+
+_UNASKED = (Guard.OFF, Guard.AUDIT)
+_NO_GATE = LunGuard(Guard.OFF)
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """One node, as the store has it. ``state`` is None unless it is of the node's present or last boot."""
+
+    node: str
+    live: bool
+    version: str = ""
+    policy_digest: str = ""
+    luns: frozenset[str] | None = None  # None if it has never said which it sees
+    state: NodeState | None = None
+
+    @property
+    def guards(self) -> Mapping[str, LunGuard]:
+        if self.state is None:
+            return {}
+        return dict.fromkeys(self.state.guards, _NO_GATE) if self.state.gate is Gate.OFF else self.state.guards
+
+
+def peers_of(records: Iterable[NodeRecord]) -> list[Peer]:
+    """Make one peer of all records of a node. After a reboot, a store may have one for each boot."""
+    by_node: dict[str, list[NodeRecord]] = {}
+    for record in sorted(records, key=lambda record: (record.holder.node, not record.live, not record.luns)):
+        by_node.setdefault(record.holder.node, []).append(record)
+    return [_peer(found) for found in by_node.values()]
+
+
+def _peer(records: Sequence[NodeRecord]) -> Peer:
+    newest = records[0]
+    told = next((each for each in records if each.luns or each.policy_digest), None)
+    if told is None:
+        return Peer(newest.holder.node, newest.live)
+    published = disk_facts.read(told.luns)
+    state = node_state.read(published.state, published.luns | published.former)
+    return Peer(
+        newest.holder.node,
+        newest.live,
+        published.version or disk_facts.FIRST_VERSION,
+        told.policy_digest,
+        published.luns | published.former,
+        state if state is not None and state.boot_id == newest.holder.boot_id else None,
+    )
+
+
+def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
+    """Yield the findings of one node about the others, and about its own writes to their disks."""
+    mine = _Guarded([me])
+    exposed: dict[str, list[str]] = {}  # by this node; disk -> the nodes that guard it
+    loose = _loose(me)
+    for peer in others:
+        yield from _about(peer, mine)
+        theirs = peer.guards
+        for lun in loose.keys() & theirs.keys():
+            for disk in _unasked(lun, loose[lun], theirs[lun], same_policy=peer.policy_digest == me.policy_digest):
+                exposed.setdefault(disk, []).append(peer.node)
+    if exposed:
+        disks = sorted(exposed)
+        nodes = sorted({node for each in exposed.values() for node in each})
+        said = f"{me.node} can write unasked to {some(disks)}, which {some(nodes)} {_verb(nodes)}: {_why(me, disks)}"
+        yield finding("unguarded-here", me.node, said, disks=disks)
+
+
+def among(nodes: Collection[Peer]) -> Iterator[Finding]:
+    """Yield the findings about each node, as any of the others has them."""
+    guarded = _Guarded(nodes)
+    for peer in nodes:
+        yield from _about(peer, guarded)
+
+
+class _Guarded:
+    """The LUNs on which some nodes enforce. Nodes that guard a LUN alike are compared only once."""
+
+    def __init__(self, nodes: Iterable[Peer]) -> None:
+        self._ways: dict[str, dict[tuple[LunGuard, str], list[str]]] = {}  # by LUN, and by guard and policy
+        for node in nodes:
+            for lun, guard in node.guards.items():
+                if not _all_parts(guard) <= set(_UNASKED):
+                    self._ways.setdefault(lun, {}).setdefault((guard, node.policy_digest), []).append(node.node)
+
+    def written_by(self, peer: Peer) -> list[str]:
+        """List the disks that a node can write to unasked."""
+        found = {
+            disk
+            for lun, loose in _loose(peer).items()
+            for guard, digest in self._ways.get(lun, ())
+            for disk in _unasked(lun, loose, guard, same_policy=digest == peer.policy_digest)
+        }
+        return sorted(found)
+
+    def seen_by(self, peer: Peer) -> list[str]:
+        """List the LUNs that a node may see, and that another one guards."""
+        seen = self._ways.keys() if peer.luns is None else self._ways.keys() & peer.luns
+        return sorted(lun for lun in seen if any(nodes != [peer.node] for nodes in self._ways[lun].values()))
+
+
+def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
+    node = peer.node
+    if disks := guarded.written_by(peer):
+        off = peer.state is not None and peer.state.gate is Gate.OFF
+        remedy = f"on {node}: systemctl start enforcerd; or, if it has lost these disks for good, {_retire(node)}"
+        said = f"{node} can write unasked to {some(disks)}: {_why(peer, disks)}"
+        yield finding("peer-unguarded", node, said, remedy if off else "", disks)
+    elif (doubt := doubt_about(peer)) and (disks := guarded.seen_by(peer)):
+        said = f"{node} {doubt}, and may write unasked to {some(disks)}"
+        if peer.live:
+            yield finding("peer-unknown", node, said, disks=disks)
+        else:
+            yield finding("peer-silent", node, said, f"start it; or, if it is gone for good, {_retire(node)}", disks)
+
+
+def doubt_about(peer: Peer) -> str:
+    """Say why the state of a node may not be true now, or return ""."""
+    if not peer.live:
+        return "has no session"
+    if peer.state is None:
+        return f"(version {peer.version}) has not told its state" if peer.version else "has not told its state"
+    return "has a gate that ends with its daemon" if peer.state.gate is Gate.UNPINNED else ""
+
+
+def _retire(node: str) -> str:
+    return f"here: enforcer node retire {quote(node)}"
+
+
+def _all_parts(guard: LunGuard) -> set[Guard]:
+    return {guard.whole, *(each for _, each in guard.parts)}
+
+
+def _loose(peer: Peer) -> dict[str, LunGuard]:
+    """Pick the LUNs that a node does not wholly guard."""
+    return {lun: each for lun, each in peer.guards.items() if each.parts or each.whole is not Guard.ENFORCE}
+
+
+def _unasked(lun: str, writer: LunGuard, guard: LunGuard, *, same_policy: bool) -> Iterator[str]:
+    """Yield the largest parts of a LUN that one node guards and the other does not."""
+    if same_policy and writer.whole is guard.whole:
+        return  # they only differ in the volumes that are active
+    found: list[tuple[str, ...]] = []
+    for path in sorted({(), *(path for path, _ in (*writer.parts, *guard.parts))}):
+        open_to_writer = writer.of(path) in _UNASKED or (writer.whole is Guard.MIXED and not same_policy)
+        if open_to_writer and guard.of(path) not in _UNASKED and not any(path[: len(x)] == x for x in found):
+            found.append(path)
+            yield str(ResourceId(lun, path))
+
+
+def _why(peer: Peer, disks: Iterable[str]) -> str:
+    assert peer.state is not None
+    if peer.state.gate is Gate.OFF:
+        return "its gate is detached"
+    if peer.state.mode != "enforce":
+        return "its daemon only records (enforcer=audit, --audit-only)"
+    guards = {peer.state.guards[each.lun].of(each.path) for each in map(ResourceId.parse, disks)}
+    words = {
+        Guard.AUDIT: "its policy only records (mode audit)",
+        Guard.OFF: "no rule guards it there, or its rule is off",
+        Guard.MIXED: "its policy guards only some parts",
+    }
+    return "; ".join(said for guard, said in words.items() if guard in guards)
+
+
+def _verb(nodes: Sequence[str]) -> str:
+    return "guards" if len(nodes) == 1 else "guard"
+
+
+def guard_counts(peer: Peer) -> dict[str, int] | None:
+    """Count the LUNs on which a node enforces, and those on which it only records. None if that is not known."""
+    if peer.state is None:
+        return None
+    guards = [_all_parts(each) for each in peer.guards.values()]
+    enforced = sum(not each <= set(_UNASKED) for each in guards)
+    return {"enforce": enforced, "audit": sum(Guard.AUDIT in each and each <= set(_UNASKED) for each in guards)}

@@ -1,0 +1,251 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Findings: all that needs an administrator's attention, each under a stable code (docs/findings.md).
+
+A finding only informs. It refuses no use, and frees no lease. A released code keeps its name and its meaning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from fnmatch import fnmatchcase
+
+_MOST_DISKS = 100  # in JSON, for one finding
+
+
+class Severity(StrEnum):
+    CRITICAL = "critical"
+    WARNING = "warning"
+    INFO = "info"
+
+
+class Verdict(StrEnum):
+    """The first words of ``enforcer status``."""
+
+    NOT_PROTECTED = "NOT PROTECTED"
+    AT_RISK = "AT RISK"
+    UNKNOWN = "Unknown"
+    PARTLY = "Partly protected"
+    LOCAL_ONLY = "Local only"
+    HERE = "Protected here, but"
+    BUT = "Protected, but"
+
+
+@dataclass(frozen=True, slots=True)
+class Code:
+    """The meaning of a code. ``clause`` follows the verdict in the first line, which must fit into 80 columns.
+
+    ``published``: the other nodes are told. They are not if they find the same by themselves, because one fault would
+    then make every node write. Nor are they told what keeps this node from writing to the store.
+    """
+
+    severity: Severity
+    verdict: Verdict
+    clause: str
+    remedy: str
+    published: bool = True
+
+
+def _critical(verdict: Verdict, clause: str, remedy: str, *, published: bool = True) -> Code:
+    return Code(Severity.CRITICAL, verdict, clause, remedy, published)
+
+
+def _warning(verdict: Verdict, clause: str, remedy: str, *, published: bool = True) -> Code:
+    return Code(Severity.WARNING, verdict, clause, remedy, published)
+
+
+_RELOAD = "then: enforcer policy reload"
+#: The most urgent comes first.
+CODES: dict[str, Code] = {
+    "two-writers": _critical(
+        Verdict.NOT_PROTECTED,
+        "a disk is in use on two nodes",
+        "end one of the two uses, then check the filesystem; to see both: enforcer who",
+    ),
+    "gate-off": _critical(Verdict.NOT_PROTECTED, "the gate does not enforce", "systemctl restart enforcerd"),
+    "daemon-audit": _critical(
+        Verdict.NOT_PROTECTED,
+        "enforcerd only records (enforcer=audit, --audit-only)",
+        "take enforcer=audit off the kernel's command line and reboot, or start enforcerd without --audit-only",
+    ),
+    "policy-audit": _critical(
+        Verdict.NOT_PROTECTED,
+        "the policy only records (mode audit)",
+        "promote each rule that is ready; to see them: enforcer audit ready",
+    ),
+    "peer-unguarded": _critical(
+        Verdict.NOT_PROTECTED,
+        "another node can write to a guarded disk unasked",
+        "make that node enforce the same rules; to compare the nodes: enforcer status --cluster",
+        published=False,
+    ),
+    "unguarded-here": _critical(
+        Verdict.NOT_PROTECTED,
+        "this node can write unasked to another node's disk",
+        "enforce the same rules here; to compare the nodes: enforcer status --cluster",
+        published=False,
+    ),
+    "cut-failed": _critical(Verdict.AT_RISK, "this node could not cut itself off", "reboot this node"),
+    "unleased-use": _critical(
+        Verdict.AT_RISK,
+        "a disk was found in use here without a lease",
+        "end that use, or let the store grant its lease; to see who has it: enforcer who",
+    ),
+    "wrong-path": _critical(
+        Verdict.AT_RISK,
+        "a path leads to another LUN than the kernel thinks",
+        "correct the mapping at the storage array, or delete the path and scan again",
+    ),
+    "store-stopped": _critical(
+        Verdict.AT_RISK,
+        "the store is stopped until enforcer store rebuild",
+        "on one node: enforcer store rebuild",
+        published=False,
+    ),
+    "revoker-down": _critical(
+        Verdict.AT_RISK,
+        "the settings ask for a cut, but enforcer-revoker cannot do it",
+        "systemctl status enforcer-revoker",
+    ),
+    "reservation-missing": _critical(
+        Verdict.AT_RISK, "a LUN lacks its reservation", "to see the keys at the storage array: enforcer who"
+    ),
+    "daemon-older": _warning(
+        Verdict.UNKNOWN,
+        "this older enforcerd does not say what it guards; try enforcer who",
+        "systemctl restart enforcerd",
+    ),
+    "partly-audit": _warning(
+        Verdict.PARTLY,
+        "the policy only records for some devices (mode audit)",
+        "promote each rule that is ready; to see them: enforcer audit ready",
+    ),
+    "manager-only": Code(
+        Severity.INFO,
+        Verdict.PARTLY,
+        "only the cluster manager keeps other nodes away",
+        "for leases that all nodes see, choose a shared store with kind in [store]",
+    ),
+    "local-store": Code(
+        Severity.INFO,
+        Verdict.LOCAL_ONLY,
+        "other nodes cannot see the leases of the store sqlite",
+        "if other nodes see these disks, choose a shared store with kind in [store]",
+    ),
+    "alone": _warning(
+        Verdict.LOCAL_ONLY,
+        "no other node has joined this cluster",
+        "compare [store] with that of the other nodes, or set them up",
+        published=False,
+    ),
+    "peers-unknown": _warning(
+        Verdict.HERE,
+        "the store has no room for the nodes' states",
+        "retire the nodes that are gone for good; to see them: enforcer node list",
+        published=False,
+    ),
+    "peer-unknown": _warning(
+        Verdict.HERE,
+        "another node may not enforce",
+        "upgrade that node, or ask it with: enforcer status",
+        published=False,
+    ),
+    "peer-silent": _warning(
+        Verdict.HERE,
+        "another node is silent",
+        "start that node, or retire it if it is gone for good",
+        published=False,
+    ),
+    "cut-off": _critical(
+        Verdict.BUT, "this node has cut itself off from its disks", "end what uses them, or reboot this node"
+    ),
+    "keeper-down": _critical(
+        Verdict.BUT, "enforcer-keeper does not run", "systemctl start enforcer-keeper", published=False
+    ),
+    "no-session": _critical(
+        Verdict.BUT, "this node has no session: new uses are refused", "journalctl -u enforcer-keeper", published=False
+    ),
+    "store-unreachable": _critical(
+        Verdict.BUT, "the store is away: new uses are refused", "enforcer doctor", published=False
+    ),
+    "joining": _warning(
+        Verdict.BUT, "this node is still joining the cluster", "wait: it ends by itself", published=False
+    ),
+    "no-quorum": _critical(Verdict.BUT, "the cluster manager reports no quorum", "crm_mon -1", published=False),
+    "stranded": _warning(Verdict.BUT, "a node that is gone has stranded leases", "enforcer who", published=False),
+    "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
+    "rule-without-disk": _warning(
+        Verdict.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"
+    ),
+    "lease-kept": _warning(Verdict.BUT, "a lease is kept without a use", "to see what holds it: enforcer who"),
+    "reservation-left": _warning(Verdict.BUT, "a reservation is left without a use", "enforcer who"),
+    "gate-unlocked": _warning(Verdict.BUT, "the gate is unlocked", "wait: it locks itself again"),
+    "gate-unpinned": _warning(
+        Verdict.BUT,
+        "the gate is not pinned, and ends with enforcerd",
+        "mount bpffs if it is gone, and start enforcerd without --no-pin",
+    ),
+    "protection-gap": _warning(Verdict.BUT, "this kernel cannot shield all of the gate from root", "enforcer doctor"),
+}
+NEVER_ACCEPTED = "two-writers"
+BETWEEN_NODES = ("peer-unguarded", "unguarded-here", "peer-unknown", "peer-silent")  # their subject is a node
+_RANKS = {code: rank for rank, code in enumerate(CODES)}
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """One thing that needs attention. ``subject``: the node, disk, rule or setting; "" for this node as a whole."""
+
+    code: str
+    severity: Severity
+    subject: str
+    message: str
+    remedy: str
+    accepted: bool = False
+    disks: tuple[str, ...] = ()  # that another node, or this one, may write to unasked
+
+    def as_json(self) -> dict[str, object]:
+        return {
+            "code": self.code,
+            "severity": self.severity.value,
+            "subject": self.subject,
+            "message": self.message,
+            "remedy": self.remedy,
+            "accepted": self.accepted,
+            **({"disks": list(self.disks[:_MOST_DISKS])} if self.disks else {}),
+        }
+
+
+def finding(code: str, subject: str = "", message: str = "", remedy: str = "", disks: Iterable[str] = ()) -> Finding:
+    """Make a finding. The table of codes gives what is left out."""
+    known = CODES[code]
+    return Finding(code, known.severity, subject, message or known.clause, remedy or known.remedy, disks=tuple(disks))
+
+
+def rank(code: str) -> int:
+    """Order codes by their urgency. Those of a later version come last."""
+    return _RANKS.get(code, len(_RANKS))
+
+
+def ranked(found: Iterable[Finding], accept: Sequence[str] = ()) -> list[Finding]:
+    """Sort findings, and mark those that an entry of ``accept`` names, as CODE or CODE:SUBJECT."""
+    masks: dict[str, list[str]] = {}
+    for code, _, subject in (entry.partition(":") for entry in accept):
+        masks.setdefault(code, []).append(subject or "*")
+    marked = (
+        replace(each, accepted=True) if any(fnmatchcase(each.subject, x) for x in masks.get(each.code, ())) else each
+        for each in found
+    )
+    return sorted(marked, key=lambda each: (rank(each.code), each.accepted))
+
+
+def worst(found: Iterable[Finding]) -> Severity | None:
+    """Find the highest severity that needs attention. Accepted findings and mere information need none."""
+    there = {each.severity for each in found if not each.accepted}
+    return next((each for each in (Severity.CRITICAL, Severity.WARNING) if each in there), None)
+
+
+def some(names: Sequence[str], most: int = 3) -> str:
+    """Name the first few, and count the others."""
+    return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")

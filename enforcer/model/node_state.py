@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The state that a node publishes for people on other nodes. No verdict and no lease depends on it.
+
+It is one line of JSON among the node's LUNs (``disk_facts.py``), so every store keeps it, and older nodes ignore it:
+
+========  ==============================================================================================================
+boot      its boot id. A state of another boot says nothing, because a store may keep it through a reboot
+gate      ``on``, ``unpinned`` (it ends with the daemon) or ``off``
+mode      ``enforce``, or ``audit`` for a daemon that only records
+ttl       seconds that the store has granted, or null
+luns      a letter of ``Guard`` for each published name in sorted order, as runs: ``2e1o`` is ``eeo``
+more      by name, the letter of each part that differs from its LUN, and of each disk that the system lives on
+findings  for each code: severity, how many there are, whether all are accepted, and the first subject
+========  ==============================================================================================================
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from itertools import groupby
+from typing import Any, NamedTuple
+
+from enforcer.model.findings import Severity
+from enforcer.model.resource import ResourceId
+
+SMALL_BYTES = 1000  # with its prefix, such a state fits into the 1 KiB that sanlock gives it
+_MOST_PARTS = 40  # that differ from their LUNs
+_MOST_SUBJECT = 80
+_NO_GUARD = "-"
+_RUN = re.compile(r"([0-9]{1,6})(.)")
+
+
+class Gate(StrEnum):
+    ON = "on"
+    UNPINNED = "unpinned"
+    OFF = "off"
+
+
+class Guard(StrEnum):
+    """The treatment of a write to a disk, weakest first."""
+
+    OFF = "o"
+    AUDIT = "a"
+    MIXED = "m"  # its parts differ, and are too many to list
+    ENFORCE = "e"
+
+
+_WEAKEST_FIRST = tuple(Guard)
+
+
+class LunGuard(NamedTuple):
+    """The guard of a LUN, and those of the parts that differ from it."""
+
+    whole: Guard
+    parts: tuple[tuple[tuple[str, ...], Guard], ...] = ()
+
+    def of(self, path: tuple[str, ...]) -> Guard:
+        """Find the guard of a part: that of the smallest listed thing that it lies in."""
+        return next((guard for part, guard in reversed(self.parts) if path[: len(part)] == part), self.whole)
+
+
+_PLAIN = {guard: LunGuard(guard) for guard in Guard}
+
+
+class Summary(NamedTuple):
+    """All findings of one node with one code."""
+
+    code: str
+    severity: Severity
+    number: int
+    accepted: bool
+    subject: str  # of the first
+
+
+@dataclass(frozen=True, slots=True)
+class NodeState:
+    boot_id: str
+    gate: Gate = Gate.ON
+    mode: str = "enforce"
+    ttl_s: float | None = None
+    guards: Mapping[str, LunGuard] = field(default_factory=dict)  # by LUN
+    findings: tuple[Summary, ...] = ()
+
+
+def guards_of(found: Iterable[tuple[ResourceId, Guard]]) -> dict[str, LunGuard]:
+    """Sum up the guards of all devices. If several devices lead to one resource, the weakest guard counts."""
+    by_lun: dict[str, dict[tuple[str, ...], Guard]] = {}
+    for resource, guard in found:
+        paths = by_lun.setdefault(resource.lun, {})
+        paths[resource.path] = min(guard, paths.get(resource.path, guard), key=_WEAKEST_FIRST.index)
+    guards = {}
+    room = _MOST_PARTS
+    for lun, paths in sorted(by_lun.items()):
+        summed = _PLAIN[paths.get(()) or min(paths.values(), key=_WEAKEST_FIRST.index)]
+        for path, guard in sorted(paths.items()):
+            if len(summed.parts) <= room and guard is not summed.of(path):
+                summed = LunGuard(summed.whole, (*summed.parts, (path, guard)))
+        if len(summed.parts) > room:
+            summed = _PLAIN[Guard.MIXED if Guard.ENFORCE in paths.values() else Guard.OFF]
+        room -= len(summed.parts)
+        guards[lun] = summed
+    return guards
+
+
+def write(state: NodeState, names: Iterable[str]) -> str:
+    """Write a state for a node that publishes these names. A large one loses the subjects of its findings."""
+    listed = sorted(names)
+    letters = (state.guards[name].whole.value if name in state.guards else _NO_GUARD for name in listed)
+    more = {lun: state.guards[lun].whole for lun in state.guards.keys() - listed}
+    more |= {str(ResourceId(lun, path)): guard for lun, each in state.guards.items() for path, guard in each.parts}
+    body: dict[str, object] = {
+        "boot": state.boot_id,
+        "gate": state.gate,
+        "mode": state.mode,
+        "ttl": state.ttl_s,
+        "luns": "".join(f"{len([*run])}{letter}" for letter, run in groupby(letters)),
+        "more": more,
+    }
+    for most in (_MOST_SUBJECT, 0):
+        body["findings"] = {x.code: [x.severity, x.number, int(x.accepted), x.subject[:most]] for x in state.findings}
+        text = json.dumps(body, separators=(",", ":"), sort_keys=True)
+        if len(text) <= SMALL_BYTES:
+            break
+    return text
+
+
+def read(text: str, names: Iterable[str]) -> NodeState | None:
+    """Undo :func:`write`. None if there is no state, or if it cannot be read: then nothing is known of that node."""
+    try:
+        body = json.loads(text)
+        ttl_s = None if body["ttl"] is None else min(1e9, max(0.0, float(body["ttl"])))
+        findings = tuple(
+            Summary(code, Severity(said[0]), int(said[1]), bool(said[2]), str(said[3]))
+            for code, said in body["findings"].items()
+        )
+        guards = _guards(body["luns"], body["more"], sorted(names))
+        return NodeState(str(body["boot"]), Gate(body["gate"]), str(body["mode"]), ttl_s, guards, findings)
+    except (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError):
+        return None
+
+
+def _guards(runs: str, more: Mapping[str, Any], names: Sequence[str]) -> dict[str, LunGuard]:
+    found = [(int(length), letter) for length, letter in _RUN.findall(runs)]
+    if sum(length for length, _ in found) != len(names):
+        raise ValueError("the letters are for other names")
+    letters = "".join(letter * length for length, letter in found)
+    guards = {name: _PLAIN[Guard(x)] for name, x in zip(names, letters, strict=True) if x != _NO_GUARD}
+    for resource, guard in sorted((ResourceId.parse(name), Guard(letter)) for name, letter in more.items()):
+        if resource.path:
+            lun = guards[resource.lun]
+            guards[resource.lun] = LunGuard(lun.whole, (*lun.parts, (resource.path, guard)))
+        else:
+            guards[resource.lun] = _PLAIN[guard]
+    return guards
