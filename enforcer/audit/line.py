@@ -11,7 +11,7 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field, is_dataclass
+from dataclasses import KW_ONLY, dataclass, field, is_dataclass
 from datetime import datetime
 from functools import cache
 from types import GenericAlias, UnionType
@@ -89,6 +89,11 @@ class Line:
     since: str = ""
     until: str = ""
     prev: str | None = None
+    _: KW_ONLY  # a released subclass has its own field after ``prev``
+    claim: str = ""
+    forbidden: bool | None = None
+    boot_ids: tuple[str, ...] = ()
+    detail: str = ""
 
     @property
     def when(self) -> datetime | None:
@@ -137,7 +142,9 @@ def decoder(shape: type, unread: Collection[str] = ()) -> Callable[[bytes], list
     return at_once
 
 
-_fields = cache(get_type_hints)
+@cache
+def _fields(shape: type) -> dict[str, Any]:
+    return {name: kind for name, kind in get_type_hints(shape).items() if kind is not KW_ONLY}
 
 
 def _as_struct(shape: Any, unread: Collection[str] = ()) -> Any:

@@ -68,6 +68,12 @@ def build(origin: Origin, intent: Intent, verdict: Verdict, *, at: datetime | No
     )
     if intent.workload is not None:
         record.update((name, for_terminal(fact, 1024)) for name, fact in intent.workload.facts().items())
+    if verdict.lease_mode is not None:
+        record["mode"] = str(verdict.lease_mode)
+    if verdict.forbidden is not None:
+        record["forbidden"] = verdict.forbidden
+    if verdict.may_not_ask is not None:
+        record["may_not_ask"] = verdict.may_not_ask
     if verdict.waited is not None:
         record["waited"] = {"step": for_terminal(verdict.waited.step), "us": verdict.waited.ns // 1000}
     if verdict.judged is not None:

@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
+from enforcer.audit import old_records
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.audit.view import Record
 
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 Filter = Callable[["Record | Line"], bool]
 _PLAIN: Final = re.compile(r"[A-Za-z0-9 _.:@=+-]+")
 _MAP: Final = re.compile(r"(?:dm:|/dev/mapper/)((?:[^-]|--)+)-((?:[^-]|--)+)")
-_IN_REASON: Final = re.compile(r"IN USE ON TWO NODES: (\S+): ")
 _ESCAPE: Final = re.compile(rb"\\[bfnrtu]")
 
 
@@ -133,8 +133,7 @@ def device_names(record: Record | Line) -> list[str]:
     device = record.device
     if device is None:
         own = text(record.raw, "resource") if isinstance(record, Record) else record.resource
-        leased = [own, *_IN_REASON.findall(record.reason)]
-        return [record.source_path, record.target, *(name for each in leased for name in _of_lun(each))]
+        return [record.source_path, record.target, *_of_lun(own or old_records.conflict(record.reason)[0])]
     aliases = dict.fromkeys((*device.aliases, *device.resources, *_judged_names(record)))
     names = [record.source_path, record.target, device.dev, device.name, f"/dev/{device.name}"]
     names += [name for alias in aliases for name in _of_lun(alias)]

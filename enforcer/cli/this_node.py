@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from enforcer.audit import old_records
 from enforcer.audit.loose import mappings, text, texts
 from enforcer.cli.client import Client
 from enforcer.model.errors import EnforcerError
@@ -72,9 +73,8 @@ def _ask(socket: Path | str, verb: str) -> Mapping[str, object]:
 
 def _conflicts(told: Mapping[str, object], status: Mapping[str, object]) -> SeenBy:
     if "conflicts" not in told:  # an older daemon, or one that waits for its store
-        from enforcer.history.sightings import in_conflict
-
-        return dict.fromkeys(filter(None, map(in_conflict, texts(status, "warnings"))), frozenset())
+        named = (old_records.conflict(warning)[0] for warning in texts(status, "warnings"))
+        return dict.fromkeys(filter(None, named), frozenset())
     found: dict[str, frozenset[str]] = {}
     for use in mappings(told, "conflicts"):
         resource = text(use, "resource")

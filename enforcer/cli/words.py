@@ -9,18 +9,17 @@ from dataclasses import dataclass
 from datetime import tzinfo
 from typing import Final
 
-from enforcer.audit import loose
+from enforcer.audit import loose, old_records
 from enforcer.audit.sentence import in_zone, local, since
 from enforcer.audit.view import DeviceView, HolderView, Record, parse_time
 from enforcer.cli import advice
-from enforcer.model.intent import DENIED, Effect, Source
+from enforcer.model.intent import Effect, Source
 from enforcer.model.lease import Guarantee, Liveness
 
-_WOULD: Final = "would be refused"
 EFFECTS: Final = {
     Effect.PERMIT: "permitted",
     Effect.REFUSE: "refused",
-    Effect.WOULD_REFUSE: _WOULD,
+    Effect.WOULD_REFUSE: "would be refused",
 }
 _WANTED: Final = {
     "mount": "to mount {object}{fstype}{target}{read_only}",
@@ -67,7 +66,12 @@ def why(record: Record, zone: tzinfo | None = None) -> str:
         return in_zone(record.reason, zone) or record.why or record.source
     if holder.liveness == Liveness.LIVE or not holder.liveness:
         return f"in use on {holder.node}{since(holder, record, zone)}"
-    return f"held by {holder.node}{since(holder, record, zone)}, {holder.liveness}"
+    return f"{held_by(holder, record, zone)}, {holder.liveness}"
+
+
+def held_by(holder: HolderView, record: Record, zone: tzinfo | None = None) -> str:
+    """``held by node-1 since 12:03``."""
+    return f"held by {holder.node}{since(holder, record, zone)}"
 
 
 def caller(record: Record) -> str:
@@ -172,7 +176,7 @@ def _decided(record: Record) -> str:
     outcome = EFFECTS[_effect(record)]
     if record.veto == "identity":
         return f"{outcome}: the disk did not confirm its name, so {store} was not asked"
-    silence = "the caller was not allowed to ask" if record.reason.startswith(DENIED) else "the daemon was dead or late"
+    silence = "the caller was not allowed to ask" if _may_not_ask(record) else "the daemon was dead or late"
     by = {
         Source.POLICY: f"{outcome} by the policy alone, {store} was not asked",
         Source.STORE: f"{outcome} by {store}",
@@ -187,7 +191,12 @@ def _decided(record: Record) -> str:
         Source.CALLER_GONE: "the caller was killed or interrupted while it waited for the answer",
     }
     said = by[Source(record.source)] if record.source in set(Source) else outcome
-    return f"{said}; let through, because its rule is in mode audit" if outcome == _WOULD else said
+    return f"{said}; let through, because its rule is in mode audit" if _effect(record) is Effect.WOULD_REFUSE else said
+
+
+def _may_not_ask(record: Record) -> bool:
+    told = record.raw.get("may_not_ask")
+    return told if isinstance(told, bool) else old_records.may_not_ask(record.reason)
 
 
 def _rule(record: Record, place: str) -> str:

@@ -9,8 +9,9 @@ import shlex
 from collections import Counter
 from dataclasses import dataclass
 
+from enforcer.audit import old_records
 from enforcer.audit.line import Line
-from enforcer.history.sightings import in_conflict
+from enforcer.history.sightings import conflict_of
 from enforcer.model.left_out import LEFT_OUT
 from enforcer.policy.rules import RULE_USES
 
@@ -57,7 +58,7 @@ class Trials:
     def take(self, lines: list[Line]) -> None:
         """The next records."""
         for line in [line for line in lines if line.kind == "conflict"]:
-            if resource := in_conflict(line.reason):
+            if resource := conflict_of(line)[0]:
                 self.conflicts[resource] = max(line.time, self.conflicts.get(resource, ""))
         lines = [x for x in lines if (x.source not in _UNTRIED if x.effect == "permit" else x.effect)]
         self.decided.update([line.rule or line.default for line in lines])
@@ -112,7 +113,9 @@ def _change(line: Line) -> str:
 
 
 def _refused_by_rule(line: Line) -> bool:
-    return line.source == "policy" and line.reason.startswith(f"rule {line.rule} refuses it")
+    if line.forbidden is not None:
+        return line.forbidden
+    return line.source == "policy" and old_records.is_forbidden(line.reason, line.rule)
 
 
 def _exception(line: Line, unit: str, number: int) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, fields, replace
 from functools import lru_cache
 
+from enforcer.audit import old_records
 from enforcer.audit.line import Line, LineDevice
 from enforcer.audit.record import MAX_ALIASES
 from enforcer.audit.wanted import device_names
@@ -199,7 +200,7 @@ class Replaying:
     def _guessed(self, line: Line) -> Judged | None:
         """From an older record. None if a name that it had no room for, or a fault of the disk, may have decided."""
         verdict = "lease" if line.source != "policy" else "refuse" if line.effect in STOPPED else "permit"
-        if line.default == "unknown" or (verdict == "refuse" and "resolved" in line.reason):
+        if line.default == "unknown" or (verdict == "refuse" and old_records.is_unresolved(line.reason)):
             return None
         device = line.device or LineDevice()
         if not device.name:

@@ -8,32 +8,41 @@ lease at that moment, and since when. Each such fact is a span in which the leas
 from __future__ import annotations
 
 import math
-import re
 from array import array
 from collections import defaultdict
 from typing import NamedTuple
 from urllib.parse import quote
 
+from enforcer.audit import old_records
 from enforcer.audit.line import Line, LineHolder
 from enforcer.history.scan import each_in_seconds, seconds
 from enforcer.model.events import LEASE_GONE
-from enforcer.model.lease import FOR_A_READER
 from enforcer.model.lease_names import PREFIX
 from enforcer.model.plural import counted
 
 PERMITTED, GIVEN_BACK, LOST, SEEN = range(4)  # how a span is known
-ANY_MODE = "?"  # the record of an adoption does not tell whether the lease is shared
+ANY_MODE = "?"  # the record does not tell whether the lease is shared
 _SHARED = ("gfs2", "ocfs2")
-_ADOPTED = re.compile(r"(\S+) is re-adopted with token (\d{1,19})")
-_CONFLICT = re.compile(r"IN USE ON TWO NODES: (\S+): ")
-_BOOT = re.compile(r"\bboot (\S+(?: and \S+)*) (?:of|is) ")
 _TOKENS = (1 << 53) - 1  # what a float holds exactly
 
 
 def in_conflict(sentence: str) -> str:
-    """Return the resource of a conflict's record or warning, which have no field for it; "" for any other sentence."""
-    found = _CONFLICT.match(sentence)
-    return found[1] if found else ""
+    """Return the resource of an older version's record or warning of a conflict; "" for any other sentence."""
+    return old_records.conflict(sentence)[0]
+
+
+def conflict_of(line: Line) -> tuple[str, str]:
+    """Return the resource that a conflict's note finds on two nodes, or "", and what was found."""
+    return (line.resource, line.detail) if line.resource else old_records.conflict(line.reason)
+
+
+def _mode_of_old_permit(line: Line) -> str:
+    """A pod's raw disk may be of a claim that nodes share. The end of the lease, or another node, may tell."""
+    if line.fstype in _SHARED:
+        return "CW"
+    if old_records.is_for_a_reader(line.reason):
+        return "PR"
+    return ANY_MODE if line.claim and line.kind == "write-open" else ""
 
 
 class Note(NamedTuple):
@@ -97,8 +106,7 @@ class Sightings:
                 if line.effect != "permit":
                     self._stopped(line, at_s, device.resources)
                 for resource in device.resources if line.token and line.effect == "permit" else ():
-                    mode = "CW" if line.fstype in _SHARED else "PR" if FOR_A_READER in line.reason else ""
-                    key = (resource, node, boot_id, mode, node)
+                    key = (resource, node, boot_id, line.mode or _mode_of_old_permit(line), node)
                     self.spans[key].fromlist([line.token & _TOKENS, PERMITTED, at_s, at_s])
             if line.kind != "adopt" or before is None:  # those come before the daemon says that it has started
                 latest[line.node] = line
@@ -135,23 +143,20 @@ class Sightings:
             self.spans[PREFIX + quote(line.name, safe=":", errors="replace"), node, line.boot_id, "EX", node].extend(
                 (token, how, at_s, at_s)
             )
-        elif kind == "adopt" and (found := _ADOPTED.fullmatch(line.reason)):
-            self.spans[found[1], node, line.boot_id, ANY_MODE, node].extend(
-                (int(found[2]) & _TOKENS, PERMITTED, at_s, at_s)
-            )
-        elif kind == "adopt":
+        elif kind == "adopt" and line.resources:
             for resource in line.resources:
-                self.spans[resource, node, line.boot_id, ANY_MODE, node].extend((token, PERMITTED, at_s, at_s))
+                key = (resource, node, line.boot_id, line.mode or ANY_MODE, node)
+                self.spans[key].extend((token, PERMITTED, at_s, at_s))
+        elif kind == "adopt" and (old := old_records.adopted_lease(line.reason)):
+            self.spans[old[0], node, line.boot_id, ANY_MODE, node].extend((old[1] & _TOKENS, PERMITTED, at_s, at_s))
         elif kind == "handover":
             self.handed_over.add((line.boot_id, token))
         elif kind == "cut":
             self.cut[line.boot_id].append(at_s)
-        elif kind in ("conflict", "conflict-over") and (found := _CONFLICT.match(line.reason)):
-            (self.conflicts if kind == "conflict" else self.calm).append(
-                Note(at_s, node, found[1], line.reason[found.end() :])
-            )
-        elif kind == "fence-confirm" and (found := _BOOT.search(line.reason)):
-            for boot_id in found[1].split(" and "):
+        elif kind in ("conflict", "conflict-over") and (found := conflict_of(line))[0]:
+            (self.conflicts if kind == "conflict" else self.calm).append(Note(at_s, node, *found))
+        elif kind == "fence-confirm":
+            for boot_id in line.boot_ids or old_records.fenced_boots(line.reason):
                 self.fenced.setdefault(boot_id, Note(at_s, node, "", line.reason))
         elif kind == "gap" and before is not None:
             why = f"{counted(line.lost, 'record was', 'records were')} lost" if line.lost else "a line is damaged"

@@ -8,7 +8,7 @@ from enum import StrEnum
 
 from enforcer.model.effect import Effect
 from enforcer.model.lease import HeldLease
-from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.model.resource import Device, DevNum, Mode, UseKind
 from enforcer.model.workload import Workload
 
 __all__ = ["DENIED", "Caller", "Effect", "Intent", "Judged", "Source", "Verdict", "Waited"]
@@ -85,6 +85,7 @@ class Waited:
 
     step: str  # such as "the marks of sdb"
     ns: int
+    unnumbered: str = field(default="", compare=False)  # the step without the number of another request, if it has one
 
     def __str__(self) -> str:
         return f"waited {self.ns / 1e9:.1f} s for {self.step}"
@@ -116,3 +117,7 @@ class Verdict:
     left_to_kernel: bool = False  # no permit: the kernel decides and records, as it does without a daemon
     reader: bool = False  # a read-only mount of read-only devices
     waited: Waited | None = field(default=None, compare=False)  # None for a quick request
+    lease_mode: Mode | None = None  # of the lease that ``token`` belongs to
+    forbidden: bool | None = None  # of a refusal by the policy: the rule's own verdict is "refuse"
+    may_not_ask: bool | None = None  # of Source.FAIL_MODE: a security module has kept the caller from asking
+    self_test: bool = False  # the refusal that ``enforcer selftest`` has asked for

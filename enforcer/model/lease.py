@@ -25,7 +25,7 @@ class Guarantee(StrEnum):
 SELF_FENCING = frozenset({Guarantee.CUT, Guarantee.WATCHDOG})
 
 
-FOR_A_READER = ", for a reader"  # in the reason of a permit: the views learn the mode of its lease from this
+FOR_A_READER = ", for a reader"  # in the reason of a permit
 POD, CLAIM = "pod", "claim"  # facts of a lease in Kubernetes, as NAMESPACE/NAME
 HOST = "host"  # the fact of a lease that tells its holder's host name, where that is not the node's
 COPY = "copy"  # the fact of a lease whose holder has a rule that calls its LUNs copies
@@ -139,6 +139,7 @@ class Denied:
     remedy: str = ""  # the command to type, where there is one
     veto: str = ""  # the store granted it, and this kind of mark on the disk objects
     unread: bool = False  # nothing objects, but a disk could not be read
+    joining: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
 
 
 @dataclass(frozen=True, slots=True)

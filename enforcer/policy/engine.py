@@ -83,6 +83,7 @@ class Decision:
     nameless: bool = False  # refused because other nodes could not know the device by its name
     beside_writer: bool = False  # a reader needs no lease
     never_waits: bool = False  # its rule says wait = "0s"
+    forbidden: bool = False  # refused because that is the rule's verdict, not for a fault of the device
 
     @property
     def strictness(self) -> int:
@@ -194,6 +195,7 @@ def _by_rule(policy: Policy, rule: Rule, device: Device | None, facts: Facts, fs
         nameless=nameless,
         beside_writer=rule.read_beside_writer,
         never_waits=rule.never_waits,
+        forbidden=rule.verdict is RuleVerdict.REFUSE,
     )
 
 

@@ -42,6 +42,7 @@ def decide_loop(policy: Policy, intent: Intent) -> Decision:
         rule=rule.id,
         errno=errno.EPERM if rule.errno in _TRY_AGAIN else rule.errno,
         generation=policy.generation,
+        forbidden=True,
     )
 
 

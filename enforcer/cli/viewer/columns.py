@@ -24,7 +24,7 @@ _BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
 def _why(record: Record) -> str:
     """What matters most comes first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
-        return f"{record.holder.liveness}: {words.why(record).rpartition(', ')[0]}"
+        return f"{record.holder.liveness}: {words.held_by(record.holder, record)}"
     return _BOOT_ID.sub("", words.why(record))
 
 

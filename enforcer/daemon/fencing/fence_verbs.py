@@ -39,7 +39,8 @@ class FenceVerbs:
             for h in await self._store.leases()
             if h.lease.holder.node == node and h.lease.holder.boot_id == boot_id and h.lease.resource.lun != WISHES
         ]
-        self._notice("fence-confirm", f"boot {boot_id} of {node} was confirmed as fenced", {"resources": over})
+        facts = {"boot_ids": [boot_id], "resources": over}
+        self._notice("fence-confirm", f"boot {boot_id} of {node} was confirmed as fenced", facts)
         return {"node": node, "boot_id": boot_id, "resources": over}
 
     async def run(self, request: Mapping[str, object]) -> Answer:

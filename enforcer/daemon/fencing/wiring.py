@@ -30,7 +30,7 @@ async def wired(base: Base, view: ClusterView) -> AsyncIterator[Fencing]:
     node, store, notice = base.me.node, base.store, base.recorder.notice
     agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
     fences = Fences(agents, store, view, notice)
-    fencings = ManagerFencings(view, store, node, notice)
+    fencings = ManagerFencings(view, store, node, notice, with_facts=notice)
     try:
         yield Fencing(
             fences=fences,

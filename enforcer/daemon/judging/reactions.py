@@ -110,7 +110,7 @@ class Reactions:
                 Effect.REFUSE, errno.ENOMEM, Source.FAIL_MODE, f"{silence} and {_WHY[GuardState.FREE]}"
             )
             intent = replace(unanswered, dev=event.dev, device=self._devices.known[event.dev].device)
-            self._recorder.verdict(intent, replace(verdict, remedy=remedy))
+            self._recorder.verdict(intent, replace(verdict, remedy=remedy, may_not_ask=event.intent in self._denied))
         elif unanswered is not None:
             failed = f"; the mount itself failed (errno {-event.error})" if event.error else ""
             why = DENIED if event.intent in self._denied else "nobody answered"
@@ -193,6 +193,8 @@ class Reactions:
         if self._hidden(intent.id):  # the daemon was neither dead nor late, and the caller may still hear the reason
             self._recorder.verdict(intent, replace(verdict, source=Source.GUARD), event.start_ns // _TICK_NS)
             return
+        if verdict.source is Source.FAIL_MODE:
+            verdict = replace(verdict, may_not_ask=event.intent in self._denied)
         if late is not None and late.waited is not None:
             reason = f"{verdict.reason}; {late.waited}"
             verdict = replace(verdict, reason=reason, waited=late.waited, stages_ns=late.stages_ns)

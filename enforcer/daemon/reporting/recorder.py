@@ -78,7 +78,7 @@ class Recorder:
 
         The future is done when the caller has been told.
         """
-        if verdict.reason == self_test.REASON:
+        if verdict.self_test:
             self.self_test(intent.dev, intent.caller.pid)
             return None
         self.judged(intent, verdict)

@@ -42,8 +42,8 @@ class CoveredUses:
 
     async def adopt(self) -> None:
         """Take up what this node held before the daemon started. Raises StoreUnavailable, LeaseLost."""
-        for sentence in await self._leases.adopt():
-            self._notice("adopt", sentence, {})
+        for sentence, facts in await self._leases.take_up():
+            self._notice("adopt", sentence, facts)
 
     def write_off(self) -> None:
         """Forget the left-over counts of guarded devices without a lease, for which no release does that.

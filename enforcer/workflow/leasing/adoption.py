@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from enforcer.model import lifecycle
 from enforcer.model.lease import Lease
 from enforcer.model.lease_names import is_name
@@ -14,22 +16,31 @@ from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.portions import in_portions
 
+Adoption = tuple[str, Mapping[str, object]]  # the sentence and the facts of a note in the audit log
+
 
 async def adopt(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[str]:
     """See Leases.adopt."""
+    return [sentence for sentence, _ in await take_up(ledger, uses, paths)]
+
+
+async def take_up(ledger: Ledger, uses: Uses, paths: PathChecks) -> list[Adoption]:
+    """See Leases.take_up."""
     old = await ledger.store.forget_old_boots()
     ours = [lease for lease in await ledger.store.adopt() if is_disk(lease.resource)]
-    told = [f"{lease.resource} was held by an earlier boot of this node and is released" for lease in old]
+    told: list[Adoption] = [
+        (f"{lease.resource} was held by an earlier boot of this node and is released", {}) for lease in old
+    ]
     on_luns: dict[str, list[Lease]] = {}
     for lease in ours:
         on_luns.setdefault(lease.resource.lun, []).append(lease)
     async for leases in in_portions(on_luns.values()):
-        told += _take_up(ledger, uses, leases)
+        told += map(_adoption, _take_up(ledger, uses, leases))
     paths.ask_again(dev for lease in ours for dev in ledger.devices.counted_for(lease.resource))
     return told
 
 
-def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[str]:
+def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[Lease]:
     """All leases of one LUN, at once: a use counts for the narrowest of them. One that was given back since the
     store told of it may be another node's."""
     holdings = ledger.held
@@ -44,7 +55,12 @@ def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[str]:
         if is_pool(resource.lun) or any(uses.seems_used(dev) for dev in ledger.devices.counted_for(resource)):
             holdings.happened(resource, lifecycle.Freshened())  # it never was out of our hands
     ledger.publish()
-    return [f"{lease.resource} is re-adopted with token {lease.token}" for lease in new]
+    return new
+
+
+def _adoption(lease: Lease) -> Adoption:
+    facts = {"resources": [str(lease.resource)], "token": lease.token, "mode": str(lease.mode)}
+    return f"{lease.resource} is re-adopted with token {lease.token}", facts
 
 
 def is_disk(resource: ResourceId) -> bool:

@@ -30,7 +30,7 @@ from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing import taking
-from enforcer.workflow.leasing.adoption import adopt
+from enforcer.workflow.leasing.adoption import Adoption, adopt, take_up
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
 from enforcer.workflow.leasing.kept_leases import KeptLeases
@@ -276,6 +276,10 @@ class Leases:
         Returns sentences for the audit log. Raises StoreUnavailable, LeaseLost.
         """
         return await adopt(self._ledger, self._uses, self.paths)
+
+    async def take_up(self) -> list[Adoption]:
+        """Do the same as :meth:`adopt`, and return each sentence with its facts."""
+        return await take_up(self._ledger, self._uses, self.paths)
 
     def covered(self, device: Device) -> bool:
         """True if everything that the device lies on is held here, and the store has not said otherwise.

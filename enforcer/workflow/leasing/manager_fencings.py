@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from enforcer.cluster.claims import fence_command
@@ -50,9 +50,17 @@ class ManagerFencings:
     """Asks the view, and tells the store. ``notice(kind, sentence)`` writes to the log."""
 
     def __init__(
-        self, view: ClusterView, store: LeaseStore, node: str, notice: Callable[[str, str], None] = lambda *_: None
+        self,
+        view: ClusterView,
+        store: LeaseStore,
+        node: str,
+        notice: Callable[[str, str], None] = lambda *_: None,
+        *,
+        with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
     ) -> None:
+        """``with_facts(kind, sentence, facts)`` takes the place of ``notice`` for notes that programs read."""
         self._view, self._store, self._node, self._notice = view, store, node, notice
+        self._with_facts = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
         self._boots: dict[tuple[str, str], _Boot] = {}
         self._heard_since_s: float | None = None  # the manager has answered each time since then
         self._looking = asyncio.Lock()
@@ -158,7 +166,7 @@ class ManagerFencings:
             self._alive(node, boot, str(error))
             return False
         boot.over = True
-        self._notice("fence-confirm", f"boot {boot_id} of {node} was fenced, {name} says")
+        self._with_facts("fence-confirm", f"boot {boot_id} of {node} was fenced, {name} says", {"boot_ids": [boot_id]})
         return True
 
     def _alive(self, node: str, boot: _Boot, why: str) -> None:

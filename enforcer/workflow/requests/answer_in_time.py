@@ -23,7 +23,6 @@ from enforcer.model.steps import Steps
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.known import Known
-from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
@@ -106,7 +105,7 @@ class AnswerInTime:
             told = verdict.blocking or verdict.source is Source.PREPARE
             if verdict.source is Source.DEADLINE:
                 reason = f"{reason}: {waited}"
-            elif late and verdict.effect is not Effect.PERMIT and not told and reason != self_test.REASON:
+            elif late and verdict.effect is not Effect.PERMIT and not told and not verdict.self_test:
                 reason = f"{reason}; {waited}"
             verdict = replace(verdict, reason=reason, waited=waited)
         if steps.verbose:

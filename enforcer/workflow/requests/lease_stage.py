@@ -106,7 +106,8 @@ class LeaseStage:
         if request.opinion.stance is Stance.VOUCHES:
             reason = f"{reason}, and {request.opinion.reason}"
         permit = request.permit(Source.STORE, reason)
-        return replace(permit, token=outcome.token, shared=request.want.mode is Mode.CW or request.for_process)
+        shared = request.want.mode is Mode.CW or request.for_process
+        return replace(permit, token=outcome.token, shared=shared, lease_mode=_granted_mode(outcome))
 
     async def _ask(self, request: Request, device: Device, *, takes_over: bool) -> Granted | Denied:
         intent = request.intent
@@ -220,6 +221,11 @@ def _remedy(request: Request, denied: Denied) -> str:
         return denied.remedy
     first = denied.remedy or f"end its use on {denied.blocking[0].lease.holder.node}"
     return f"{first}; or, only to read: {way}"
+
+
+def _granted_mode(granted: Granted) -> Mode:
+    """A lease that was held before may be stricter than wanted. Of a set in several modes, the weakest counts."""
+    return next((lease.mode for lease in granted.leases if lease.mode is not Mode.EX), Mode.EX)
 
 
 def _reader_way(request: Request, denied: Denied) -> str:

@@ -273,6 +273,7 @@ class Request:
             generation=decision.generation,
             remedy=remedy,
             judged=self.judged,
+            forbidden=decision.forbidden if source is Source.POLICY and effect is not Effect.PERMIT else None,
         )
 
 

@@ -36,4 +36,4 @@ async def answer_scratch(request: Request) -> Verdict | None:
         return GO_ON
     if request.found.scratch is Effect.PERMIT:
         return Verdict(Effect.PERMIT, 0, Source.POLICY, "the self-test mounts its scratch device", final=False)
-    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, REASON)
+    return Verdict(Effect.REFUSE, BY_DAEMON[request.entry.op], Source.POLICY, REASON, self_test=True)

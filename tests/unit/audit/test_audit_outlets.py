@@ -44,6 +44,7 @@ from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting.recorder import MOST_TELLING, Recorder
 from enforcer.model.resource import UseKind
+from enforcer.workflow.requests import self_test
 
 
 def test_the_caller_reads_who_has_it_and_what_to_type() -> None:
@@ -308,3 +309,11 @@ def test_an_umount_that_was_asked_about_has_one_record(tmp_path: Path) -> None:
     recorder.close()
     written = [json.loads(line)["id"] for line in (tmp_path / "log").read_text().splitlines()]
     assert [each.rpartition("-")[2] for each in written] == ["7", "9"]
+
+
+@pytest.mark.parametrize(("reason", "is_test"), [("", True), (self_test.REASON, False)])
+def test_only_a_verdict_of_the_self_test_becomes_a_note(tmp_path: Path, reason: str, is_test: bool) -> None:
+    recorder = Recorder(tmp_path / "log", ORIGIN, None)
+    recorder.verdict(intent(1), replace(REFUSED, reason=reason, self_test=is_test))
+    recorder.close()
+    assert ('"kind":"selftest"' in (tmp_path / "log").read_text()) is is_test

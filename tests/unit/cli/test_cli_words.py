@@ -47,6 +47,11 @@ def test_a_refusal_by_selinux_does_not_blame_the_daemon() -> None:
     assert "dead or late" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, "enforcerd did not answer")))
 
 
+def test_the_key_and_not_the_reason_tells_that_a_caller_may_not_ask() -> None:
+    assert "not allowed to ask" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, "", may_not_ask=True)))
+    assert "dead or late" in text_of(told(Verdict(Effect.REFUSE, 16, Source.FAIL_MODE, DENIED, may_not_ask=False)))
+
+
 def test_a_refusal_for_a_holder() -> None:
     assert text_of(told(REFUSED, "now at /etc/enforcer/policy.d/50-site.toml:3")) == (
         "E-1a2b3c-17: mount of /dev/sdb1 refused with EBUSY (Device or resource busy)\n"

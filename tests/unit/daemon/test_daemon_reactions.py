@@ -218,6 +218,7 @@ def test_every_record_of_a_caller_that_may_not_ask_names_selinux(watched: Watche
     *refused, permitted, other = (verdict for _, verdict in watched.records)
     assert [(each.reason.split()[0], "enforcer doctor" in each.remedy) for each in refused] == [("SELinux", True)] * 3
     assert permitted.effect is Effect.PERMIT and permitted.reason.startswith("SELinux")
+    assert [each.may_not_ask for each in (*refused, permitted, other)] == [True, True, True, True, False]
     assert (other.reason, other.remedy) == ("enforcerd did not answer", "")
 
 

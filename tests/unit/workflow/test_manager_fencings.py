@@ -260,3 +260,12 @@ def test_only_who_is_in_the_way_is_looked_for(lab: Lab) -> None:
         assert not await ManagerFencings(NoCluster(), lab.node.store, ME.node).freed((held,))
 
     asyncio.run(scenario())
+
+
+def test_the_note_has_the_fenced_boot_in_a_key(lab: Lab) -> None:
+    notes: list[tuple[object, ...]] = []
+    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, with_facts=lambda *note: notes.append(note))
+    lab.look(0)
+    lab.look(50, UNDER_WAY)
+    lab.look(60, done(55))
+    assert [(kind, facts) for kind, _, facts in notes] == [("fence-confirm", {"boot_ids": [OTHER.boot_id]})]

@@ -154,8 +154,9 @@ def test_nodes_open_a_block_volume_together_if_its_claim_says_so(court, node, ku
     kubelet.claim(mode, block=True)
     kubelet.bind()
     node.store.hold(B, mode=Mode.CW)
-    _, verdict = court.judge(entry())
+    intent, verdict = court.judge(entry())
     assert (verdict.effect, verdict.shared, kubelet.modes) == (Effect.PERMIT, True, [Mode.CW])
+    assert record.build(record.Origin("node-1", "boot"), intent, verdict)["mode"] == "CW"
     assert kubelet.read_only == (mode == "ReadOnlyMany")
     assert node.looked() == [], "the marks on it are the pods' own"
     assert run(kubelet.stage.want_in_use(node.there[SECOND])).mode is Mode.CW

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from lab_court import BROKEN, LOCAL, ONLY_SWAP, mount
-from lab_node import ME, SAN, SECOND, B
+from lab_node import ME, SAN, SECOND, B, run
 
 from enforcer.audit.line import decoder
 from enforcer.audit.record import Origin, build
@@ -46,3 +46,24 @@ def test_the_end_of_a_lease_has_one_record(phases, given_back):
     for phase in phases:
         records.hear({B: Held(Lease(B, Mode.EX, ME, 7, ""), State(phase))} if phase else {}, [B])
     assert [(each["token"], bool(each["until"])) for each in told] == [(7, given_back)]
+
+
+def recorded(court, entry):
+    return build(Origin("node", "boot"), *court.judge(entry))
+
+
+def test_a_permit_has_the_mode_of_its_lease(court):
+    assert recorded(court, mount())["mode"] == "EX"
+    assert "mode" not in recorded(court, mount(LOCAL))
+
+
+@pytest.mark.parametrize(("dev", "verdict"), [(SECOND, RuleVerdict.REFUSE), (BROKEN, SAN.verdict)])
+def test_a_refusal_says_whether_it_is_the_rules_own_verdict(court, dev, verdict):
+    court.rules(replace(SAN, verdict=verdict))
+    assert recorded(court, mount(dev))["forbidden"] is (verdict is RuleVerdict.REFUSE)
+
+
+def test_an_adoption_has_its_lease_in_keys(node):
+    mine = node.store.hold(B, ME)
+    ((_, facts),) = run(node.leases.take_up())
+    assert facts == {"resources": [str(B)], "token": mine.token, "mode": "EX"}
