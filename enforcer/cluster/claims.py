@@ -31,7 +31,7 @@ from typing import TypeVar
 from enforcer.model import extents
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.deadlines import Deadlines
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, NodeLive
 from enforcer.model.lease import (
     POD,
     SELF_FENCING,
@@ -373,12 +373,12 @@ def check_fence(witness: Witness, known: Iterable[Holder], me: Holder, node: str
     if (node, boot_id) == (me.node, me.boot_id):
         raise EnforcerError("a running node cannot be confirmed fenced from itself", hint="run this on another node")
     if present is not None and boot_id.startswith(UNHEARD) and not force:
-        raise EnforcerError(
+        raise NodeLive(
             f"{node} is live, and may be about to report",
             hint="if enforcer status there shows no trouble, and no other machine has its name, repeat with --force",
         )
     if present is not None and present.boot_id == boot_id and not force:
-        raise EnforcerError(
+        raise NodeLive(
             f"{node} is live: it renews its session, so it is not fenced",
             hint="cut it off first; if its path to the storage alone is cut, repeat with --force",
         )

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Protocol, runtime_checkable
 
 from enforcer.cluster.claims import fence_command
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, NodeLive
 from enforcer.model.lease import HeldLease, Holder, Lease, Liveness, NodeRecord
 
 # Not SILENT: a takeover by the clock must also bar the boot, which could otherwise come back with a new deadline.
@@ -34,7 +34,7 @@ def check_retire(node: str, me: Holder, nodes: Collection[NodeRecord], leases: C
     if not held and not records:
         raise EnforcerError(f"the lease store knows no node {node}", hint="enforcer node list")
     if any(record.live for record in records):
-        raise EnforcerError(
+        raise NodeLive(
             f"{node} is live: it has a session",
             hint="run enforcer drain there, switch it off or stop its daemons, and wait until its session has ended",
         )

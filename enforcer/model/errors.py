@@ -76,5 +76,21 @@ class LeaseLost(EnforcerError):
     """The store says that what we held, or the session it hangs on, is no longer ours."""
 
 
+class NoSession(EnforcerError):
+    """This node has no live session. It is raised as one of the next two."""
+
+
+class SessionMissing(NoSession, StoreUnavailable):
+    """The keeper has not opened a session."""
+
+
+class SessionEnded(NoSession, LeaseLost):
+    """The store has ended the session."""
+
+
+class NodeLive(EnforcerError):
+    """A node cannot be confirmed as fenced, or be retired, because the store counts it as live."""
+
+
 class LeaseTaken(EnforcerError):
     """A live holder has the lease of a name: the caller has lost the race, and nothing is wrong."""

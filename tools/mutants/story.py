@@ -163,7 +163,7 @@ ERRNO = (
         "enforcer/cluster/etcd/store.py",
         "        except TimeoutError:\n"
         "            if self._joining is not None and self._joining.waits:\n"
-        '                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again")\n'
+        '                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again", joining=True)\n'
         '            reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"\n'
         '            return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")\n'
         "        except EnforcerError as error:\n"

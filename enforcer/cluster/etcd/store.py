@@ -93,7 +93,7 @@ from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (
     UNHEARD,
     Claim,
@@ -184,7 +184,7 @@ class EtcdStore:
                 return await self._acquire(claims, facts, budget_s)
         except TimeoutError:
             if self._joining is not None and self._joining.waits:
-                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again")
+                return Denied(Standing.UNKNOWN, self._joining.why, remedy="try again", joining=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(Standing.UNKNOWN, reason, remedy="enforcer doctor")
         except EnforcerError as error:
@@ -361,7 +361,7 @@ class EtcdStore:
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         facts = self._session()
         if facts is None:
-            raise StoreUnavailable(NO_SESSION, hint="systemctl status enforcer-keeper")
+            raise SessionMissing(NO_SESSION, hint="systemctl status enforcer-keeper")
         layout, node = self._layout, self.holder.node
         key, value = layout.seen(node), write_seen(self.holder, luns, policy_digest)
         mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
@@ -378,10 +378,10 @@ class EtcdStore:
             )
         except EtcdRefused as error:
             if error.code == GRPC_NOT_FOUND:
-                raise LeaseLost(NO_SESSION, hint="systemctl status enforcer-keeper") from None
+                raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper") from None
             raise
         if not answer.succeeded:
-            raise LeaseLost(NO_SESSION, hint="systemctl status enforcer-keeper")
+            raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         fence = self._layout.fence(node, boot_id)
@@ -469,12 +469,12 @@ class EtcdStore:
         if (self.holder.node, self.holder.boot_id) in now.witness.barred:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if facts is None:
-            raise StoreUnavailable(NO_SESSION, hint="systemctl status enforcer-keeper")
+            raise SessionMissing(NO_SESSION, hint="systemctl status enforcer-keeper")
         record = now.sessions.get(self.holder.node)
         if now.witness.present.get(self.holder.node) != self.holder or record is None:
-            raise LeaseLost(NO_SESSION, hint="systemctl status enforcer-keeper")
+            raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
         if record.create_revision != facts.create_revision:
-            raise LeaseLost(NO_SESSION, hint="systemctl status enforcer-keeper")
+            raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
         return self._if_session(facts)
 
     def _if_session(self, facts: SessionFacts) -> list[Json]:

@@ -18,7 +18,7 @@ from enforcer.cluster.kubernetes.stops import REBUILD, Stops
 from enforcer.cluster.session import NO_SESSION, SessionFacts
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S, Deadlines
-from enforcer.model.errors import LeaseLost, StoreStopped, StoreUnavailable
+from enforcer.model.errors import LeaseLost, SessionEnded, SessionMissing, StoreStopped, StoreUnavailable
 from enforcer.model.lease import Holder
 
 KEEPER = "systemctl status enforcer-keeper"
@@ -87,7 +87,7 @@ class Standing:
         if found is not None and self._me.boot_id in found.fenced:
             raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
         if self._facts() is None:
-            raise StoreUnavailable(NO_SESSION, hint=KEEPER)
+            raise SessionMissing(NO_SESSION, hint=KEEPER)
         if found is None or found.holder != self._me:
-            raise LeaseLost(NO_SESSION, hint=KEEPER)
+            raise SessionEnded(NO_SESSION, hint=KEEPER)
         return state

@@ -31,7 +31,7 @@ from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import SessionFacts
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.deadlines import Deadlines
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, NodeLive
 from enforcer.model.lease import UNHEARD, Claim, Denied, Granted, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.resource import ResourceId
 
@@ -92,7 +92,7 @@ class KubernetesStore:
         except TimeoutError:
             self._looks.sweep_soon()
             if self._grants.waits and (why := self.joining):
-                return Denied(Standing.UNKNOWN, why, remedy="try again")
+                return Denied(Standing.UNKNOWN, why, remedy="try again", joining=True)
             reason = f"the lease store did not answer: no decision within {budget_s:.1f} s"
             return Denied(Standing.UNKNOWN, reason, remedy=LOOK)
         except EnforcerError as error:
@@ -160,7 +160,7 @@ class KubernetesStore:
             unheard = [Holder(node, UNHEARD + state.stop, "")] if session is not None and state.stopped else []
             try:
                 check_fence(sessions.known([node]), [*known, *unheard], self.holder, node, boot_id, force=force)
-            except EnforcerError as error:
+            except NodeLive as error:
                 raise self._with_wait(error, session) from None
             if session is None:
                 await sessions.ensure(node)
@@ -176,7 +176,7 @@ class KubernetesStore:
             seen = await self.look()
             try:
                 leases = check_retire(node, self.holder, seen.records, seen.held)
-            except EnforcerError as error:
+            except NodeLive as error:
                 raise self._with_wait(error, session) from None
             if use := next((use for use in seen.posted if use.node == node), None):
                 hint = fence_command(Holder(node, use.boot_id, ""))
@@ -191,12 +191,12 @@ class KubernetesStore:
                 self._looks.sweep_soon()
                 return await node_label.take_off(self.api, node)
 
-    def _with_wait(self, error: EnforcerError, session: NodeSession | None) -> EnforcerError:
+    def _with_wait(self, error: NodeLive, session: NodeSession | None) -> NodeLive:
         """A node that is off counts as live until this one has watched it for a whole ttl."""
         left_s = self._parts.sessions.left_s(session) if session is not None else 0
-        if not left_s or " is live" not in str(error):
+        if not left_s:
             return error
-        return EnforcerError(str(error), hint=f"if it is off, repeat this in {math.ceil(left_s)} s; else {error.hint}")
+        return NodeLive(str(error), hint=f"if it is off, repeat this in {math.ceil(left_s)} s; else {error.hint}")
 
 
 def _is_among(leases: Collection[Lease], lease: Lease) -> bool:

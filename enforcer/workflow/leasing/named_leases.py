@@ -185,7 +185,7 @@ class NamedLeases:
                 return outcome
             entry.unsure = outcome.standing is not Standing.ELSEWHERE
             joining = self._joining()  # the store may have noticed a new session only in this call
-            if (was_joining or joining) and not outcome.blocking and joining in ("", outcome.reason):
+            if (was_joining or joining) and not outcome.blocking and (outcome.joining or not joining):
                 continue  # the time went to joining, which takes one ttl at most
             if outcome.blocking and await self._in_the_way.freed(outcome.blocking):
                 continue

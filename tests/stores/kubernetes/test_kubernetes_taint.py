@@ -141,3 +141,13 @@ def test_a_second_machine_gets_no_session_while_the_first_renews(kubernetes, mon
         refused(await clone.take("a"), Standing.UNKNOWN)
 
     play(kubernetes, scenario)
+
+
+def test_only_a_node_that_counts_as_live_is_worth_the_wait(kubernetes):
+    async def scenario(c):
+        _, two = await pair(c, ttl_s=600)
+        with pytest.raises(EnforcerError) as mistyped:
+            await two.store.fence_confirm("node-1", "it is live", "root")
+        assert mistyped.value.hint == "enforcer who"
+
+    play(kubernetes, scenario)
