@@ -150,6 +150,9 @@ class Device:
     lun_unknown: bool = False  # it lies on a LUN whose disks have gone, and which ``resources`` may lack
     transports: frozenset[str] = frozenset()  # of all disks that it lies on; ``attached_by`` tells only one
     lacks_disk: bool = False  # its only problem is that a disk below it has vanished
+    used_by_mount: bool = False  # the use of ``in_use`` is a mount
+    used_read_only: bool = False  # and that mount cannot write
+    late: bool = False  # it has a problem because a disk or a filesystem has not answered yet
 
     @property
     def path(self) -> str:

@@ -52,7 +52,8 @@ class DiskNames:
         except sysfs.Unreadable as error:
             # It may have another name besides. What the hardware says goes on to keep its lease, and is published.
             why = str(error)
-            return replace(found, problem=found.problem or why, unidentified=found.unidentified or why)
+            late = isinstance(error, sysfs.Late)
+            return replace(found, problem=found.problem or why, unidentified=found.unidentified or why, late=late)
         return hardware.refuse_unidentified(found)
 
     def _ask(self, layer: Layer) -> Hardware:

@@ -34,7 +34,7 @@ from enforcer.storage.identity import Identities
 from enforcer.storage.in_time import NOT_YET, InTime
 from enforcer.storage.paths import readable
 from enforcer.storage.stack import multipath_maps
-from enforcer.storage.sysfs import Unreadable
+from enforcer.storage.sysfs import Late, Unreadable
 
 WITHIN_S = 4.0  # for one disk; fewer if others do not answer either. The next look takes a later answer
 AT_ONCE = 16  # disks
@@ -55,6 +55,7 @@ class _Disk:
     trouble: str = ""  # why
     failed_s: float = 0.0  # when the disk itself first said no, and when it did last
     tried_s: float = 0.0
+    late: bool = False  # the read has not ended yet
 
     @property
     def next_s(self) -> float:
@@ -83,19 +84,19 @@ class NamesOfDisks:
         self._read: dict[DevNum, _Disk] = {}
         self._arrived: dict[DevNum, tuple[Hashable, frozenset[Mark]]] = {}  # with the generation, until a look takes it
         self._paths: Mapping[str, list[str]] = {}
-        self._answers: Mapping[DevNum, tuple[Hashable, Answer]] = {}
+        self._answers: Mapping[DevNum, tuple[Hashable, Answer, bool]] = {}
         self.missing: tuple[GivenName, ...] = ()  # names that no disk of this node has, as far as it can be told
 
     def name_of(self, disk: Path, dev: DevNum) -> tuple[str, str] | None:
         """The name of a whole disk, and where it was given. Raises Unreadable if that cannot be told."""
         if not self._given:
             return None
-        generation, answer = self._answers.get(dev, (None, None))
+        generation, answer, late = self._answers.get(dev, (None, None, False))
         if generation is None or generation != _generation(disk):
             self._asked[dev] = disk
             raise Unreadable(f"{disk.name} has not been read yet, and [disks] may have a name for it")
         if isinstance(answer, str):
-            raise Unreadable(answer)
+            raise Late(answer) if late else Unreadable(answer)
         return answer
 
     def learn(self) -> bool:
@@ -130,18 +131,21 @@ class NamesOfDisks:
         known = bool(luns) and not (device.problem or device.unidentified or any(map(names.is_node_only, luns)))
         marks: frozenset[Mark] | None = frozenset()
         trouble, tried_s, failed_s = "", 0.0, 0.0
+        late = False
         if self._reads and device.size_bytes:
             try:
                 marks = self._marks(device, generation)
             except TimeoutError:
                 marks, trouble = None, f"it {NOT_YET}"
+                late = True
             except (OSError, Unreadable) as error:
                 marks, trouble, tried_s = None, str(error), time.monotonic()
                 before = self._read.get(dev)
                 failed_s = before.failed_s if before and before.generation == generation else 0.0
         lun: Hashable = frozenset(luns) if known else dev
         below = frozenset(device.below)
-        return _Disk(dev, self._asked[dev].name, generation, lun, below, marks, trouble, failed_s or tried_s, tried_s)
+        name = self._asked[dev].name
+        return _Disk(dev, name, generation, lun, below, marks, trouble, failed_s or tried_s, tried_s, late)
 
     def _marks(self, device: Device, generation: Hashable) -> frozenset[Mark]:
         """Read the disk, unless an earlier read has ended meanwhile. Raises TimeoutError, OSError, Unreadable."""
@@ -173,8 +177,8 @@ class NamesOfDisks:
 
     # -- which disk a name means ---------------------------------------------------------------------------------------
 
-    def _settle(self) -> dict[DevNum, tuple[Hashable, Answer]]:
-        """The answer for every disk that was read."""
+    def _settle(self) -> dict[DevNum, tuple[Hashable, Answer, bool]]:
+        """The answer for every disk that was read, and whether a read that has not ended may change it."""
         luns: dict[Hashable, list[_Disk]] = {}
         having: dict[Mark, dict[Hashable, None]] = {}
         for disk in self._read.values():
@@ -195,13 +199,14 @@ class NamesOfDisks:
                     doubts[lun] = _several(given, [luns[each][0].name for each in found])
             if not found:
                 missing.append(given)
-        answers: dict[DevNum, tuple[Hashable, Answer]] = {}
+        answers: dict[DevNum, tuple[Hashable, Answer, bool]] = {}
         for lun, paths in luns.items():
             answer = doubts.get(lun) or _answer(paths, named.get(lun, []))
             if answer is None and any(self._waits_for_link(disk.dev) for disk in paths):
                 answer = f"udev has not looked at {paths[0].name} yet, and [disks] may have a name for its path"
                 missing = []
-            answers |= {disk.dev: (disk.generation, answer) for disk in paths}
+            late = lun not in named and paths[0].late and all(disk.marks is None for disk in paths)
+            answers |= {disk.dev: (disk.generation, answer, late) for disk in paths}
         self.missing = tuple(missing)
         return answers
 

@@ -64,6 +64,7 @@ class Hardware:
     unidentified: str = ""  # why its name does not tell it from all other disks, or is this node's own
     former: tuple[str, ...] = ()  # names by other rules, or with a driver that shows less; another node may use them
     twin: str = ""  # the hardware's own name of a disk that was given another one
+    late: bool = False  # it has a problem because the disk has not answered yet
 
 
 def identify(disk: Path, node: str) -> Hardware:

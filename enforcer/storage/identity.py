@@ -95,6 +95,7 @@ class _Found(NamedTuple):
     lun_unknown: bool = False  # as in ``Device``
     transports: frozenset[str] = frozenset({UNKNOWN_TRANSPORT})  # as in ``Device``
     missing: str = ""  # says which disk below has vanished. Unlike ``problem``, a mirror does not inherit it
+    late: bool = False  # as in ``Device``
 
 
 @dataclass(slots=True)
@@ -226,7 +227,7 @@ class Identities:
         system = self.system.get(dev, "")
         problem = found.missing or found.problem
         if found.layer is None:
-            return Device(dev, str(dev), resources, (), found.below, system=system, problem=problem)
+            return Device(dev, str(dev), resources, (), found.below, system=system, problem=problem, late=found.late)
         layer, size, carrier = found.layer, 0, names.is_multipath(found.layer.dm_uuid)
         model = ""
         aliases: tuple[str, ...] = tuple(map(str, resources))
@@ -261,6 +262,7 @@ class Identities:
             lun_unknown=found.lun_unknown,
             transports=found.transports,
             lacks_disk=bool(found.missing) and not found.problem,
+            late=found.late,
         )
 
     def _resolve(self, dev: DevNum, walk: _Walk, above: tuple[DevNum, ...]) -> _Found:
@@ -279,7 +281,10 @@ class Identities:
             found = _Found(None, missing=str(error))
         except sysfs.Unreadable as error:
             gone = bool(above) and self.generation(dev) is None
-            found = _Found(None, missing=str(error), lun_unknown=True) if gone else _Found(None, problem=str(error))
+            if gone:
+                found = _Found(None, missing=str(error), lun_unknown=True)
+            else:
+                found = _Found(None, problem=str(error), late=isinstance(error, sysfs.Late))
         else:
             if self.volumes is not None and found.resources:
                 try:
@@ -384,6 +389,7 @@ def _of_stack(layer: Layer, lower: list[_Found]) -> _Found:
         tuple(dict.fromkeys(pair for each in lower for pair in each.renamed)),
         tuple(dict.fromkeys(pair for each in lower for pair in each.backing)),
         transports=frozenset().union(*(each.transports for each in lower)),
+        late=any(each.late for each in lower),
     )
 
 
@@ -408,6 +414,7 @@ def _of_disk(layer: Layer, disk: hardware.Hardware, lower: list[_Found]) -> _Fou
         ),
         disk=disk,
         transports=frozenset({_transport(layer, disk)}).union(*(each.transports for each in lower)),
+        late=disk.late or any(each.late for each in lower),
     )
 
 

@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from typing import TypeVar
 
 T = TypeVar("T")
-NOT_YET = "has not answered yet"  # in the problem of a device, it lets a request wait and look again
+NOT_YET = "has not answered yet"
 
 
 class InTime:

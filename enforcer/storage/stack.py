@@ -25,6 +25,7 @@ from enforcer.storage import names, nodes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.in_time import NOT_YET, InTime
 from enforcer.storage.sysfs import (
+    Late,
     Unreadable,
     children,
     device_dir,
@@ -201,7 +202,7 @@ def _virtual_layer(root: Path, dev: DevNum, directory: Path) -> Layer:
         try:
             backing = _LOOPS.ask((root, dev), partial(loop_backing, root, dev, directory))
         except TimeoutError:
-            raise Unreadable(f"the filesystem below {name} {NOT_YET}") from None
+            raise Late(f"the filesystem below {name} {NOT_YET}") from None
         return layer(Kind.USE, backing) if backing else layer(Kind.EMPTY)
     if re.fullmatch(r"zram\d+", name):
         if not read_int(f"{directory}/size"):

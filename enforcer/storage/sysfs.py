@@ -36,6 +36,10 @@ class Unreadable(EnforcerError):
     """An attribute is there and could not be learnt; what hangs on it stays unresolved."""
 
 
+class Late(Unreadable):
+    """A disk or a filesystem has not answered yet. A request may wait, and look again."""
+
+
 def read_bytes(path: Path | str, limit: int = LIMIT) -> bytes | None:
     """The whole attribute, or None if it does not exist.
 

@@ -22,6 +22,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import TypeVar, cast
 
@@ -38,7 +39,14 @@ from enforcer.storage.sysfs import Unreadable
 
 T = TypeVar("T")
 
-SWAP = "holds active swap"
+
+class _Reason(StrEnum):
+    """The reasons that decisions go by. All others are only shown."""
+
+    SWAP = "holds active swap"
+
+
+SWAP: str = _Reason.SWAP
 _LAYERS = frozenset({b"lowerdir", b"lowerdir+", b"upperdir", b"workdir", b"datadir+"})
 _MAX_NESTING = 8
 

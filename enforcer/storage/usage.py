@@ -29,8 +29,8 @@ from enforcer.storage import mounts, nodes
 from enforcer.storage.gate_questions import Claimant
 from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
 
-MOUNTED_AT = "mounted at "  # how the sentence begins that tells of a mount
-READ_ONLY = " (read-only)"  # how it ends if that mount cannot write
+MOUNTED_AT = "mounted at "
+READ_ONLY = " (read-only)"
 _SILENT_S = 10.0  # a filesystem that has not described a file within this time has a dead server
 _FDINFO = re.compile(rb"flags:\s*([0-7]+)(?:\nmnt_id:\s*(\d+))?")
 _OF_NODES = ("devtmpfs", "tmpfs")  # these have no server, so they are never passed over

@@ -33,9 +33,14 @@ _OF_ONE = re.compile(r"systemd-(?:(?:growfs|pcrfs|quotacheck|validatefs)@.+\.ser
 TAKES_GUESTS = "other virtual machines or containers could stop with it"
 
 
+def hosts_guests(unit: str) -> bool:
+    """Tell whether virtual machines or containers could stop with a unit."""
+    return _HOSTING.fullmatch(unit) is not None
+
+
 def why_not(unit: str) -> str:
     """Say why a unit is never stopped, as the end of a sentence; "" if it may be."""
-    if _HOSTING.fullmatch(unit):
+    if hosts_guests(unit):
         return TAKES_GUESTS
     return "the node or its cluster needs it" if _NEEDED.fullmatch(unit) and not _OF_ONE.fullmatch(unit) else ""
 

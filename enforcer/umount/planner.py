@@ -81,7 +81,7 @@ def make(tops: tuple[Mount, ...], scene: Scene, wish: Wish) -> Plan:
     except EnforcerError as error:
         in_the_way.append(f"{error}{f' ({error.hint})' if error.hint else ''}")
     in_the_way += [f"{each} uses it, but {each.trouble}" for each in direct if each.trouble]
-    hosts = sorted(each.unit for each in stop.left if never.why_not(each.unit) == never.TAKES_GUESTS)
+    hosts = sorted(each.unit for each in stop.left if never.hosts_guests(each.unit))
     in_the_way += [f"Pacemaker would stop {for_terminal(each)}, but {never.TAKES_GUESTS}" for each in hosts]
     staying = {*_resources_of(users, scene.root / "proc")} - {each.id for each in stop.left}
     if not staying and any(not each.mounts and not each.unit for each in stop.left):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 
 from enforcer import keep_released_names
 from enforcer.linux.systemd import IDLE, PULLS_IN
@@ -21,7 +22,14 @@ from enforcer.umount.unit_facts import NAME, NEED_IT, STOP_WITH_IT
 _CAN_START_AGAIN = (".service", ".socket", ".timer", ".path")
 _AFTER_UMOUNT = ("BoundBy", "PropagatesStopTo")  # UNIT_ATOM_RETROACTIVE_STOP_ON_STOP: umount(8) makes no stop job
 
-USES = "uses it"
+
+class _Reason(StrEnum):
+    """The reasons that decisions go by. All others are only shown."""
+
+    USES = "uses it"
+
+
+USES: str = _Reason.USES
 
 Unit = unit_facts.Unit
 

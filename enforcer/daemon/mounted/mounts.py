@@ -30,7 +30,6 @@ from enforcer.model.mounted import GuardedMount, MountedBy
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.storage.mount_points import mount_points
 from enforcer.storage.mounts import Mount
-from enforcer.storage.usage import MOUNTED_AT
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
@@ -189,7 +188,7 @@ class Mounts:
 
     def _is_older(self, dev: DevNum) -> bool:
         known = self._devices.known.get(dev)
-        return known is not None and known.device.in_use.startswith(MOUNTED_AT)
+        return known is not None and known.device.used_by_mount
 
     def _guarded(self, dev: DevNum) -> Known | None:
         known = self._devices.known.get(dev)

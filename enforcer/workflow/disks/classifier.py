@@ -16,6 +16,7 @@ from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy.engine import guards
 from enforcer.policy.loops import against_loops
 from enforcer.policy.rules import Implicit, RuleMode
+from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.device_uses import DeviceUses
@@ -110,14 +111,13 @@ class Classifier:
             found.below,
             found.size_bytes,
             problem="its disks were deleted, and their leases have been given back",
-            in_use=self._uses.noted(found.dev),
         )
+        device = self._uses.with_note(device)
         facts = self._other_nodes.facts(device, device.problem)
         return Known(device, guards(self._policy.now, device, facts), facts, found=found, dead=True)
 
     def _as_alive(self, dev: DevNum, found: Device, before: Known | None) -> Known:
-        noted = self._uses.noted(dev)
-        device = replace(found, in_use=noted) if noted else found
+        device = self._uses.with_note(found)
         moved = lies_on_volumes(found) and not found.problem  # perhaps: pvmove takes a volume in use to another disk
         if before is not None and self._uses.in_use(dev) and not moved:
             # what is used of it now was taken before it lost its paths
@@ -170,11 +170,11 @@ class Classifier:
             for dev, known in self._catalogue.known.items()
         )
 
-    def note_use(self, dev: DevNum, sentence: str) -> None:
+    def note_use(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
         """Remember a use that began before enforcement did ("mounted at /srv"), or that it ended ("")."""
-        self._uses.note(dev, sentence)
+        self._uses.note(dev, sentence, used)
         known = self._catalogue.known.get(dev)
-        if known is not None and known.device.in_use != sentence:
+        if known is not None and not self._uses.is_current(known.device):
             self.judge_anew(dev)
 
     def expect(self, request: int, coming: Device) -> None:

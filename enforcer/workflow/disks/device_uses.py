@@ -5,14 +5,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from typing import NamedTuple
 
 from enforcer.kernel.tables import Present, Tables
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
 from enforcer.storage.identity import Identities
 from enforcer.storage.lvm.commands import is_command
-from enforcer.storage.usage import MOUNTED_AT, Usage
+from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.older_opens import OlderOpens
+
+
+class _Note(NamedTuple):
+    sentence: str = ""
+    mount: bool = False
+    read_only: bool = False
+
+
+def _note_of_released_caller(sentence: str) -> _Note:
+    """Programs for 0.3.0 give no ``Usage``, but only its sentence in the words of that version."""
+    return _Note(sentence, sentence.startswith("mounted at "), sentence.endswith(" (read-only)"))
 
 
 class DeviceUses:
@@ -22,22 +34,37 @@ class DeviceUses:
         self._catalogue = catalogue
         self._tables = tables
         self._identities = identities
-        self._adopted: dict[DevNum, str] = {}
+        self._adopted: dict[DevNum, _Note] = {}
         self.unseen = False  # no look at all processes has ended, so each doubted device may be in use
         self.older = OlderOpens(catalogue)
 
-    def note(self, dev: DevNum, sentence: str) -> None:
-        """Remember an uncounted use, or that it ended (""). The caller judges the device again."""
-        if sentence:
-            self._adopted[dev] = sentence
-            if not sentence.startswith(MOUNTED_AT):  # the kernel will not see what its close leaves in the cache
-                self._tables.unwritten.put(dev.to_kernel(), Present())
-        else:
+    def note(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
+        """Remember the uncounted use ``used``, or that it ended (""). The caller judges the device again."""
+        if not sentence:
             self._adopted.pop(dev, None)
+            return
+        if used is None:
+            note = _note_of_released_caller(sentence)
+        else:
+            note = _Note(sentence, bool(used.mounted_at), bool(used.mounted_at) and used.read_only)
+        self._adopted[dev] = note
+        if not note.mount:  # the kernel will not see what its close leaves in the cache
+            self._tables.unwritten.put(dev.to_kernel(), Present())
 
     def noted(self, dev: DevNum) -> str:
         """The sentence that was noted for a device, or ""."""
-        return self._adopted.get(dev, "")
+        return self._adopted[dev].sentence if dev in self._adopted else ""
+
+    def with_note(self, device: Device) -> Device:
+        """Return the device with the use that was noted for it, if there is one."""
+        note = self._adopted.get(device.dev)
+        if note is None:
+            return device
+        return replace(device, in_use=note.sentence, used_by_mount=note.mount, used_read_only=note.read_only)
+
+    def is_current(self, device: Device) -> bool:
+        """Tell whether the device has the use that is noted for it now, and no other."""
+        return (device.in_use, device.used_by_mount, device.used_read_only) == self._adopted.get(device.dev, _Note())
 
     def all_noted(self) -> set[DevNum]:
         """The devices that have a note, also those that are not known."""

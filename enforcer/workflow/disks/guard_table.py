@@ -13,7 +13,6 @@ from enforcer.model.resource import Device, DevNum, ResourceId, Resources
 from enforcer.model.volumes import METADATA, inside
 from enforcer.policy.match import rules_about_device
 from enforcer.policy.prepare import must_see_mounts
-from enforcer.storage.usage import READ_ONLY
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 from enforcer.workflow.disks.known import Known
@@ -166,5 +165,5 @@ def _waiver(device: Device, grips: Collection[Grip]) -> GuardFlag:
     """The flags by which the kernel waives the deadline. It knows all writers but those from before it counted."""
     if not all(grip.waiver for grip in grips):
         return GuardFlag(0)
-    uncounted_writer = device.in_use and not device.in_use.endswith(READ_ONLY)
+    uncounted_writer = device.in_use and not device.used_read_only
     return GuardFlag.WAIVER | GuardFlag.WRITTEN if uncounted_writer else GuardFlag.WAIVER

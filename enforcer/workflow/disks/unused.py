@@ -274,7 +274,7 @@ class Vacancy:
                 doubted.discard(dev)
             hidden = dev in doubted and not self._uses.busy(dev)  # by counted files, until now
             if not sentence or hidden or self._devices.uses.noted(dev):  # a remount changes the sentence
-                self._devices.note_use(dev, sentence)
+                self._devices.note_use(dev, sentence, found.get(dev))
         return used or await self.gone.may_still_write(found)
 
     async def sure(

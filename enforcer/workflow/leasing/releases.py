@@ -385,7 +385,7 @@ class Releases:
         known = filter(None, map(self._devices.known.get, devices))
         if held.uncounted and not any(each.device.in_use for each in known):
             _keep(held, _NOT_RULED_OUT)
-        elif held.uncounted or held.kept == _NOT_RULED_OUT:
+        elif held.uncounted or (held.kept and held.kept.cause is Cause.PROCESSES):
             held.kept = None
         if held.uncounted:  # such a use may last for months, and slow looks would follow each other all that time
             self._not_before_s[resource] = loop.time() + min(_REST * (loop.time() - began_s), _LONGEST_REST_S)

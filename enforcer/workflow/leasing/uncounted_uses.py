@@ -85,7 +85,7 @@ class UncountedUses:
         uncounted = {dev: sentence for dev, sentence in sentences.items() if self._is_older(dev, found[dev])}
         async for dev in in_portions(uncounted):
             if dev in self._devices.known or self._disks.exists(dev):  # a mount may outlast its disk
-                self._devices.note_use(dev, uncounted[dev])
+                self._devices.note_use(dev, uncounted[dev], found[dev])
         self._older.doubted -= {dev for dev in self._doubted if not sentences.get(dev)}
         hidden = (self._older.doubted & found.keys()) - uncounted.keys()
         counted = self._counts.writers() if hidden else {}

@@ -99,7 +99,8 @@ class UnleasedWriters:
         if self._older.is_open_for_itself(device.dev):  # under a map, its count of openers would never end the use
             log.critical("%s is written to without a lease", device.name)
             self._disks.written.add(device.dev)
-            self._devices.note_use(device.dev, Usage(written=True).sentence())
+            used = Usage(written=True)
+            self._devices.note_use(device.dev, used.sentence(), used)
         self._older.doubted.add(device.dev)
         self._uncounted.look_again()
 

@@ -25,7 +25,6 @@ from enforcer.storage.companions import Companions, companions
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.dmtable import DmTable
 from enforcer.storage.hardware import LOCAL
-from enforcer.storage.in_time import NOT_YET
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.local_disks import LocalDisks
 from enforcer.workflow.disks.path_watch import PathWatch
@@ -114,7 +113,7 @@ class Resolver:
         self._devices.new_maps.note_use(dev)
         async with self._looks.turn(last=self._paths.had_no_path(dev)):
             (device,) = await self._devices.find([dev])
-        while NOT_YET in device.problem and request_clock.left_s() > _AGAIN_S:
+        while device.late and request_clock.left_s() > _AGAIN_S:
             await asyncio.sleep(_AGAIN_S)  # no event tells, and no thread of this request waits
             (device,) = await self._devices.find([dev])
         found = replace(found, dev=dev, device=device, problem=device.problem)

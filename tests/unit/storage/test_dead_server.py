@@ -72,6 +72,8 @@ def test_a_loop_over_a_file_of_it_is_a_problem_until_it_answers(san: Machine, mo
     monkeypatch.setattr(stack, "loop_backing", backing)
     for _ in range(3):
         assert san.ids().resolve(DevNum(7, 0)).problem == "the filesystem below loop0 has not answered yet"
+    assert san.ids().resolve(DevNum(7, 0)).late
+    assert san.ids().resolve(san.dm(9, "above", "", "loop0")).late
     assert asked == [DevNum(7, 0)]
     answers.set()
     wait_for(lambda: san.ids().resolve(DevNum(7, 0)).problem == "")

@@ -162,6 +162,7 @@ def test_a_disk_that_was_not_read_yet_is_refused_and_reading_it_is_left_to_other
     assert "has not been read yet" in node.of(SDC).problem
     assert not node.disks.done
     assert node.names.learn() and node.name(SDC) == "given-db"
+    assert not node.of(SDC).late
 
 
 def test_a_disk_is_read_once_and_another_one_in_its_place_again(san: Machine) -> None:
@@ -191,11 +192,12 @@ def test_an_answer_that_comes_late_still_names_its_disk(san: Machine, monkeypatc
     node = Node(san, f"db = 'UUID={FS}'")
     answers = node.disks.hang(Does.READ, SDC)
     node.read(sdc=ext4(FS))
-    assert NOT_YET in node.of(SDC).problem
+    assert NOT_YET in node.of(SDC).problem and node.of(SDC).late
     answers.set()
     wait_for(lambda: SDC in node.names._arrived)
     node.disks.fail(Does.READ, SDC)  # a second read would be as slow
     assert node.names.learn() and node.name(SDC) == "given-db"
+    assert not node.of(SDC).late
 
 
 def test_without_names_no_disk_is_read(san: Machine) -> None:

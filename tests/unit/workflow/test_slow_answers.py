@@ -374,10 +374,23 @@ async def test_a_named_lease_waits_for_a_joining_that_begins_while_it_asks(court
     async def first_call(*_: object, **__: object) -> Denied:
         del store.acquire
         store.joining = "this node has just reached the lease store"
-        return Denied(Standing.UNKNOWN, store.joining)
+        return Denied(Standing.UNKNOWN, "in other words", joining=True)
 
     store.acquire = first_call
     names = NamedLeases(LeaseClient(store, ME, lambda: None), tmp_path, None, lambda *_: None)
     owner = same(os.getpid(), start_ticks(os.getpid()))
     assert (await names.acquire(Wish("vip/web", owner, stays=True))).token
     await names.release("vip/web", within_s=LONG_S)
+
+
+@pytest.mark.parametrize(("problem", "late"), [("in other words", True), ("a label: has not answered yet", False)])
+def test_a_request_looks_again_only_at_a_device_that_is_late(court: Court, monkeypatch, problem: str, late: bool):
+    devices = court.node.devices
+    looks = [[replace(court.node.there[SECOND], problem=problem, late=late)]]
+    find = devices.find
+
+    async def first_with_a_problem(numbers):
+        return looks.pop() if looks else await find(numbers)
+
+    monkeypatch.setattr(devices, "find", first_with_a_problem)
+    assert (court.judge(mount())[1].effect is Effect.PERMIT) is late

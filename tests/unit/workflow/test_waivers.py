@@ -159,3 +159,18 @@ def test_who_says_whether_a_passed_deadline_is_waived() -> None:
     late = Layers("sdb", ME.node, (B,), True, (), "live", 0, -5.0)
     assert compare(late)[-1].endswith("passed 5 s ago: nothing new starts")
     assert compare(replace(late, waived=True))[-1].endswith("it is waived while this node writes there")
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+@pytest.mark.parametrize("sentence", ["it is mounted", "mounted at /srv/copy (read-only)"])
+def test_no_word_tells_whether_a_use_from_before_the_gate_writes(
+    court: Court, node: Node, writers: set[DevNum], sentence: str, read_only: bool
+) -> None:
+    used = node.used[SECOND] = Usage(mounted_at=["/srv"], read_only=read_only)
+    node.devices.note_use(SECOND, sentence, replace(used, read_only=not read_only))
+    node.devices.note_use(SECOND, sentence, used)  # a remount
+    device = node.devices.known[SECOND].device
+    assert device.used_by_mount and node.tables.unwritten.get(SECOND.to_kernel()) is None
+    assert run(node.leases.take_in_use(device, budget_s=5)) is None
+    _lose_store(node)
+    assert _permitted(court) is not read_only
