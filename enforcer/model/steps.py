@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
+from typing import Protocol, runtime_checkable
 
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
@@ -20,6 +21,14 @@ log = logging.getLogger(__name__)
 Step = tuple[str, Hashable]
 STORE: Step = ("the lease store", None)
 _DAEMON: Step = ("enforcerd itself", None)
+
+
+@runtime_checkable
+class _NamesRequest(Protocol):
+    """The subject of a step whose words have the number of another request."""
+
+    def unnumbered(self) -> str:
+        """Return words that are the same whichever request it is."""
 
 
 class Steps:
@@ -72,7 +81,9 @@ class Steps:
         if not self._over:
             took_ns[self._now] = took_ns.get(self._now, 0) + boot_ns() - self._since_ns
         step = max((each for each in took_ns if each[0] != but), key=took_ns.__getitem__)
-        return Waited(self._words(step), took_ns[step])
+        words, subject = step
+        unnumbered = words.format(subject.unnumbered()) if isinstance(subject, _NamesRequest) else ""
+        return Waited(self._words(step), took_ns[step], unnumbered)
 
     def _words(self, step: Step) -> str:
         words, subject = step

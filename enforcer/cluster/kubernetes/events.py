@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import re
 
 from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes.api import Api, Json
@@ -33,7 +32,7 @@ def message(intent: Intent, verdict: Verdict, *, by_path: bool = True) -> str:
     refused = "is refused" if verdict.effect is Effect.REFUSE else "would be refused"
     said, remedies = f"Disk {disks}{claim} {refused}: {verdict.reason}", [verdict.remedy]
     if verdict.waited is not None:  # with seconds or the number of a request, each try would be an Event of its own
-        step = re.sub(r"request \d+", "another request", verdict.waited.step)
+        step = verdict.waited.unnumbered or verdict.waited.step
         said = said.replace(str(verdict.waited), f"waited for {step}")
     for held in verdict.blocking[:1]:
         holder, pod = held.lease.holder, held.lease.facts.get(POD, "")

@@ -42,6 +42,12 @@ class _Ahead:
     now_ns: Callable[[], int]
 
     def __str__(self) -> str:
+        return self._words("request {}")
+
+    def unnumbered(self) -> str:
+        return self._words("another request")
+
+    def _words(self, request: str) -> str:
         took_ns: dict[_Turn, int] = {}
         turn: _Turn | None = self.first
         while turn is not None and (turn is self.first or turn.steps is not self.waiter):
@@ -50,7 +56,7 @@ class _Ahead:
         longest = max(took_ns, key=took_ns.__getitem__)
         if longest.steps is None:
             return longest.work
-        return f"request {longest.steps.number}, which waited for {longest.steps.longest(but=_BEHIND).step}"
+        return f"{request.format(longest.steps.number)}, which waited for {longest.steps.longest(but=_BEHIND).step}"
 
 
 class Turns:

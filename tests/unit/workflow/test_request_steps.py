@@ -2,13 +2,14 @@
 """The time of a request goes to the step that has held it up."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from enforcer.cluster.kubernetes.events import message
 from enforcer.model import request_clock, steps
-from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict, Waited
+from enforcer.model.intent import Caller, Effect, Intent, Source, Verdict
 from enforcer.model.resource import ResourceId, UseKind
 from enforcer.model.side_by_side import all_answers
 from enforcer.workflow.leasing.lun_locks import Turns
@@ -55,8 +56,19 @@ def test_the_last_in_a_queue_names_the_slowest_before_it(clock):
     assert asyncio.run(queue())[-1] == "its turn after request 1, which waited for the marks of sdb"
 
 
-def test_late_refusals_of_a_pod_stay_one_event_although_their_numbers_differ():
+def test_late_refusals_of_a_pod_stay_one_event_although_their_numbers_differ(clock):
+    async def in_turn(turns, number, ns):
+        own = steps.Steps(number, clock.ns, str)
+        with request_clock.running(20, own):
+            async with turns.of([ResourceId("wwn-1")]):
+                await read(clock, "sdb", ns)
+        return own.longest()
+
+    async def behind(number):
+        turns = Turns(lambda: clock.ns)
+        return (await asyncio.gather(in_turn(turns, number, 50), in_turn(turns, number + 1, 1)))[1]
+
     intent = Intent(1, UseKind.MOUNT, Caller(1, 1, 0, "mount"))
-    waits = (Waited(f"its turn after request {number}", number * 10**9) for number in (18, 19))
+    waits = [replace(asyncio.run(behind(number)), ns=number * 10**9) for number in (18, 20)]
     (said,) = {message(intent, Verdict(Effect.REFUSE, 11, Source.DEADLINE, f"late: {x}", waited=x)) for x in waits}
-    assert said.endswith("late: waited for its turn after another request")
+    assert said.endswith("late: waited for its turn after another request, which waited for the marks of sdb")
