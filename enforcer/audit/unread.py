@@ -11,7 +11,9 @@ from typing import Final
 from enforcer.audit.view import parse_time
 from enforcer.model.errors import EnforcerError, Exit
 
-SAID: Final = "Not read: "  # another node finds it in what ssh passes on
+SAID: Final = "Not read: "
+#: With this in its environment, ``enforcer audit`` ends its standard error with what it has not read, as JSON.
+FOR_A_PEER: Final = "ENFORCER_UNREAD_AS_JSON"
 
 
 @dataclass(frozen=True, slots=True)

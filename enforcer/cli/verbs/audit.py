@@ -3,10 +3,13 @@
 
 from __future__ import annotations
 
+import json
+import os
+import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
 
-from enforcer.audit.unread import status
+from enforcer.audit.unread import FOR_A_PEER, status
 from enforcer.audit.view import Record
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
@@ -65,6 +68,8 @@ def run(options: Namespace, output: Output) -> int:
             logs.notes.append(choice.why_none(options, logs))
     for note in (*choice.named(unread), *logs.notes, *clocks.notes()):
         choice.remark(note)
+    if os.environ.get(FOR_A_PEER):
+        print(json.dumps({"unread": choice.listed(unread)}), file=sys.stderr)
     return status(unread, found=not none)
 
 

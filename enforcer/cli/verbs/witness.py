@@ -132,14 +132,15 @@ def _compare(place: Path, seen: Path, options: Namespace, output: Output) -> int
     """Hold a log with its rotated files against what was seen; 0 if they agree."""
     with tempfile.NamedTemporaryFile(prefix="audit-", suffix=".jsonl") as log:
         unread = _unpack(options.compare, seen, log)
-        command = [sys.executable, "-I", str(place / "compare.py"), *["--json"] * options.json, str(seen), log.name]
+        flags = ["--json"] * options.json + ["--incomplete"] * bool(unread)
+        command = [sys.executable, "-I", str(place / "compare.py"), *flags, str(seen), log.name]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="backslashreplace")
     for line in done.stdout.splitlines():
         if options.json:
             said = json.loads(line)
             output.json({**said, "ok": said["ok"] and not unread, "unread": [each.told() for each in unread]})
         else:
-            output.line(line.replace("they agree", "nobody can tell whether they agree") if unread else line)
+            output.line(line)
     for sentence in choice.named(unread):
         choice.remark(sentence)
     return done.returncode or status(unread, found=False)

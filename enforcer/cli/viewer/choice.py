@@ -240,8 +240,13 @@ def why_none(options: Namespace, logs: Logs) -> str:
 
 def named(unread: Sequence[Unread]) -> list[str]:
     """One sentence for each thing that was not read."""
-    more = [f"{SAID}{len(unread) - _NAMED:,} more"] if len(unread) > _NAMED else []
-    return [*(SAID + each.what for each in unread[:_NAMED]), *more]
+    return [SAID + what for what in listed(unread)]
+
+
+def listed(unread: Sequence[Unread]) -> list[str]:
+    """Name the first things that were not read, and count the others."""
+    more = [f"{len(unread) - _NAMED:,} more"] if len(unread) > _NAMED else []
+    return [*(each.what for each in unread[:_NAMED]), *more]
 
 
 def remark(text: str) -> None:

@@ -6,6 +6,7 @@ They do not go through the lease store: a store that is full or busy with logs w
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
@@ -13,15 +14,16 @@ import subprocess
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
 from enforcer.audit.loose import mappings, text
-from enforcer.audit.unread import SAID
+from enforcer.audit.unread import FOR_A_PEER
 from enforcer.cli.client import Client
 from enforcer.model.errors import EnforcerError, Exit
-from enforcer.model.escape import from_bytes
+from enforcer.model.escape import for_terminal, from_bytes
 
 SSH = "ssh -o BatchMode=yes -o ConnectTimeout=10 -o ServerAliveInterval=10 -C"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -47,7 +49,7 @@ def fetch(client: Client, since: datetime | None, place: Path) -> list[Fetched]:
         raise EnforcerError(f"the nodes are not known: {trouble}", hint="copy their logs, and name each with --file")
     nodes = sorted({text(node, "node") for node in mappings(told, "nodes")} - {text(told, "node")})
     begin = since.isoformat() if since else "1970-01-02"
-    command = f"date '+clock %s.%N'; PATH=$PATH:/usr/sbin exec enforcer audit --json --since {begin}"
+    command = f"date '+clock %s.%N'; PATH=$PATH:/usr/sbin {FOR_A_PEER}=1 exec enforcer audit --json --since {begin}"
     with ThreadPoolExecutor(_AT_ONCE) as pool:
         return list(pool.map(lambda at: _one(nodes[at], command, place / str(at)), range(len(nodes))))
 
@@ -64,10 +66,25 @@ def _one(node: str, command: str, path: Path) -> Fetched:
                 ahead_s = float(clock[1]) - time.time() if clock else 0.0
                 copy.writelines(ssh.stdout)
             wrong.seek(0)
-            remarks = "\n".join(map(from_bytes, wrong.read(65536).splitlines()))
+            lines = wrong.read(65536).splitlines()
     except (OSError, ValueError) as error:
         return Fetched(node, path, trouble=str(error))
-    unread = tuple(re.findall(f"(?m)^enforcer: {SAID}(.*)", remarks))
+    remarks = "\n".join(map(from_bytes, lines))
+    unread, finished = _unread(lines) or _unread_by_old_version(remarks)
     said = " ".join(remarks[:4096].split()) or f"exit code {ssh.returncode}"
-    ended = not ssh.returncode or (unread and 0 < ssh.returncode <= max(Exit) and "hint: " not in remarks)
+    ended = not ssh.returncode or (unread and 0 < ssh.returncode <= max(Exit) and finished)
     return Fetched(node, path, ahead_s, "" if ended and clock else said, unread)
+
+
+def _unread(lines: list[bytes]) -> tuple[tuple[str, ...], bool] | None:
+    """Find the line with which the other node ends if it has finished. ssh may write after it."""
+    for line in reversed(lines):
+        with suppress(ValueError, RecursionError):
+            if isinstance(told := json.loads(line), dict) and isinstance(told.get("unread"), list):
+                return tuple(for_terminal(str(what), 2048) for what in told["unread"]), True
+    return None
+
+
+def _unread_by_old_version(remarks: str) -> tuple[tuple[str, ...], bool]:
+    """Versions before 0.4.0 write only sentences. One that has failed ends with a hint."""
+    return tuple(re.findall("(?m)^enforcer: Not read: (.*)", remarks)), "hint: " not in remarks

@@ -13,6 +13,8 @@ from lab_day import BOTH, DB, ONE, RELEASED, REPLIES, ROOT, SCHEMAS, TWO, answer
 from prometheus_client.parser import text_string_to_metric_families
 
 from enforcer.cli.arguments import parser
+from enforcer.cli.client import Client
+from enforcer.cli.viewer.fetch import fetch
 from enforcer.cli.viewer.now import Now
 from enforcer.cli.viewer.top_screen import Screen
 
@@ -102,6 +104,28 @@ def test_the_logs_of_other_nodes_are_fetched_and_a_missing_one_is_told(daemon, t
     assert (said.code, said.out) == (1, enforcer("audit", "--json", *BOTH).out)
     assert re.search(r"node-2 is 3\d{3}\.\d s ahead", said.err)
     assert "node-3 is missing: no route" in said.err and "-oX is missing: that is no name" in said.err
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "version",
+    ['{enforcer} 2>{said}; sed "s/Not read:/hint: unseen/" {said} >&2', "unset ENFORCER_UNREAD_AS_JSON; {enforcer}"],
+    ids=["reworded", "older"],
+)
+def test_a_node_tells_what_it_could_not_read_of_its_log(daemon, tmp_path, monkeypatch, version):
+    (log := tmp_path / "log").write_text("damaged\n" + TWO.read_text())
+    command = f'{sys.executable} -m enforcer.cli.main "$@" --file {log}'
+    programs = {
+        "ssh": f'PATH={tmp_path}:$PATH /bin/sh -c "$2"',
+        "enforcer": f"cd {ROOT}; {version.format(enforcer=command, said=tmp_path / 'said')}; exit 1",
+    }
+    for name, text in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("ENFORCER_SSH", str(tmp_path / "ssh"))
+    daemon.replies = {"who": {"node": "node-1", "nodes": [{"node": "node-2"}]}}
+    (fetched,) = fetch(Client(daemon.path), None, tmp_path)
+    assert fetched.trouble == "" and [str(log) in what for what in fetched.unread] == [True]
 
 
 def test_top_folds_a_waiting_caller_so_that_its_step_fits_80_columns():

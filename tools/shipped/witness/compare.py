@@ -310,6 +310,7 @@ def main() -> int:
     parser.add_argument("seen", type=Path, help="what watch.py has written")
     parser.add_argument("log", type=Path, nargs="+", help="the audit log, rotated files first")
     parser.add_argument("--json", action="store_true", help="one object")
+    parser.add_argument("--incomplete", action="store_true", help="records of the log are missing")
     options = parser.parse_args()
     try:
         seen = list(read(options.seen))
@@ -327,7 +328,8 @@ def main() -> int:
         for sentence in found.disagreements:
             print(sentence)
         count = len(found.disagreements)
-        verdict = f"{count} disagreement{'s' if count > 1 else ''}" if count else "they agree"
+        none = "nobody can tell whether they agree" if options.incomplete else "they agree"
+        verdict = f"{count} disagreement{'s' if count > 1 else ''}" if count else none
         print(f"{found.attempts} attempts seen, {found.records} records about mounts: {verdict}")
     return 1 if found.disagreements else 0
 
