@@ -22,6 +22,7 @@ _CONFIRM = "confirm that a node was fenced, so that its leases may be taken over
 _FENCE = "switch a node off by its fence agent, so that its leases may be taken over"
 _LEASE_RUN = "run a command on one node of the cluster at a time"
 _REBUILD = "rebuild a restored etcd from what the nodes really use"
+_MOVE = "confirm that this node is to use the other cluster or store that its settings name"
 _CLEAR = "end the veto against an ext4 that an unknown machine has left mounted"
 _TRIAL = "try the reservations of an idle LUN, and print the setting for it"
 _UNKEY = "remove the keys of mount-enforcer from a LUN, with no daemon and no store"
@@ -231,7 +232,10 @@ def _store(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     rebuild = verbs.add_parser("rebuild", help=_REBUILD, description=f"{_REBUILD}. Once, on any node.")
     rebuild.add_argument("--force", action="store_true", help="even if no node has noticed a restore")
-    rebuild.add_argument("--json", action="store_true", help="one object")
+    confirm = verbs.add_parser("confirm", help=_MOVE, description=f"{_MOVE}. It restarts keeper and daemon.")
+    confirm.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
+    for verb in (rebuild, confirm):
+        verb.add_argument("--json", action="store_true", help="one object")
 
 
 def _veto(parser: Parser) -> None:
@@ -401,7 +405,11 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
         _lease,
     ),
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
-    "store": (_REBUILD, "enforcer store rebuild", _store),
+    "store": (
+        "rebuild a restored etcd, or confirm that this node changes its cluster",
+        "enforcer store rebuild",
+        _store,
+    ),
     "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _veto),
     "reservation": (
         "try the reservations of an idle LUN, or clear its keys",

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import this_node
+from enforcer.cli import confirm_cluster, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.redaction import LEFT_OUT, Redaction
@@ -35,6 +35,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.settings import Settings, Store, StoreKind
+from enforcer.settings.sections import CONFIRM
 
 JOIN_S = 180.0
 RULE = "kubernetes"  # the id in the shipped policy file
@@ -94,6 +95,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
         node.ask_server(store, access.node)
     new = [each for each in planned if not each.is_there()]
     client = Client(options.socket)
+    moves = confirm_cluster.is_needed(chosen, client)
     commands = _commands(node.runner, changed=bool(new), client=client) if node.runner else ()
     mask = os.umask(0o022)
     try:
@@ -111,6 +113,9 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     tell("read", str(file))
     for each in planned:
         tell("wrote" if each in new else "kept", str(each.path), each.lines)
+    if moves:
+        notes += confirm_cluster.confirm(chosen, node.runner)
+        tell("ran", CONFIRM)
     for note in notes:
         tell("note", note)
     if node.runner:

@@ -46,7 +46,9 @@ def check(config: Path | None, client: Client) -> list[Check]:
     except EnforcerError as error:
         return [Check("settings", False, str(error).splitlines()[0], "enforcer config check")]
     found = [Check("settings", True, f"{chosen.file} is in order" if chosen.file else "there is no file: the defaults")]
-    found += _warnings("settings", chosen.warnings)
+    if chosen.change:
+        found = [Check("settings", False, str(chosen.change), chosen.change.remedy)]
+    found += _warnings("settings", chosen.warnings[1:] if chosen.change else chosen.warnings)
     never_matching: list[Problem] = []
     found.append(_tried("policy", lambda: _policy(chosen, never_matching), "enforcer policy check"))
     found += _warnings("policy", never_matching)

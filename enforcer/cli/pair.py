@@ -18,7 +18,7 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import find_device, this_node
+from enforcer.cli import confirm_cluster, find_device, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.install.pair import disk, settings_file
@@ -27,6 +27,7 @@ from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.settings import Settings, Store, StoreKind
+from enforcer.settings.sections import CONFIRM
 
 SANLOCK_S, JOIN_S = 20.0, 180.0
 MOST_HOSTS = 32
@@ -47,7 +48,7 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     """Returns the exit code. Raises EnforcerError."""
     _check_options(options)
     services = services or Services()
-    now = settings.load()
+    now = settings.load(as_written=True)
     device = choose_disk(options.pair, options.reserve, now)
     warning = services.check()
     steps = _plan(device, options, now, services)
@@ -57,7 +58,8 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
         shown.line(f"Warning: {warning}", at_once=True)
     if not options.yes:
         _ask(shown)
-        agreed, steps = steps, _plan(device, options, settings.load(), services)  # the answer may have taken hours
+        agreed = steps
+        steps = _plan(device, options, settings.load(as_written=True), services)  # the answer may have taken hours
         if steps != agreed:
             raise EnforcerError("nothing was changed, because the node or the disk has changed", hint="run this again")
     if any(step.verb == "format" for step in steps):
@@ -120,8 +122,14 @@ def _plan(device: str, options: Namespace, now: Settings, services: Services) ->
     def make() -> None:
         asyncio.run(initialise.make(device, now.store.cluster, IO_TIMEOUT_S))
 
+    def confirm() -> None:
+        for note in confirm_cluster.confirm(written, services.runner):
+            Output(sys.stderr).line(for_terminal(note, 2048), at_once=True)
+
     wanted = settings_file.of_pair(device, options.host_id, options.reserve)
     edit = settings_file.edit(Path(settings.DEFAULT_PATH), now, wanted)
+    written = settings.parse(edit.text, str(edit.file), private=True)
+    moves = confirm_cluster.is_needed(written, Client(options.socket))
     before = now.store.kind is StoreKind.SANLOCK
     blank = disk.is_blank(Area(device, now.store.cluster), now.node.name, options.host_id, joined_before=before)
     *first, last = services.start_sanlock()
@@ -131,6 +139,7 @@ def _plan(device: str, options: Namespace, now: Settings, services: Services) ->
         Step("run", shlex.join(last), partial(start_sanlock, last)),
         *([Step("format", device, make)] if blank else []),
         *write(edit),
+        *([Step("run", CONFIRM, confirm)] if moves else []),
         *commands(START_OURS),
     ]
 

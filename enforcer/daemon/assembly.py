@@ -44,6 +44,7 @@ from enforcer.daemon.preparing import wiring as preparing_wiring
 from enforcer.daemon.queries import wiring as queries_wiring
 from enforcer.daemon.queries.verbs import Status
 from enforcer.daemon.reload import Configuration, Reload
+from enforcer.daemon.remembering import Remembering
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
@@ -141,6 +142,8 @@ async def put_together(
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
+    memory = Remembering(base.settings, lambda: configuration.last_read)
+    features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)

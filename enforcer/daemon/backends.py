@@ -22,7 +22,7 @@ from enforcer.model.lease import Guarantee, Holder
 from enforcer.model.lease_names import is_name
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.settings import Settings, StoreKind, ViewKind
+from enforcer.settings import Settings, StoreKind, ViewKind, membership
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -40,6 +40,8 @@ OfName = Callable[[ResourceId], Guarantee]
 
 def make_access(settings: Settings) -> EtcdAccess | Api | None:
     """The way to etcd or Kubernetes, which a reload may change; None for every other store."""
+    if membership.obstacle(settings):
+        return None
     if settings.store.kind is StoreKind.KUBERNETES:
         from enforcer.cluster.kubernetes.api import Api
 
@@ -78,6 +80,10 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
     """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
     store, state_dir = settings.store, Path(settings.paths.state_dir)
     run_dir = Path(settings.paths.run_dir)
+    if settings.change and settings.change.obstacle:
+        from enforcer.cluster.no_store import NoStore
+
+        return NoStore(store.kind.value, str(settings.change), settings.change.remedy)
     if store.kind is StoreKind.KUBERNETES:
         from enforcer.cluster.kubernetes.store import KubernetesStore
 

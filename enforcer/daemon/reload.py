@@ -16,7 +16,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy import never
 from enforcer.policy.document import Problem
 from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings
+from enforcer.settings import Settings, membership
 from enforcer.settings import load as load_settings
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
@@ -31,6 +31,7 @@ class Configuration:
     def __init__(self, settings: Settings, *, audit_only: bool) -> None:
         """``audit_only``: no rule refuses anything. Raises BadConfiguration."""
         self._settings, self._audit_only = settings, audit_only
+        self.last_read = settings
         self.first_policy = load_policy(settings, 1, audit_only=audit_only)
         self.access = make_access(settings)
         self.accepted = settings.findings.accept
@@ -46,8 +47,9 @@ class Configuration:
         self.accepted = settings.findings.accept
         fresh = settings.store
         # not in the thread: its connections belong to the loop
-        if self.access is not None and fresh.kind is self._settings.store.kind and self.access.change(fresh):
+        if self.access is not None and membership.is_same(fresh, self._settings.store) and self.access.change(fresh):
             log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
+        self.last_read = settings
         return policy
 
     def _read(self, generation: int) -> tuple[Settings, Policy]:

@@ -26,7 +26,15 @@ def of_status(status: Status) -> list[Finding]:
         for key, code in _LISTS.items()
         for each in mappings(status, key)
     )
-    return [*listed, *_modes(status), *_session(status), *_store(status), *_leases(status), *_gate(status)]
+    return [
+        *listed,
+        *_modes(status),
+        *_session(status),
+        *_store(status),
+        *_change(status),
+        *_leases(status),
+        *_gate(status),
+    ]
 
 
 def _modes(status: Status) -> Iterator[Finding]:
@@ -78,6 +86,12 @@ def _store(status: Status) -> Iterator[Finding]:
         yield finding("joining", text(store, "kind"), text(store, "joining", SENTENCE))
     if _has_manager(status) and text(cluster, "quorum") != "held":
         yield finding("no-quorum", text(cluster, "view"), text(cluster, "detail", SENTENCE))
+
+
+def _change(status: Status) -> Iterator[Finding]:
+    if change := mapping(status, "cluster_change"):
+        remedy = "" if change.get("remembered") else "if the other nodes have the same [store]: enforcer store confirm"
+        yield finding("cluster-changed", "", text(change, "message", SENTENCE), remedy)
 
 
 def _leases(status: Status) -> Iterator[Finding]:

@@ -80,7 +80,10 @@ def _remember_boot() -> None:
 def _restart_all() -> bool:
     """Only if they would start again: without its keeper, a node loses its session."""
     try:
-        paths = settings.load().paths
+        chosen = settings.load()
+        if chosen.change and chosen.change.obstacle:  # the new keeper would renew nothing
+            raise EnforcerError(chosen.change.for_journal())
+        paths = chosen.paths
         parse.load(paths.policy_dirs)
     except EnforcerError as error:
         _say(f"no service was restarted, because of a mistake in a file:\n{error}")

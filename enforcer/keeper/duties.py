@@ -29,7 +29,7 @@ from enforcer.lost.files import write_deadline
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.guarantee import Tiers
-from enforcer.settings import Settings, StoreKind
+from enforcer.settings import Settings, StoreKind, membership
 
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.access import EtcdAccess
@@ -82,7 +82,7 @@ class Keeper:
         """Go by the endpoints, certificates and user that the settings name now; the session goes on."""
         try:
             store = settings.load(self._settings.file or None, fencing=False).store
-            changed = store.kind is self._settings.store.kind and self._access and self._access.change(store)
+            changed = membership.is_same(store, self._settings.store) and self._access and self._access.change(store)
         except EnforcerError as error:
             log.error("the settings were not read again, those before stay in force: %s", error.for_journal())
             return
@@ -92,14 +92,18 @@ class Keeper:
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
         duties = [asyncio.ensure_future(duty()) for duty in self._watches]
-        if self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
+        if change := self._settings.change:
+            log.error("%s", change.for_journal())
+        if obstacle := membership.obstacle(self._settings):
+            self._write_session(None, self._lifeline.tiers, obstacle)  # the last deadline passes by itself
+        elif self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
             try:
                 promise_nothing(self._run_dir)  # what the keeper before us could, this one perhaps cannot
             except OSError:
                 forget_session(self._run_dir)
             duties.append(asyncio.ensure_future(self._keep_session()))
             self._lifeline.start()
-        if self._settings.store.kind is StoreKind.SANLOCK:
+        elif self._settings.store.kind is StoreKind.SANLOCK:
             from enforcer.keeper import renewals  # its checksums load OpenSSL, which would be locked in memory whole
 
             duties.append(asyncio.ensure_future(renewals.follow(self._settings.store, self._until_next)))

@@ -173,6 +173,11 @@ CODES: dict[str, Code] = {
         Verdict.BUT, "this node is still joining the cluster", "wait: it ends by itself", published=False
     ),
     "no-quorum": _critical(Verdict.BUT, "the cluster manager reports no quorum", "crm_mon -1", published=False),
+    "cluster-changed": _warning(
+        Verdict.BUT,
+        "the settings name another cluster",
+        "correct [store] and reload; if the change is meant: enforcer drain && enforcer store confirm",
+    ),
     "stranded": _warning(Verdict.BUT, "a node that is gone has stranded leases", "enforcer who", published=False),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
     "rule-without-disk": _warning(

@@ -13,10 +13,10 @@ import os
 from pathlib import Path
 from typing import Any
 
-from enforcer.policy.document import LocatedErrors, Problem, parse_bytes, read_bytes
+from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields
-from enforcer.settings import unused
-from enforcer.settings.checks import LEAST_WATCHDOG_S, check
+from enforcer.settings import membership, unused
+from enforcer.settings.checks import LEAST_WATCHDOG_S, check, check_beside_store
 from enforcer.settings.disks import Disks, GivenName, Known, Mark, read_disks
 from enforcer.settings.fencing import FenceAgent, Fencing, node_tables, read_nodes
 from enforcer.settings.readers import READERS
@@ -77,21 +77,28 @@ class SettingsErrors(LocatedErrors):
     """The configuration cannot be used."""
 
 
-def load(path: str | Path | None = None, *, euid: int | None = None, fencing: bool = True) -> Settings:
+def load(
+    path: str | Path | None = None, *, euid: int | None = None, fencing: bool = True, as_written: bool = False
+) -> Settings:
     """Read ``path``, or DEFAULT_PATH if there is one and the defaults if not. Raises SettingsErrors.
 
     Without ``fencing`` that section is neither read nor judged, nor who can read the file because of it: keeper and
     revoker switch nobody off, and one that did not start again for a mistake there would cost a healthy node its
     session. For the same reason [findings] is not read, and [disks] counts as empty then if it has a mistake.
+
+    If the file names another cluster than this node remembers, the remembered one counts (``membership.py``).
+    ``as_written`` is for commands that check or change the file.
     """
     file = DEFAULT_PATH if path is None else str(path)
     if path is None and not os.path.lexists(file):
-        return _complete(Settings())
+        return _complete(Settings() if as_written else membership.in_force(Settings()))
     problems: list[Problem] = []
     content = read_bytes(file, problems, euid=euid)
     if content is None:
         raise SettingsErrors(problems)
-    return parse(content, file, private=_private(file), fencing=fencing)
+    written, document = _read(content, file, private=_private(file), fencing=fencing)
+    # Before the check: a file that has lost its [store] would be refused for its cut, and the keeper would not start.
+    return _checked(written if as_written or document.problems else membership.in_force(written), document)
 
 
 def paths_for_repair(path: str | Path | None = None) -> Paths:
@@ -118,6 +125,11 @@ def for_repair(path: str | Path | None = None, *, only_if_pinned: bool = False) 
 def parse(content: bytes | str, file: str = "<settings>", *, private: bool = False, fencing: bool = True) -> Settings:
     """One text as the configuration; ``private`` if nobody else can read it. Raises SettingsErrors."""
     data = content.encode("utf-8", "surrogatepass") if isinstance(content, str) else content
+    return _checked(*_read(data, file, private=private, fencing=fencing))
+
+
+def _read(data: bytes, file: str, *, private: bool, fencing: bool) -> tuple[Settings, Document]:
+    """Read key by key. The document notes the mistakes."""
     document = parse_bytes(data, file)
     top = Fields(document, (), document.data, SECTIONS)
     values: dict[str, Any] = {}  # checked by kind below; the dataclass knows the types
@@ -141,10 +153,18 @@ def parse(content: bytes | str, file: str = "<settings>", *, private: bool = Fal
             given["nodes"] = read_nodes(table, nodes, private=private)
         values[section] = owner(**given)
     settings = Settings(**values, file=file)
-    check(settings, document)
+    warnings = () if document.problems else unused.warnings(settings, document)
+    return dataclasses.replace(settings, warnings=warnings), document
+
+
+def _checked(settings: Settings, document: Document) -> Settings:
+    if settings.change is None or settings.change.remembered is None:  # remembered sections have passed before
+        check(settings, document)
+    else:
+        check_beside_store(settings, document)
     if document.problems:
         raise SettingsErrors(sorted(dict.fromkeys(document.problems), key=lambda problem: problem.line))
-    return _complete(dataclasses.replace(settings, warnings=unused.warnings(settings, document)))
+    return _complete(settings)
 
 
 def _keys(section: object) -> list[str]:

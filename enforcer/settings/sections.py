@@ -16,6 +16,7 @@ from enforcer.settings.disks import Disks
 from enforcer.settings.fencing import Fencing
 
 T = TypeVar("T")
+CONFIRM = "enforcer store confirm"
 
 
 class StoreKind(StrEnum):
@@ -123,6 +124,48 @@ class Store:
 
 
 @dataclass(frozen=True, slots=True)
+class Identity:
+    """The settings that select a set of leases. Those that a store ignores are empty."""
+
+    kind: StoreKind
+    cluster: str = ""
+    device: str = ""
+
+    @classmethod
+    def of(cls, store: Store) -> Identity:
+        named = store.kind not in (StoreKind.SQLITE, StoreKind.KUBERNETES)
+        return cls(store.kind, store.cluster if named else "", store.device if store.kind is StoreKind.SANLOCK else "")
+
+    def __str__(self) -> str:
+        if not self.cluster:
+            return f"the {self.kind} store"
+        return f'the cluster "{self.cluster}" in {self.kind}' + (f" on {self.device}" if self.device else "")
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """An unconfirmed change of the cluster. ``obstacle``: why the node cannot stay where it was; "" if it does."""
+
+    named: Identity
+    remembered: Identity | None
+    obstacle: str = ""
+
+    def __str__(self) -> str:
+        if not self.obstacle:
+            return f"the settings name {self.named}, but this node stays in {self.remembered}"
+        return f"the settings name {self.named}, but this node joins no cluster: {self.obstacle}"
+
+    @property
+    def remedy(self) -> str:
+        if self.remembered is None:
+            return f"If the other nodes have the same [store], run {CONFIRM}"
+        return f"Correct [store] in enforcer.toml. If the change is meant, run enforcer drain && {CONFIRM}"
+
+    def for_journal(self) -> str:
+        return f"{self}. {self.remedy}"
+
+
+@dataclass(frozen=True, slots=True)
 class Cluster:
     """[cluster]"""
 
@@ -227,6 +270,7 @@ class Settings:
     lvm: Lvm = field(default_factory=Lvm)
     warnings: tuple[Problem, ...] = field(default=(), compare=False)  # of keys in the file that have no effect
     findings: Findings = field(default_factory=Findings)
+    change: Change | None = field(default=None, compare=False)  # the file names another cluster than these
 
     def deadlines(self) -> Deadlines:
         """The arithmetic of this node's session, with all that [lost] wants done before its end."""

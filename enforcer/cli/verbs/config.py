@@ -13,6 +13,7 @@ from enforcer.cli.output import Output
 from enforcer.model.errors import Exit
 from enforcer.model.escape import for_terminal
 from enforcer.policy.document import LocatedErrors
+from enforcer.settings import membership
 
 SUMMARY, EXAMPLE, arguments = VERBS["config"]  # 0.1.0 had them here
 
@@ -22,11 +23,11 @@ def run(options: Namespace, output: Output) -> int:
     lines: list[str] = []
     found = None
     try:
-        found = settings.load(options.file or options.config)
+        found = settings.load(options.file or options.config, as_written=True)
     except LocatedErrors as error:
         lines = [str(problem) for problem in error.problems]
         problems = [*map(asdict, error.problems)]
-    warnings = found.warnings if found else ()
+    warnings = membership.in_force(found).warnings if found else ()
     lines += [f"warning: {each}" for each in warnings]
     if options.json:
         told = found.as_dict() if found else {}

@@ -22,7 +22,7 @@ def run(options: Namespace, output: Output) -> int:
     from enforcer.cluster.sanlock import initialise
     from enforcer.settings import load
 
-    store = load(options.config).store
+    store = load(options.config, as_written=True).store
     asyncio.run(initialise.make(options.device, store.cluster, int(store.io_timeout_s), options.sanlock_socket or ""))
     shown = for_terminal(options.device)
     if options.json:

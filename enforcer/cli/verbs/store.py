@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``enforcer store rebuild``: make a restored etcd say what the nodes really use, and let it grant again."""
+"""``enforcer store``: ``rebuild`` makes a restored etcd say what the nodes really use, and lets it grant again.
+
+``confirm`` moves this node into the cluster that its settings name.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,10 @@ MOST_LUNS = 8
 
 
 def run(options: Namespace, output: Output) -> int:
+    if getattr(options, "action", "") == "confirm":  # a caller of 0.3.0 need not pass it
+        from enforcer.cli import confirm_cluster
+
+        return confirm_cluster.run(options, output)
     if not options.json:
         output.line("the nodes have one ttl from the stop to report what they use ...", at_once=True)
     data = Client(options.socket, timeout=LONGEST_S).ask("store-rebuild", {"force": options.force})

@@ -4,7 +4,8 @@
 One process notices by itself when its endpoints come to lead to another cluster. Two that are restarted do not: an
 empty etcd at a mistyped address would say of every lease that it is free, and this node would believe it. So the id
 that etcd gives its cluster (``cluster_id`` of ResponseHeader, rpc.proto) is written down with the first answer, and
-whatever comes from another one is no answer.
+whatever comes from another one is no answer. The id is kept by the cluster's name, which ``settings/membership.py``
+keeps from changing by mistake.
 
 An etcd that was restored from a snapshot, or made anew, has the same id if its members have the same addresses and its
 token is the same (computeMemberID() and genID() hash nothing else). But it has lost something that was seen of it:
@@ -35,8 +36,9 @@ from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
 from enforcer.cluster.etcd.records import Layout
 from enforcer.linux import atomic_file, file_lock
 from enforcer.model.errors import EnforcerError, StoreStopped, StoreUnavailable
+from enforcer.settings import membership
 
-FILE = "etcd-cluster.json"  # in state_dir: name of our cluster -> its KnownCluster
+FILE = membership.ETCD_FILE  # in state_dir: name of our cluster -> its KnownCluster
 LOCK = "etcd-cluster.lock"  # beside it; held from reading the file until the new one is on disk
 LOCK_S = 3.0  # how long a thread waits for the lock
 PATIENCE_S = 0.2  # how long the keeper, or a stop of the store, waits for that thread

@@ -10,7 +10,7 @@ from functools import partial
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.model.deadlines import ROUND_S
-from enforcer.settings import StoreKind
+from enforcer.settings import StoreKind, membership
 from enforcer.workflow.requests.judge import PodStages
 
 
@@ -21,7 +21,7 @@ class Kubernetes(Feature):
 
 def wire(base: Base, core: Core) -> Kubernetes:
     """With another store, nothing is wired or loaded."""
-    if base.settings.store.kind is not StoreKind.KUBERNETES:
+    if base.settings.store.kind is not StoreKind.KUBERNETES or membership.obstacle(base.settings):
         return Kubernetes()
     from enforcer.cluster.kubernetes.events import Events
     from enforcer.cluster.kubernetes.pods import Pods

@@ -52,6 +52,10 @@ class Services:
     def __init__(self, runner: Runner = run_command, root: Path = Path("/")) -> None:
         self._runner, self._root = runner, root
 
+    @property
+    def runner(self) -> Runner:
+        return self._runner
+
     def check(self) -> str:
         """Check that the units are installed, and that there is a watchdog. Returns a warning, or ""."""
         names = ("wdmd", "sanlock", *OURS)

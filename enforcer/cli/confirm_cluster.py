@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer store confirm``, and the same step within ``enforcer setup``."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+from dataclasses import asdict
+
+from enforcer import settings
+from enforcer.audit.loose import mapping, mappings, text
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.install import cluster_change, units
+from enforcer.install.pair.services import Runner, run_command
+from enforcer.model.errors import Exit, NotRunning, PermissionRefused
+from enforcer.model.escape import for_terminal
+from enforcer.model.resource import ResourceId
+from enforcer.model.volumes import WISHES
+from enforcer.settings import Settings, membership
+from enforcer.settings.sections import Identity
+
+
+def run(options: Namespace, output: Output) -> int:
+    """Returns the exit code. Raises EnforcerError, OSError."""
+    if os.geteuid():
+        raise PermissionRefused("only root may confirm a change of the cluster", hint="run it with sudo")
+    written = settings.load(options.config, as_written=True)
+    named = Identity.of(written.store)
+    changed = is_needed(written, Client(options.socket))
+    runner = run_command if units.has_systemd() else None
+    notes = confirm(written, runner) if changed else []
+    if options.json:
+        output.json({"schema": 1, "changed": changed, "store": asdict(named), "notes": notes})
+        return Exit.OK
+    if not changed:
+        output.line(for_terminal(f"There is nothing to confirm: this node may use {named}.", 1024))
+        return Exit.OK
+    output.line(for_terminal(f"From now on this node uses {named}.", 1024))
+    for note in notes:
+        output.line(for_terminal(note, 2048))
+    if runner is None:
+        output.line("Start enforcer-keeper and enforcerd now.")
+    return Exit.OK
+
+
+def is_needed(written: Settings, client: Client) -> bool:
+    """True if these settings wait for a confirmation. Raises EnforcerError if leases forbid it, and OSError."""
+    before = membership.in_force(written)
+    if before.change is None:
+        return False
+    cluster_change.check_free(before)
+    if _has_leases(client):
+        raise cluster_change.leases_held()
+    return True
+
+
+def confirm(written: Settings, runner: Runner | None) -> list[str]:
+    """Move this node, and return notes. Raises EnforcerError, OSError."""
+    return cluster_change.move(membership.in_force(written), written, runner)
+
+
+def _has_leases(client: Client) -> bool:
+    """A lease that is kept without a use would stay stranded in the old cluster. Only the daemon knows of it."""
+    try:
+        who = client.ask("who")
+    except NotRunning:
+        return False
+    me = {key: who.get(key) for key in ("node", "boot_id")}
+    ours = (each for each in mappings(who, "leases") if me.items() <= mapping(each, "holder").items())
+    return any(ResourceId.parse(text(each, "resource")).lun != WISHES for each in ours)

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Moves this node into the cluster that its settings name.
+
+Keeper and daemon are stopped meanwhile. Otherwise a lease could be granted after the check, or one of them could stay
+behind: a keeper in the new cluster would keep the node from cutting a disk that the old cluster gives away.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from enforcer.install import units
+from enforcer.install.lock_space import LockSpaces
+from enforcer.install.pair.services import Runner, Services
+from enforcer.keeper.watchdog_hold import Sight
+from enforcer.lost.files import read_promises
+from enforcer.lost.named import read_named
+from enforcer.model.errors import EnforcerError
+from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings.sections import CONFIRM
+from enforcer.ways_out.label import unlabel
+
+_LOCKS = {"enforcerd": "enforcerd.lock", "enforcer-keeper": "keeper.lock"}  # by unit, in the order of stopping
+
+
+def leases_held() -> EnforcerError:
+    """Make the refusal."""
+    return EnforcerError(
+        "this node holds leases, so it cannot leave its cluster",
+        hint="if the old store is gone for good, unmount and reboot; otherwise run enforcer drain",
+    )
+
+
+def check_free(before: Settings) -> None:
+    """Raises EnforcerError while a guarded disk is in use or a lease is promised, and OSError."""
+    run_dir = Path(before.paths.run_dir)
+    try:
+        # A name without a token was only asked for. If the old store is away, it stays listed for ever.
+        has_names = any(named.token for named in read_named(run_dir))
+        if has_names or read_promises(run_dir) or Sight(Path(before.paths.bpffs), run_dir).in_use():
+            raise leases_held()
+    except ValueError as error:
+        raise EnforcerError(f"it is not known whether this node holds leases: {error}", hint="reboot") from None
+
+
+def move(before: Settings, written: Settings, runner: Runner | None) -> list[str]:
+    """Confirm ``written``, and return notes for the administrator. Raises EnforcerError, OSError.
+
+    ``runner`` is None without systemd. Then keeper and daemon must not run.
+    """
+    check_free(before)  # before anything is stopped
+    notes = []
+    with _stopped(runner), _locked(Path(before.paths.run_dir)):
+        check_free(before)
+        membership.confirm(written)
+        if before.store.kind is StoreKind.SANLOCK:  # its watchdog would reset the node once the old disk is removed
+            try:
+                LockSpaces(in_use=lambda: False).leave()
+            except EnforcerError as error:
+                notes.append(f"{error}: {error.hint}" if error.hint else str(error))
+        if before.store.kind is StoreKind.KUBERNETES and (labelled := unlabel(before)):
+            notes.append(labelled)
+    return notes
+
+
+@contextlib.contextmanager
+def _stopped(runner: Runner | None) -> Iterator[None]:
+    """Stop the units that run, and start them again whatever happens."""
+    running = [unit for unit in _LOCKS if runner and not runner(("systemctl", "-q", "is-active", unit))[0]]
+    with contextlib.ExitStack() as after:
+        if runner and running:
+            if bound := [name for unit in running for name in units.requiring(unit)]:
+                raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
+            after.callback(Services(runner).run, ("systemctl", "start", *running))
+            for unit in running:
+                Services(runner).run(("systemctl", "stop", unit))
+        yield
+
+
+@contextlib.contextmanager
+def _locked(run_dir: Path) -> Iterator[None]:
+    """Keep keeper and daemon from starting. Raises EnforcerError if one runs."""
+    run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
+    with contextlib.ExitStack() as after:
+        for program, name in _LOCKS.items():
+            descriptor = os.open(run_dir / name, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            after.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                hint = f"stop enforcerd and enforcer-keeper, and run {CONFIRM}"
+                raise EnforcerError(f"{program} runs, and systemd has not started it", hint=hint) from None
+        yield
