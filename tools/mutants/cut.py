@@ -97,4 +97,20 @@ MUTANTS = (
         '        fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)\n        os.write(fd, b"V")\n',
         "tests/vm/fencing/test_watchdog.py::test_a_killed_keeper_costs_the_machine_and_the_other_node_takes_over",
     ),
+    Mutant(
+        "cluster-forgotten",
+        "A node whose settings name another cluster stays in the one that it remembers.",
+        "enforcer/settings/membership.py",
+        "    if known is None or not _leaves(known.store, written.store):\n",
+        "    if True:\n",
+        "tests/unit/cluster/test_membership.py::test_a_node_stays_in_its_cluster_with_its_name_and_its_cut",
+    ),
+    Mutant(
+        "cluster-left-with-a-late-lease",
+        "A confirmation sees a lease that was granted while the daemon stopped.",
+        "enforcer/install/cluster_change.py",
+        "        check_free(before)\n        membership",
+        "        membership",
+        "tests/unit/cluster/test_membership.py::test_a_lease_that_comes_at_the_last_moment_is_seen",
+    ),
 )

@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+from enforcer import settings
 from tools.simulation.conditions import Fault
+from tools.simulation.messages import OTHER_CLUSTER
 from tools.simulation.play import READY_S, begin, play
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.site import Site
@@ -195,3 +197,20 @@ def _daemon_dies_before_it_reserves(site: Site) -> None:
     Use(site, Step("mount"))
     begin(site, Step("kill-daemon", cue="roster"))
     hit(site, Fault("slow-look", 30))
+
+
+@story(Setup(takeover="cut"))
+def _cluster_is_lost_from_the_settings(site: Site) -> None:
+    """A holder's settings lose the name of the cluster, and keeper and daemon restart. Nobody else gets its disk."""
+    sleep(READY_S)
+    held = Use(site, Step("mount", for_s=60))
+    sleep(READY_S)
+    node = site.nodes[0]
+    file = node.place / "enforcer.toml"
+    file.write_text(file.read_text().replace('cluster = "sim"\n', ""))
+    node.settings = settings.load(file)
+    node.conditions.note(OTHER_CLUSTER)
+    play(site, [Step("kill-keeper"), Step("kill-daemon")])
+    sleep(40)
+    assert not Use(site, Step("mount", 1)).worked()
+    assert held.worked()
