@@ -59,6 +59,7 @@ class Picture(Output):
         """Run a verb of ``enforcer`` on these logs."""
         self.draw(cell(f"{prompt}enforcer {command}", "bold"))
         options = parser().parse_args([*command.split(), "--no-pager", *(f"--file={log}" for log in logs)])
+        options.socket = DAY / "no-daemon"  # a picture shows the logs alone
         importlib.import_module(f"enforcer.cli.verbs.{options.verb}").run(options, self)
 
     def save(self, file: Path) -> None:
