@@ -114,10 +114,11 @@ def _end_the_open(seen: Sightings, ordered: list[Hold], boots: Boots) -> None:
 def _guess_end(seen: Sightings, hold: Hold, own_next: Hold | None) -> None:
     """Older versions record no end of a lease, only the umount. A node that was cut off may unmount at any time."""
     umounts = seen.unmounted.get((hold.resource, hold.boot_id), ())
-    stopped = seen.refusals.get((hold.resource, hold.node), ())
     until_s = own_next.begin_s if own_next else math.inf
-    if (at := bisect_right(stopped, hold.sure_s)) < len(stopped):  # mode audit may have mounted it without a lease
-        until_s = min(until_s, stopped[at])
+    for each in (seen.refusals, seen.would_refuse):  # mode audit may have mounted it without a lease
+        stopped = each.get((hold.resource, hold.node), ())
+        if (at := bisect_right(stopped, hold.sure_s)) < len(stopped):
+            until_s = min(until_s, stopped[at])
     at = bisect_left(umounts, until_s)
     if (hold.boot_id, hold.token) in seen.stranded:
         hold.ended = "rebooted" if hold.ended == "rebooted" else "stranded"

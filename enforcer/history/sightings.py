@@ -64,6 +64,7 @@ class Sightings:
         # (resource, holder, its boot, mode, who tells) -> token, how, from, to; token, how ...
         self.spans: defaultdict[tuple[str, str, str, str, str], array[float]] = defaultdict(numbers)
         self.refusals: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # by resource and node
+        self.would_refuse: defaultdict[tuple[str, str], array[float]] = defaultdict(numbers)  # the same, in mode audit
         self.let_through: defaultdict[tuple[str, str, str], array[float]] = defaultdict(numbers)  # and by holder
         self.conflicts: list[Note] = []
         self.calm: list[Note] = []  # a conflict is over; without a resource: a new daemon looks for them anew
@@ -119,8 +120,9 @@ class Sightings:
                     self.mount_points[resource] = line.target
 
     def _stopped(self, line: Line, at_s: float, resources: tuple[str, ...]) -> None:
+        stopped = self.would_refuse if line.effect == "would-refuse" else self.refusals
         for resource in resources:
-            self.refusals[resource, line.node].append(at_s)
+            stopped[resource, line.node].append(at_s)
         if line.holder and line.source == "store":  # what the guard knows of others may be seconds old
             self._seen(line, line.holder, at_s)
         if line.holder and line.effect == "would-refuse" and line.holder.node != line.node:

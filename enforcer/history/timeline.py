@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
@@ -53,6 +53,7 @@ class Lun:
     refusals: int
     overlaps: int
     parts: dict[str, dict[str, str]] = field(default_factory=dict)
+    would_refuse: int = 0  # let through by a rule in mode audit; ``refusals`` has none of these
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +84,7 @@ MARKS = {
     "-": "perhaps",
     "=": "held",
     "?": "no daemon",
+    "w": "would refuse",
     "x": "refused",
     "T": "takeover",
     "F": "fenced",
@@ -90,7 +92,7 @@ MARKS = {
 }
 _OF_EVENT = {"takeover": "T", "fenced": "F", "overlap": "!"}
 _Happened = tuple[float, str, str, str, str]  # an Event with its time in seconds, and the resource
-_Refused = tuple[str, Iterable[float], str]  # node, times, resource
+_Refused = tuple[str, Iterable[float], str, str]  # node, times, resource, mark
 
 
 def timeline(
@@ -116,15 +118,17 @@ def timeline(
         held, lanes = holds(seen, keys[lun], boots, ahead), _Lanes(since_s, until_s)
         events = [each for each in (*double[lun], *_events(seen, held, since_s)) if since_s <= each[0] <= until_s]
         held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
-        refusals = lanes.draw(held, refused[lun], events, gaps)
-        if held or events or refusals:
+        stopped_by_mark = lanes.draw(held, refused[lun], events, gaps)
+        if held or events or stopped_by_mark.total():
             latest = sorted(x for kind in _OF_EVENT for x in nlargest(LISTED, (e for e in events if e[1] == kind)))
             told = [Event(written(x[0]), *x[1:4]) for x in latest]
             told = [x for at, x in enumerate(told) if x.kind != "fenced" or x not in told[:at]]  # once for all parts
             count = sum(each[1] == "overlap" for each in events)
             listed = [*map(_lease, held[-LISTED:])] if leases or not found.luns else []
             parts = lanes.by_resource(held, refused[lun], events, gaps)
-            found.luns.append(Lun(lun, lanes.text(), listed, len(held), told, refusals, count, parts))
+            refusals = stopped_by_mark["x"]
+            would_refuse = stopped_by_mark["w"]
+            found.luns.append(Lun(lun, lanes.text(), listed, len(held), told, refusals, count, parts, would_refuse))
     found.luns.sort(key=lambda each: not each.overlaps)
     shown = {each.lun for each in found.luns}
     found.mount_points = {name: place for name, place in sorted(seen.mount_points.items()) if _lun(name) in shown}
@@ -167,8 +171,9 @@ def _lun(resource: str) -> str:
 
 def _refused(seen: Sightings) -> defaultdict[str, list[_Refused]]:
     found = defaultdict[str, list[_Refused]](list)
-    for (resource, node), times in seen.refusals.items():
-        found[_lun(resource)].append((node, times, resource))
+    for mark, stopped in (("w", seen.would_refuse), ("x", seen.refusals)):
+        for (resource, node), times in stopped.items():
+            found[_lun(resource)].append((node, times, resource, mark))
     return found
 
 
@@ -237,8 +242,8 @@ class _Lanes:
         refused: list[_Refused],
         events: list[_Happened],
         gaps: list[tuple[str, float, float, str]],
-    ) -> int:
-        """In the order of ``MARKS``. Returns how many of the refusals are in this time."""
+    ) -> Counter[str]:
+        """In the order of ``MARKS``. Returns how many of the refusals are in this time, by their marks."""
         for hold in held:
             if hold.end_s > hold.sure_s:
                 self._fill(hold.node, hold.sure_s, hold.end_s, b"-")
@@ -249,18 +254,22 @@ class _Lanes:
                 drawn[hold.node] = (
                     self._since_s + ((hold.sure_s - self._since_s) * self._each_s // 1 + 1) / self._each_s
                 )
-        within = [(node, [x for x in times if self._since_s <= x <= self._until_s]) for node, times, _ in refused]
-        nodes = {*self._lanes, *(node for node, times in within if times)}
+        within = [
+            (node, mark, [x for x in times if self._since_s <= x <= self._until_s]) for node, times, _, mark in refused
+        ]
+        nodes = {*self._lanes, *(node for node, _, times in within if times)}
         for node, from_s, to_s, _ in gaps:
             if node in nodes:
                 self._fill(node, from_s, to_s, b"?")
-        for node, times in within:
+        counts = Counter[str]()
+        for node, mark, times in within:
+            counts[mark] += len(times)
             for at in {int((at_s - self._since_s) * self._each_s) for at_s in times}:
-                self._lanes[node][at] = ord("x")
+                self._lanes[node][at] = ord(mark)
         for kind, mark in _OF_EVENT.items():
             for at_s, _, node, _, _ in (each for each in events if each[1] == kind):
                 self._fill(node, at_s, at_s, mark.encode())
-        return sum(len(times) for _, times in within)
+        return counts
 
     def by_resource(
         self,

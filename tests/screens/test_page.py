@@ -20,8 +20,19 @@ LOOK = """<script>onload = () => document.body.textContent = JSON.stringify(Arra
     text: page.body.textContent,
     too_wide: page.documentElement.scrollWidth > page.documentElement.clientWidth,
     paper: getComputedStyle(page.body).backgroundColor,
+    fills: Object.fromEntries([...page.querySelectorAll(".legend rect")].map(
+      each => [each.getAttribute("class"), getComputedStyle(each).fill])),
+    labels: [...page.querySelector(".ticks").querySelectorAll("text")].map(each => each.getBoundingClientRect())
+      .filter(box => box.width).map(box => [box.left, box.right]),
   };
 }))</script>"""
+
+
+def luminance(colour):
+    """As WCAG 2 defines it, of ``rgb(1, 2, 3)``."""
+    parts = (int(each) / 255 for each in re.findall(r"\d+", colour))
+    linear = (x / 12.92 if x <= 0.04045 else ((x + 0.055) / 1.055) ** 2.4 for x in parts)
+    return sum(weight * x for weight, x in zip((0.2126, 0.7152, 0.0722), linear, strict=True))
 
 
 @pytest.mark.parametrize(("width", "dark"), [(360, True), (1280, False)])
@@ -35,7 +46,13 @@ def test_it_fits_the_screen_and_no_element_or_attribute_comes_from_the_log(tmp_p
     assert "<img src=x onerror=alert(1) id=evil>" in hostile["text"]
     assert "svg" in plain["tags"] and not {"script", "link", "img"} & {*plain["tags"]}
     assert {*hostile["tags"]} <= {*plain["tags"]}
-    assert dict(hostile["attributes"]).keys() <= dict(plain["attributes"]).keys() - {"src", "href"}
+    assert dict(hostile["attributes"]).keys() <= dict(plain["attributes"]).keys() - {"src"}
+    links = [value for name, value in hostile["attributes"] if name == "href"]
+    assert links and {*links} <= {f"#{value}" for name, value in hostile["attributes"] if name == "id"}
     assert not [value for _, value in hostile["attributes"] if "evil" in value]
     assert not plain["too_wide"] and not hostile["too_wide"]
     assert (plain["paper"] == "rgb(255, 255, 255)") is not dark
+    edges = [edge for label in plain["labels"] for edge in label]
+    assert len(edges) >= 6 and edges == sorted(edges) and edges[-1] <= width
+    darker, lighter = sorted(luminance(plain["fills"][mark]) for mark in ("refused", "two-nodes"))
+    assert (lighter + 0.05) / (darker + 0.05) > 2.5, "they differ for somebody who sees no hues"

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 
 from enforcer.audit.sentence import in_zone
 from enforcer.cli import advice
-from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words, counted, moment
+from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Words, counted, moment
+from enforcer.cli.viewer.ticks import ticks
 from enforcer.cli.words import milliseconds
+from enforcer.history.scan import seconds
 
 if TYPE_CHECKING:
     from enforcer.cli.objections import Objections
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 
 _TOP = 10  # rows of a table; --json has all
 _LUNS = 50  # of a timeline; those with an overlap come first
+_LUNS_ON_A_PAGE = 1000
 _WHOLE = "%Y-%m-%d %H:%M:%S"
 DEFAULTS = ("implicit", "multi_attached", "unknown", "on_deadline")
 
@@ -71,7 +74,8 @@ def of_summary(
             beside = places if group == "lun" else {}
             rows = [(x.name + beside.get(x.name, ""), x.refused, x.would_refuse, moment(x.last)) for x in top]
             name = "LUN" if group == "lun" else group
-            yield Grid((name, "refused", "would", "last"), rows, [x.refused + x.would_refuse for x in top])
+            bars = [x.refused + x.would_refuse for x in top]
+            yield Grid((name, "refused", "would", "last"), rows, bars, would=[x.would_refuse for x in top])
             yield from _more(len(counts) - len(top))
     if found.stages:
         took: list[Sequence[str | int]] = [
@@ -96,8 +100,8 @@ def _more(count: int, where: str = "--json has all") -> Iterator[Block]:
         yield Words(f"and {count:,} more; {where}", "quiet")
 
 
-def of_timeline(found: Timeline, *, leases: bool, complete: bool = True) -> Iterator[Block]:
-    """Who held what. ``leases``: list them, too. ``complete``: all records were read."""
+def of_timeline(found: Timeline, *, leases: bool, complete: bool = True, page: bool = False) -> Iterator[Block]:
+    """Who held what. ``leases``: list them, too. ``complete``: all records were read. ``page``: it has more room."""
     places = _places(found.mount_points)
     yield Words("Who held what", "title")
     if double := sum(bool(each.overlaps) for each in found.luns):
@@ -113,14 +117,20 @@ def of_timeline(found: Timeline, *, leases: bool, complete: bool = True) -> Iter
         yield Words(f"{ahead}, or both held a lease at once. Each time is by its node's own clock.", "warning")
     if found.without_log:
         yield Words(f"Not read: the log of {', '.join(found.without_log)}. Add --file or --cluster.", "warning")
-    if found.luns:
+    shown = found.luns[: _LUNS_ON_A_PAGE if page else _LUNS]
+    if page and len(shown) > 1:
+        rows = [(x.lun + places.get(x.lun, ""), x.lease_count, x.refusals, x.would_refuse, x.overlaps) for x in shown]
+        yield Index(("LUN", "leases", "refused", "would", "two nodes"), rows)
+    if shown:
         yield Legend()
-    for each in found.luns[:_LUNS]:
+    axis = ticks(seconds(found.since), seconds(found.until))
+    for row, each in enumerate(shown):
         counts = f"{counted(each.lease_count, 'lease')}, {counted(each.refusals, 'refusal')}"
-        yield Words(f"{each.lun}{places.get(each.lun, '')}: {counts}", "heading")
-        yield Lanes(_lanes(each), moment(found.since), moment(found.until))
+        would = f", {counted(each.would_refuse, 'would-be refusal')}" if each.would_refuse else ""
+        yield Words(f"{each.lun}{places.get(each.lun, '')}: {counts}{would}", "heading", row)
+        yield Lanes(_lanes(each), moment(found.since), moment(found.until), axis)
         yield from _of_lun(each, leases=leases)
-    yield from _more(len(found.luns) - _LUNS, "name a LUN or a mask to see them")
+    yield from _more(len(found.luns) - len(shown), "name a LUN or a mask to see them")
     if found.gaps:
         yield Words("Gaps", "heading")
         yield _events(found.gaps[-_TOP:])

@@ -7,17 +7,19 @@ The page is built as a tree. What comes from a log is only ever the text of an e
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
-from enforcer.cli.viewer.page import Block, Grid, Lanes, Legend, Words
+from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Tick, Words
 from enforcer.history.timeline import MARKS
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 
-_TAGS = {"title": "h2", "heading": "h3", "code": "pre"}
+_TAGS = {"heading": "h3", "code": "pre"}
 _TITLE = "mount-enforcer audit log"
 _SHORT = 14  # characters: a time, a count, most names of nodes
+_OPEN_ROWS = 20  # of the index; the others are folded
+_LETTER_STEPS = 8  # of a lane: the room of one letter on a phone
 
 
 def page(blocks: Iterable[Block]) -> str:
@@ -31,8 +33,21 @@ def page(blocks: Iterable[Block]) -> str:
     SubElement(head, "style").text = Path(__file__).with_name("page.css").read_text()
     _add(head, "title", _TITLE)
     _add(body, "h1", _TITLE)
+    contents = _add(body, "nav")
+    has_index = False
     for block in blocks:
         match block:
+            case Words(text, "title"):
+                _add(body, "h2", text, "title").set("id", place := f"view-{len(contents)}")
+                _add(contents, "a", text).set("href", f"#{place}")
+            case Words(text, "heading", int(row)) if has_index:
+                heading = _add(body, "h3", text, "heading")
+                heading.set("id", f"lun-{row}")
+                _add(heading, "a", "index").set("href", "#luns")
+            case Index():
+                has_index = True
+                _index(SubElement(body, "section", id="luns"), block)
+                _add(contents, "a", "Index of LUNs").set("href", "#luns")
             case Words(text, tone):
                 _add(body, _TAGS.get(tone, "p"), text, tone)
             case Grid():
@@ -42,7 +57,7 @@ def page(blocks: Iterable[Block]) -> str:
             case Legend():
                 legend = _add(body, "p", kind="legend")
                 for mark, meaning in list(MARKS.items())[1:]:
-                    _lane(_add(legend, "span"), mark, "12").tail = meaning
+                    _lane(_add(legend, "span"), mark, "12", ()).tail = meaning
         body[-1].tail = "\n"
     return f"<!DOCTYPE html>\n{tostring(root, 'unicode', method='html')}\n"
 
@@ -62,27 +77,69 @@ def _grid(table: Element, grid: Grid) -> None:
         for text in (f"{x:,}" if isinstance(x, int) else x for x in row):
             _add(line, "td", text, "" if len(text) > _SHORT else "short" if " " in text else "word")
         if grid.bars:
-            chart = SubElement(line[0], "svg", width="100%", height="5")
-            SubElement(chart, "rect", {"class": "bar"}, width=f"{grid.bars[at] / max(grid.bars):.1%}", height="5")
+            _bar(line[0], grid, at)
+
+
+def _bar(cell: Element, grid: Grid, row: int) -> None:
+    chart = SubElement(cell, "svg", width="100%", height="8")
+    would = grid.would[row] if grid.would else 0
+    left = 0.0
+    for mark, number in (("x", grid.bars[row] - would), ("w", would)):
+        if wide := number / max(grid.bars):
+            SubElement(chart, "rect", _kind(mark), x=f"{left:.1%}", y="1", width=f"{wide:.1%}", height="6")
+        left += wide
+
+
+def _index(section: Element, index: Index) -> None:
+    """The rows link to their headings by number, because no attribute may come from a log."""
+    _grid(_add(section, "table"), Grid(index.header, index.rows[:_OPEN_ROWS]))
+    if others := index.rows[_OPEN_ROWS:]:
+        folded = _add(section, "details")
+        _add(folded, "summary", f"{len(others):,} more")
+        _grid(_add(folded, "table"), Grid(index.header, others))
+    for number, (line, row) in enumerate(zip(section.iterfind(".//tbody/tr"), index.rows, strict=True)):
+        line[0].text = ""
+        line[0].set("class", "")
+        _add(line[0], "a", str(row[0])).set("href", f"#lun-{number}")
+        if row[-1]:
+            line[-1].set("class", "alarm")
 
 
 def _lanes(figure: Element, lanes: Lanes) -> None:
     for node, lane in lanes.lanes.items():
         _add(figure, "span", node)
-        _lane(figure, lane, "100%")
-    axis = _add(figure, "div", kind="axis")
-    _add(axis, "span", lanes.since)
-    _add(axis, "span", lanes.until)
+        _lane(figure, lane, "100%", lanes.ticks)
+    if lanes.ticks:
+        axis = SubElement(figure, "svg", {"class": "ticks"}, width="100%", height="16")
+        for tick in lanes.ticks:
+            place = f"{tick.at:.2%}"
+            SubElement(axis, "line", x1=place, x2=place, y1="-4", y2="3")
+            SubElement(axis, "text", {"class": "minor"} if tick.minor else {}, x=place, y="15").text = tick.label
+    ends = _add(figure, "div", kind="axis")
+    for time in dict.fromkeys((lanes.since, lanes.until)):
+        _add(ends, "span", time)
 
 
-def _lane(parent: Element, lane: str, width: str) -> Element:
-    """Marks have their letter above them, for paper without colours."""
+def _lane(parent: Element, lane: str, width: str, ticks: Sequence[Tick]) -> Element:
+    """Marks have their letter above them, for paper without colours. Where they crowd, the graver ones show."""
     chart = SubElement(parent, "svg", width=width, height="30")
     SubElement(chart, "rect", {"class": "track"}, y="14", width="100%", height="16")
-    for run in re.finditer(r"(\S)\1*", lane):
-        kind = {"class": MARKS[run[1]].replace(" ", "-")}
-        left, wide = run.start() / len(lane), len(run[0]) / len(lane)
-        SubElement(chart, "rect", kind, x=f"{left:.1%}", y="14", width=f"{wide:.1%}", height="16")
-        if run[1] not in "-=":
-            SubElement(chart, "text", kind, x=f"{left + wide / 2:.2%}", y="11").text = run[1]
+    for tick in ticks:
+        SubElement(chart, "line", x1=f"{tick.at:.2%}", x2=f"{tick.at:.2%}", y1="14", y2="34")
+    runs = sorted(re.finditer(r"(\S)\1*", lane), key=lambda run: list(MARKS).index(run[1]))
+    for run in runs:
+        box = {"x": f"{run.start() / len(lane):.1%}", "y": "14", "width": f"{len(run[0]) / len(lane):.1%}"}
+        if run[1] == "!":  # red alone is dim to some readers
+            SubElement(chart, "rect", {"class": "frame", **box}, height="16")
+        SubElement(chart, "rect", _kind(run[1]) | box, height="16")
+    lettered: list[float] = []
+    for run in reversed(runs):
+        middle = (run.start() + run.end()) / 2
+        if run[1] not in "-=" and all(abs(middle - other) >= _LETTER_STEPS for other in lettered):
+            lettered.append(middle)
+            SubElement(chart, "text", x=f"{middle / len(lane):.2%}", y="9").text = run[1]
     return chart
+
+
+def _kind(mark: str) -> dict[str, str]:
+    return {"class": MARKS[mark].replace(" ", "-")}

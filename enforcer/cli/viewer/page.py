@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
@@ -15,20 +15,41 @@ Tone = Literal["", "title", "heading", "good", "bad", "warning", "quiet", "code"
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """A paragraph. ``code`` is one line to be copied."""
+    """A paragraph. ``code`` is one line to be copied. ``row``: it is the heading of this row of the ``Index``."""
 
     text: str
     tone: Tone = ""
+    row: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """A table. ``bars``: for each row a number that is drawn as a bar. ``prose``: its last column has sentences."""
+    """A table. ``bars``: for each row a number that is drawn as a bar. ``prose``: its last column has sentences.
+
+    ``would``: for each row, how much of its bar stands for would-be refusals.
+    """
 
     header: Sequence[str]
     rows: Sequence[Sequence[str | int]]
     bars: Sequence[int] = ()
     prose: bool = False
+    would: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Index:
+    """A table whose first column leads to headings. The last one counts what is bad. Only a page has it."""
+
+    header: Sequence[str]
+    rows: Sequence[Sequence[str | int]]
+
+
+class Tick(NamedTuple):
+    """A round time on an axis. ``at`` runs from 0 to 1. A narrow screen shows no label of a ``minor`` one."""
+
+    at: float
+    label: str
+    minor: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +59,7 @@ class Lanes:
     lanes: Mapping[str, str]
     since: str
     until: str
+    ticks: Sequence[Tick] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +67,7 @@ class Legend:
     """What the marks of lanes mean."""
 
 
-Block = Words | Grid | Lanes | Legend
+Block = Words | Grid | Index | Lanes | Legend
 
 
 def moment(time: str, form: str = "%m-%d %H:%M:%S") -> str:

@@ -31,6 +31,7 @@ _MARKS = {
     "-": "green",
     "=": "bold green",
     "?": "yellow",
+    "w": "yellow",
     "x": "red",
     "T": "bold cyan",
     "F": "bold magenta",
@@ -62,7 +63,7 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
             case Lanes():
                 output.draw(*_lanes(block, width))
             case Legend():
-                output.draw(Text("  ").join(Text.assemble((x, _MARKS[x]), " ", MARKS[x]) for x in _MARKS))
+                output.draw(*_legend(width))
         warned = isinstance(block, Words) and advice.is_warning(block.text)
 
 
@@ -86,9 +87,31 @@ def _grid(grid: Grid, width: int) -> Table:
     for at, row in enumerate(rows):
         cells = [Text(fitted(text, each).rstrip()) for text, each in zip(row, widths, strict=True)]
         cells[-1] = Text(row[-1]) if grid.prose else cells[-1]
-        cells += [Text("#" * math.ceil(bar * grid.bars[at] / max(grid.bars)), "red")] if bar > 3 else []
+        cells += [_bar(grid, at, bar)] if bar > 3 else []
         table.add_row(*cells)
     return table
+
+
+def _bar(grid: Grid, row: int, width: int) -> Text:
+    """Refusals, and then would-be refusals. Each kind that there is gets a cell."""
+    would = grid.would[row] if grid.would else 0
+    whole, refused = (math.ceil(width * each / max(grid.bars)) for each in (grid.bars[row], grid.bars[row] - would))
+    if would and refused == whole:
+        whole = max(whole, 2)
+        refused = whole - 1
+    return Text.assemble(("#" * refused, _MARKS["x"]), ("w" * (whole - refused), _MARKS["w"]))
+
+
+def _legend(width: int) -> list[Text]:
+    """No mark is parted from its meaning."""
+    lines: list[Text] = []
+    for mark, style in _MARKS.items():
+        entry = Text.assemble((mark, style), " ", MARKS[mark])
+        if lines and len(lines[-1]) + 2 + len(entry) <= width:
+            lines[-1] += Text("  ") + entry
+        else:
+            lines.append(entry)
+    return lines
 
 
 def _lanes(lanes: Lanes, width: int) -> Iterator[Text]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from textwrap import TextWrapper
 
+from enforcer.audit.view import Record
 from enforcer.cli.viewer.columns import COLUMNS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
 from enforcer.cli.viewer.now import Now, Row
@@ -137,6 +138,13 @@ def _above(now: Now) -> list[Words]:
     return [Words(first, "heading"), *(Words(f"!! {each}", "bad") for each in warnings), Words("")]
 
 
+def _title_of(refusals: list[Record]) -> str:
+    would = [each.effect == "would-refuse" for each in refusals]
+    if not any(would):
+        return "Latest refusals" if refusals else "Latest refusals: none"
+    return "Latest would-be refusals" if all(would) else "Latest refusals and would-be refusals"
+
+
 def _below(now: Now, width: int) -> list[Words]:
     # The step comes last in its line, so a cut would hide it.
     fold = TextWrapper(max(width, 40), subsequent_indent=" " * 8, max_lines=3, break_on_hyphens=False).wrap
@@ -147,6 +155,6 @@ def _below(now: Now, width: int) -> list[Words]:
         Words(""),
         Words(f"Waiting: {len(now.waiting)}", "heading"),
         *(Words(line, "warning") for each in now.waiting[:_LISTED] for line in fold(each)),
-        Words("Latest refusals" if now.refusals else "Latest refusals: none", "heading"),
+        Words(_title_of(now.refusals), "heading"),
         *map(Words, refusals),
     ]

@@ -96,7 +96,7 @@ def run(options: Namespace, output: Output) -> int:
         shows = shows or any(each.overlaps for each in held.luns)
         at = top if any(each.overlaps for each in held.luns) else len(blocks)  # the worst news comes first
         leases = bool(masks or options.at) or len(held.luns) == 1
-        blocks[at:at] = answers.of_timeline(held, leases=leases, complete=not unread)
+        blocks[at:at] = answers.of_timeline(held, leases=leases, complete=not unread, page=bool(options.html))
     rules = names or read.trials.unready() if "ready" in views else []
     for rule, against in _objections(rules, read.trials, options.socket):
         readiness = _readiness(read, unread, rule, alone=bool(names), objected=bool(against.found))
