@@ -45,6 +45,7 @@ def test_a_seed_replays_exactly_whatever_ran_before_it():
     [
         ("overtaken-grant", "overtaken-grant", "false-record"),
         ("member-refused-without-daemon", "refused-member-forgotten", "old-half"),
+        ("drift-of-disks", "peer-audit-unseen", "false-protected"),
     ],
 )
 def test_a_mutant_fails_its_story(story, mutant, judge):

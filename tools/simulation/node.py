@@ -19,7 +19,7 @@ from enforcer.daemon.core import Start
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
-from enforcer.lost import files
+from enforcer.lost import files, single_instance
 from enforcer.model.clock import boot_ns
 from tools.rig.uevents import Uevents
 from tools.simulation.conditions import Conditions
@@ -82,6 +82,7 @@ class Node:
         self.network = network
         self.judges = judges
         self.conditions = Conditions()
+        self.audit_only = False
         self.starts = Counter[str]()
         self.refusals: list[str] = []  # the reasons, as the journal has them
         (place / "policy.d").mkdir(parents=True)
@@ -129,18 +130,19 @@ class Boot:
     def install(self) -> None:
         """Start the product."""
         self.node.conditions.note(NO_SESSION)
-        self._start("keeper")
-        self._start("daemon")
+        self.start("keeper")
+        self.start("daemon")
         if self.node.setup.takeover == "cut":
             Process(f"{self.id} revoker", self.host).spawn(self._revoke)
 
-    def _start(self, program: str) -> None:
+    def start(self, program: str) -> None:
         if self.host.on:
             self.node.starts[program] += 1
             self.running[program] = Process(f"{self.node.name} {program} {self.node.starts[program]}", self.host)
             self.running[program].spawn(self._daemon if program == "daemon" else self._keeper)
 
     def _keeper(self) -> None:
+        single_instance.lock("enforcer-keeper", self.host.root / "run/keeper.lock")
         keeper = Keeper(
             self.node.settings, root=self.host.root, open_tables=lambda _: self.kernel.gate.tables, watches=False
         )
@@ -159,6 +161,7 @@ class Boot:
         self.kernel.uevents = _Uevents(loop)
         start = Start(
             self.node.settings,
+            audit_only=self.node.audit_only,
             root=self.host.root,
             disks=Disks(self.kernel, self.node.judges.check),
             journal=_Journal(self),
@@ -177,7 +180,7 @@ class Boot:
             self._loops.pop(program, None)
             process.killed = True
             world.say(process.name, "has ended")
-            world.after(restart_s, self._start, program)
+            world.after(restart_s, self.start, program)
             if program == "daemon":
                 self._service = None
                 self.kernel.gate.hang_up()

@@ -7,7 +7,7 @@ import contextlib
 from argparse import Namespace
 from collections import Counter
 
-from tools.simulation import mirror_stories, neighbour_stories, plans, runs, stories  # noqa: F401, for their stories
+from tools.simulation import drift, mirror_stories, neighbour_stories, plans, runs, stories  # noqa: F401, for stories
 from tools.simulation.story import STORIES
 
 

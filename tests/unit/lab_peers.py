@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The records of nodes that have published their states. A guard is written as its letter."""
+
+from enforcer.model import disk_facts, node_state
+from enforcer.model.lease import Holder, NodeRecord
+from enforcer.model.node_state import Guard, NodeState, guards_of
+from enforcer.model.resource import ResourceId
+
+GUARDED = {"wwn-a": "e", "wwn-b": "e"}
+
+
+def state_of(guards, **fields):
+    return NodeState("boot", guards=guards_of((ResourceId.parse(x), Guard(y)) for x, y in guards.items()), **fields)
+
+
+def record(node, guards, *, policy="p", live=True, boot="boot", tells=True, system=(), **fields):
+    luns = frozenset(name.partition("/")[0] for name in guards) - set(system)
+    state = node_state.write(state_of(guards, **fields), luns) if tells else ""
+    entries = disk_facts.Published(luns, version="0.4.0" if tells else "0.3.0", state=state).entries()
+    return NodeRecord(Holder(node, boot, "session"), policy, tuple(entries), live)
