@@ -1,15 +1,26 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
+# docs/findings.md explains the codes. A part after "or" is for nodes before 0.4.0, which report no findings.
 groups:
   - name: mount-enforcer
     rules:
       - alert: EnforcerDeviceOnTwoNodes
-        expr: enforcer_conflicts > 0
+        expr: >-
+          enforcer_findings{code="two-writers"} > 0
+          or (enforcer_conflicts > 0 unless on (instance) enforcer_findings)
         for: 0s
         labels: {severity: critical}
         annotations:
           summary: "A device is in use on {{ $labels.instance }} and on another node. Type: enforcer who"
+      - alert: EnforcerPeerNotEnforcing
+        expr: enforcer_findings{code="peer-unguarded"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Another node can write unasked to a disk of {{ $labels.instance }}. Type: enforcer status --cluster"
       - alert: EnforcerWrongPath
-        expr: enforcer_wrong_paths > 0
+        expr: >-
+          enforcer_findings{code="wrong-path"} > 0
+          or (enforcer_wrong_paths > 0 unless on (instance) enforcer_findings)
         for: 0s
         labels: {severity: critical}
         annotations:
@@ -21,7 +32,9 @@ groups:
         annotations:
           summary: "enforcerd does not answer on {{ $labels.instance }}. Guarded devices without a lease are refused."
       - alert: EnforcerStoreSilent
-        expr: enforcer_store_reachable == 0
+        expr: >-
+          enforcer_findings{code="store-unreachable"} > 0
+          or (enforcer_store_reachable == 0 unless on (instance) enforcer_findings)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -33,17 +46,33 @@ groups:
         annotations:
           summary: "The session of {{ $labels.instance }} is not renewed. Type: systemctl status enforcer-keeper"
       - alert: EnforcerLeaseStranded
-        expr: max(enforcer_cluster_leases{liveness="stranded"}) > 0
+        expr: >-
+          max(enforcer_findings{code="stranded"}
+          or (enforcer_cluster_leases{liveness="stranded"} unless on (instance) enforcer_findings)) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "A silent node holds leases. Type: enforcer who"
       - alert: EnforcerLeaseKept
-        expr: enforcer_leases_kept > 0
+        expr: >-
+          enforcer_findings{code="lease-kept"} > 0
+          or (enforcer_leases_kept > 0 unless on (instance) enforcer_findings)
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps a lease without a use ({{ $labels.cause }}). Type: enforcer status"
+          summary: "{{ $labels.instance }} keeps a lease without a use. Type: enforcer status"
+      - alert: EnforcerCriticalFinding
+        expr: enforcer_findings{severity="critical", code!~"two-writers|peer-unguarded|wrong-path|store-unreachable"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}. Type: enforcer status"
+      - alert: EnforcerFinding
+        expr: enforcer_findings{severity="warning", code!~"stranded|lease-kept"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}. Type: enforcer status"
       - alert: EnforcerRefused
         expr: increase(enforcer_verdicts_total{effect="refuse"}[10m]) > 0
         for: 0s
