@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Real daemons hold their policy against the disks of the cluster."""
+
+import pytest
+
+from tools.rig import many_luns
+from tools.simulation import runs
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep
+from tools.simulation.storage import Setup
+
+FIRST, SECOND = many_luns.name(0), many_luns.name(1)
+ON = '"mount", "swap", "write-open", "dm-load", "loop"'
+RULE = '[[rule]]\nid = "{}"\nmatch.device = "{}"\nmode = "enforce"\non = [' + ON + "]\n"
+
+
+def ask(node, verb):
+    told = {}
+    node.boot.users.spawn(lambda: told.update(node.boot.verb(verb)["data"])).join()
+    return told
+
+
+def played(story, **setup):
+    result = runs.run(story, Setup(**setup))
+    assert not result.complaints
+    return result.told
+
+
+def after_reload(policy, settings="", **setup):
+    """The findings of the first node's reload and status, and those that it shows of the second."""
+
+    def story(site):
+        sleep(2 * READY_S)
+        for node in site.nodes[::-1]:
+            (node.place / "policy.d/50-san.toml").write_text(policy)
+            with (node.place / "enforcer.toml").open("a") as file:
+                file.write(settings)
+            reloaded = ask(node, "policy-reload")
+        sleep(2 * READY_S)
+        there = [each for each in ask(node, "cluster-status")["findings"] if each["node"] != node.name]
+        return reloaded["findings"], ask(node, "status")["findings"], there
+
+    return played(story, **setup)
+
+
+def test_reload_and_status_name_a_mistyped_wwn_and_the_lun_that_is_left_without_a_rule():
+    mistyped = SECOND[:10] + "f" + SECOND[11:]
+    reloaded, status, there = after_reload(RULE.format("a", FIRST) + RULE.format("b", mistyped))
+    assert reloaded == status
+    for found in (status, there):
+        assert [(x["code"], x["subject"]) for x in found] == [("lun-without-rule", SECOND), ("rule-without-disk", "b")]
+    assert f"50-san.toml:8: rule b names {mistyped}, which no node sees; did you mean {SECOND}?" in status[1]["message"]
+
+
+@pytest.mark.parametrize(
+    "policy",
+    [
+        RULE.format("a", FIRST.replace("wwn-0x", "3")) + RULE.format("b", f"/dev/disk/by-id/{SECOND}"),
+        RULE.format("a", "wwn-*") + RULE.format("later", "wwn-0x6999*") + RULE.format("inactive", "vg:data"),
+        RULE.format("a", "wwn-*")
+        + RULE.format("b", "wwn-0x6" + "9" * 31)
+        + 'prepare = [{ iscsi = "iqn.2026-01.org.example:db" }]\n',
+        RULE.format("a", FIRST) + '[defaults]\nmulti_attached = "lease"\n',
+        RULE.format("a", "wwn-*").replace(ON, '"mount"'),
+    ],
+    ids=["other spellings", "masks", "a disk that its rule attaches", "a default that leases", "only some uses"],
+)
+def test_a_policy_that_is_right_has_no_finding(policy):
+    assert after_reload(policy) == ([], [], [])
+
+
+def test_a_reload_accepts_a_finding_and_the_other_nodes_hear_of_it():
+    _, status, there = after_reload(RULE.format("a", FIRST), f'\n[findings]\naccept = ["lun-without-rule:{SECOND}"]\n')
+    assert [each["accepted"] for each in (*status, *there)] == [True, True]
+
+
+def test_a_node_that_is_alone_with_guarded_disks_says_so_unless_they_are_local():
+    assert [each["code"] for each in after_reload(RULE.format("a", "wwn-*"), nodes=1)[1]] == ["alone"]
+    assert not after_reload(RULE.format("a", "wwn-*") + "multi_attached = false\n", nodes=1)[1]
+
+
+def test_a_fault_of_one_node_makes_only_that_node_write():
+    def story(site):
+        def published():
+            return site.etcd.records("seen/")
+
+        sleep(30)
+        before = published()
+        policy = site.nodes[2].place / "policy.d/50-san.toml"
+        policy.write_text(policy.read_text() + '\n[defaults]\nmode = "audit"')
+        ask(site.nodes[2], "policy-reload")
+        sleep(30)
+        return [node for node, record in published().items() if record != before[node]], ask(site.nodes[0], "who")
+
+    written, who = played(story, nodes=3)
+    assert written == ["node-2"]
+    assert f"{FIRST}: node-2 can write to it unasked" in who["disagreements"]
