@@ -16,6 +16,7 @@ from enforcer.daemon.health import detached
 from enforcer.kernel.abi import GuardFlag, GuardState
 from tools.simulation.block import Device
 from tools.simulation.loop import VirtualLoop
+from tools.simulation.messages import OTHER_CLUSTER
 from tools.simulation.node import Boot, Node
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import Process, sleep, world
@@ -62,13 +63,14 @@ class _Admin:
         self._right = self._file.read_text()
 
     def slip(self) -> None:
-        edits: list[Callable[[], object]] = [self._edit_policy] * 4 + [self._edit_settings, self._mend, self._mend]
+        edits: list[Callable[[], object]] = [self._edit_policy] * 4 + [self._edit_settings, self._mend] * 2
         acts: list[Callable[[], object]] = [self.reload] * 3 + [self.restart, self.reboot, lambda: None]
         acts += [self._only_record, self._detach, self._boot_without, self._boot_only_keeper, self._switch_off]
         edit = self._dice.choice(edits)
         act = self._dice.choice(acts)
         world.say("plan", f"{self._node.name}: {edit.__name__}, {act.__name__}")
         edit()
+        self._node.conditions.note(OTHER_CLUSTER)
         if not self._node.boot.host.on:
             self.reboot()
         act()
@@ -92,6 +94,7 @@ class _Admin:
         """A longer ttl would need a longer wait, so it only gets shorter."""
         slips = (
             self._right.replace(f'ttl = "{self._ttl_s}s"', f'ttl = "{self._ttl_s - 2}s"'),
+            self._right.replace('cluster = "sim"', self._dice.choice(('cluster = "smi"', ""))),
             self._right + '\n[findings]\naccept = ["peer-unguarded", "peer-silent", "peer-unknown"]\n',
         )
         self._file.write_text(self._dice.choice(slips))
