@@ -19,11 +19,12 @@ from enforcer import settings
 from enforcer.cluster.identity import boot_id
 from enforcer.cluster.sanlock.area import LOCK_AT, Area
 from enforcer.cluster.sanlock.client import SanlockDaemon
-from enforcer.install import layout, lock_space, package
+from enforcer.install import cluster_change, layout, lock_space, package
 from enforcer.install.lock_space import LockSpaces
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.settings import Store, StoreKind, membership
 
 LUN = ResourceId.parse("wwn-0x5000c50015ea71ac/whole")
 SYSTEMCTL = """#!/bin/sh
@@ -116,6 +117,16 @@ def test_a_wish_that_is_left_over_keeps_no_node_in_the_lock_space(node: Node) ->
     asyncio.run(node.join(boot_id(), lease=True, of=ResourceId.parse("wishes/leaving-1")))
     node.shut_down()
     assert not node.is_in()
+
+
+def test_a_node_that_changes_its_store_leaves(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_change, "LockSpaces", partial(LockSpaces, socket=node.host.socket))
+    asyncio.run(node.join(boot_id(), lease=False))
+    written = settings.load()
+    store = Store(StoreKind.SANLOCK, cluster=node.disk.name, device=node.disk.device, host_id=1)
+    membership.remember(replace(written, store=store))
+    assert cluster_change.move(settings.load(), written, None) == []
+    assert not node.is_in() and settings.load() == written
 
 
 def test_a_removal_leaves_our_lock_space_and_no_other(node: Node, capsys: pytest.CaptureFixture[str]) -> None:

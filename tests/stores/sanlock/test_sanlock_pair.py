@@ -21,9 +21,11 @@ from enforcer import settings
 from enforcer.cli import pair
 from enforcer.cluster.sanlock import initialise
 from enforcer.cluster.sanlock.area import Area
+from enforcer.install import units
 from enforcer.install.pair.services import OPTIONS, Services
 from enforcer.model.errors import Exit
 from enforcer.model.lease import Holder
+from enforcer.settings import membership
 
 DEBIAN = '# Use -w 0 if you have no wdmd\nsanlock_opts="-w 0"\n'
 
@@ -116,6 +118,15 @@ def test_only_the_first_node_formats_and_both_can_run_it_again(disk: Disk, one: 
         found = settings.load(node.file)
         assert (found.store.kind, found.store.host_id, found.lost.reservation) == ("sanlock", host_id, ("wwn-0x5*",))
     assert first_token(disk) == made
+
+
+def test_a_node_of_another_cluster_is_told_that_it_moves(one: Node, monkeypatch) -> None:
+    monkeypatch.setattr(units, "requiring", lambda _: [])
+    paths = "[paths]\n" + "".join(f'{name} = "{one.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
+    one.file.write_text(one.file.read_text() + paths)
+    membership.remember(settings.parse(f'{paths}[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]\n'))
+    assert "run    enforcer store confirm" in one.set_up(1, "--yes").out
+    assert settings.load(one.file).store.kind == "sanlock"
 
 
 def test_a_host_id_or_a_name_that_is_in_use_is_refused(disk: Disk, one: Node, monkeypatch) -> None:

@@ -25,8 +25,10 @@ from enforcer import settings
 from enforcer.cli import kubernetes, node_checks
 from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
+from enforcer.lost.named import Named, write_named
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.policy import generate, parse
+from enforcer.settings import membership
 from tools.rig.machine import Machine
 
 AUTHORITY = trustme.CA()
@@ -79,6 +81,16 @@ def test_it_writes_the_kubelets_access_a_rule_and_the_order(node: JoinedNode) ->
     assert enforcer("config", "check", node.settings).out.endswith("node node-1, store kubernetes\n")
     assert "iscsi" in parse.load(chosen.paths.policy_dirs).rule(kubernetes.RULE).match.transport
     assert "\nBefore=kubelet.service k3s.service " in (node.root / files.ORDER).read_text()
+
+
+def test_it_moves_a_node_out_of_another_cluster_once_that_has_no_lease(node: JoinedNode) -> None:
+    paths = "".join(f'{name} = "{node.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
+    node.settings.write_text(text := node.settings.read_text() + paths)
+    membership.remember(settings.parse(f'{text}[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]\n'))
+    write_named(node.root / "run_dir", (Named("job", token=7),))
+    assert "holds leases" in refusal(node)
+    write_named(node.root / "run_dir", ())
+    assert "enforcer store confirm" in node.set_up() and node.chosen().store.kind == "kubernetes"
 
 
 def test_it_edits_the_file_that_the_package_installs(node: JoinedNode) -> None:

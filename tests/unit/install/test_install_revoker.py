@@ -19,6 +19,7 @@ def starts_revoker(place: Path, text: str | None) -> bool:
     (place / "systemctl").write_text('#!/bin/sh\necho "$@"\n')
     (place / "systemctl").chmod(0o755)
     script = layout.shipped(Path("/usr"))["/usr/lib/enforcer/start"].text.replace("/etc/enforcer", str(place))
+    script = script.replace("/var/lib/enforcer", str(place))
     command = ["sh", "-c", script, "start", "revoker-if-needed"]
     done = subprocess.run(command, env={"PATH": f"{place}:/usr/bin:/bin"}, capture_output=True, text=True, check=True)
     assert not done.stderr
@@ -58,3 +59,9 @@ def test_the_rpm_requires_the_programs_that_read_the_settings() -> None:
     spec = (Path(__file__).parents[3] / "tools/packaging/mount-enforcer.spec").read_text()
     required = " ".join(line for line in spec.splitlines() if line.startswith("Requires:"))
     assert {"grep", "sed"} <= set(required.replace(",", " ").split())
+
+
+def test_a_remembered_cut_starts_it_when_the_settings_are_lost(tmp_path: Path) -> None:
+    sample = Path(__file__).parents[1] / "released/samples/0.4.0/cluster.toml"
+    (tmp_path / sample.name).write_text(sample.read_text())
+    assert starts_revoker(tmp_path, None)

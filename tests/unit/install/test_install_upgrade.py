@@ -55,6 +55,12 @@ def test_a_mistake_in_a_file_leaves_the_old_services_running(
     assert f"{file}:1" in said and "try-restart" in said
 
 
+def test_a_keeper_that_would_not_know_its_cluster_is_not_restarted(node: Path, capsys) -> None:
+    (node / "cluster.toml").write_text("")
+    package.configure()
+    assert restarted(node) == [] and "enforcer store confirm" in capsys.readouterr().err
+
+
 def test_the_boot_of_an_old_daemon_that_runs_on_is_written_down(node: Path) -> None:
     """Otherwise a crash before the next restart would leave its leases stranded."""
     (node / "policy.d/10-site.toml").write_text("[half edited\n")

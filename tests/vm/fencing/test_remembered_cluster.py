@@ -3,13 +3,26 @@
 
 from __future__ import annotations
 
+import sys
 import time
 
 from tools.lab import pace
-from tools.lab.cluster import Cluster
+from tools.lab.cluster import CHECKOUT, Cluster
+from tools.lab.ends import KEEPER
 from tools.lab.names import STOP_KEEPER
 from tools.lab.story import Story
 from tools.lab.vm import Node
+
+# An emulated start takes longer than the time to the cut. So the next keeper loads its modules first.
+NEXT_KEEPER = """
+import fcntl, sys
+from enforcer.cluster.etcd import access, same_cluster, session
+from enforcer.keeper import duties, main
+open("/run/loaded", "w").close()
+with open("/run/enforcer/keeper.lock") as lock:
+    fcntl.flock(lock, fcntl.LOCK_EX)
+sys.exit(main.main([]))
+"""
 
 
 def stop(cluster: Cluster, node: Node) -> None:
@@ -29,11 +42,13 @@ def test_a_node_stays_in_its_cluster_until_it_has_no_lease_and_the_change_is_con
     story.works(two, f"mount {story.part(two)} /run/m")
     assert "cut" in {lease["guarantee"] for lease in cluster.leases(one)}
 
-    # One after the other, as the package restarts them: the keeper must be back before the cut.
     story.works(one, "sed -i '/^cluster = /d' /etc/enforcer/enforcer.toml")
     cluster.restarts.expect(one, "keeper")
-    one.run(STOP_KEEPER, 60, check=True)
-    one.spawn("exec /bin/bash /run/start-keeper")
+    keeper = story.works(one, KEEPER).out.strip()
+    one.put("/run/enforcer.keeper.main.py", NEXT_KEEPER)
+    one.spawn(f"PYTHONPATH={CHECKOUT} exec {sys.executable} /run/enforcer.keeper.main.py >>/run/keeper.log 2>&1")
+    story.works(one, f"while ! test -e /run/loaded; do sleep 0.2; done; kill {keeper}", 120)
+    story.works(one, "until grep -A9 'stays in' /run/keeper.log | grep -q 'is open'; do sleep 0.2; done")
     cluster.stop_daemon(one)
     cluster.ready(one, daemon=cluster.start_daemon(one))
     time.sleep(cluster.ttl_s + 2)  # a session that nobody renews has ended by now
