@@ -19,6 +19,7 @@ from enforcer import settings
 from enforcer.cluster.identity import forget_session, holder, node_name, promise_nothing, write_session
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
+from enforcer.keeper.in_force import InForce, renew_s, within_session
 from enforcer.keeper.progress import Progress
 from enforcer.keeper.revoker import Patience, end_if_hung
 from enforcer.keeper.watchdog_hold import Lifeline
@@ -60,7 +61,9 @@ class Keeper:
         """``root``: where /sys is. Without ``watches`` it only renews, and neither ends nor weighs any process."""
         self._open_tables = open_tables
         self._watches = (self._watch_daemon, self._watch_revoker, _keep_weights) if watches else ()
+        chosen = within_session(chosen)
         self._settings = chosen
+        self._in_force = InForce(chosen)
         self._run_dir, self._pins = Path(chosen.paths.run_dir), Path(chosen.paths.bpffs)
         me = holder(node_name(chosen.node.name), self._run_dir)
         self._holder = Machine(me, Path(chosen.paths.state_dir), root).holder
@@ -80,17 +83,23 @@ class Keeper:
 
     def reload(self) -> None:
         """Go by the endpoints, certificates and user that the settings name now; the session goes on."""
+        began_ns = boot_ns()
         try:
-            store = settings.load(self._settings.file or None, fencing=False).store
+            fresh = settings.load(self._settings.file or None, fencing=False)
+            store = fresh.store
             changed = membership.is_same(store, self._settings.store) and self._access and self._access.change(store)
         except EnforcerError as error:
             log.error("the settings were not read again, those before stay in force: %s", error.for_journal())
+            self._in_force.not_reloaded(began_ns, error.for_journal())
             return
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"
         log.info("reload: %s", reached if changed else "nothing changed")
+        if left := self._in_force.reloaded(began_ns, fresh):
+            log.warning("a reload does not apply %s; for what does, run enforcer status", ", ".join(left))
 
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
+        self._in_force.begin()
         duties = [asyncio.ensure_future(duty()) for duty in self._watches]
         if change := self._settings.change:
             log.error("%s", change.for_journal())
@@ -106,7 +115,8 @@ class Keeper:
         elif self._settings.store.kind is StoreKind.SANLOCK:
             from enforcer.keeper import renewals  # its checksums load OpenSSL, which would be locked in memory whole
 
-            duties.append(asyncio.ensure_future(renewals.follow(self._settings.store, self._until_next)))
+            following = renewals.follow(self._settings.store, self._until_next, joined=self._in_force.joined)
+            duties.append(asyncio.ensure_future(following))
         if reload:
             asyncio.get_running_loop().call_soon(self.reload)  # after the duties have begun
         stopping = asyncio.ensure_future(self._stop.wait())
@@ -138,9 +148,9 @@ class Keeper:
     async def _keep_session(self) -> None:
         from enforcer.cluster.etcd.client import EtcdRefused
 
-        store = self._settings.store
         access, session = self._make_session()
-        self._access, ttl_s = access, int(store.deadlines().ttl_s)
+        self._access = access
+        pause_s = self._settings.store.renew_s
         told = ""
         ours = False  # until the first answer the kernel's deadline is that of the keeper before us, and stays
         try:
@@ -150,16 +160,14 @@ class Keeper:
                         opened = await session.open()
                         self._write_deadline(session.deadline_ns)  # nothing is promised before its end is known
                         self._write_session(opened, self._lifeline.tiers)
-                        log.info(
-                            "session of %s is open, ttl %d s",
-                            self._holder.node,
-                            session.facts.ttl_s if session.facts else 0,
-                        )
+                        self._in_force.granted(opened.ttl_s, session.least_ttl_s)
+                        pause_s = renew_s(self._settings, opened.ttl_s)
+                        log.info("session of %s is open, ttl %d s", self._holder.node, opened.ttl_s)
                     else:
-                        await session.renew(budget_s=max(store.renew_s, ttl_s / 4))  # etcd may be slow
+                        await session.renew(budget_s=max(pause_s, session.facts.ttl_s / 4))  # etcd may be slow
                     told, ours = "", True
                     self._lifeline.until(session.last_pet_ns)
-                    await self._until_next(session.deadline_ns, store.renew_s, session)
+                    await self._until_next(session.deadline_ns, pause_s, session)
                     continue
                 except LeaseLost as lost:
                     told, ours = self._tell(told, f"the session is lost: {lost}"), True

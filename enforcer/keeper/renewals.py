@@ -44,8 +44,17 @@ class Renewals:
         self._last = (delta, began_ns)
 
 
-async def follow(store: Store, tell: Callable[[int | None, float], Awaitable[None]], socket: str = SOCKET) -> None:
-    """For ever: ``tell`` the deadline (None: not known yet) and for how many seconds to stay with it."""
+async def follow(
+    store: Store,
+    tell: Callable[[int | None, float], Awaitable[None]],
+    socket: str = SOCKET,
+    *,
+    joined: Callable[[int], None] = lambda _: None,
+) -> None:
+    """For ever: ``tell`` the deadline (None: not known yet) and for how many seconds to stay with it.
+
+    ``joined`` hears the io_timeout by which sanlock renews, or 0 before the first renewal.
+    """
     space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
     area, daemon, renewals = Area(store.device, store.cluster), SanlockDaemon(socket), Renewals()
     thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="renewals")
@@ -63,6 +72,7 @@ async def follow(store: Store, tell: Callable[[int | None, float], Awaitable[Non
                 delta = read.result()[store.host_id]
                 renewals.saw(delta, began_ns, ours=await daemon.joined(space, budget_s=LOOK_S))
                 now = _other_timeout(store, delta)
+                joined(renewals.io_timeout_s)
             except StoreUnavailable as error:
                 now = str(error)
             if now != trouble:

@@ -49,6 +49,7 @@ class EtcdSession:
         """``tiers``: what has to be done before the session ends."""
         self.holder = holder
         self.facts: SessionFacts | None = None  # None: there is no session, or it was lost
+        self.least_ttl_s = 0  # etcd's minimum, once it has granted more than was asked
         self._etcd = Etcd(client)
         self._layout = Layout(cluster)
         self._ttl_s = ttl_s
@@ -69,7 +70,7 @@ class EtcdSession:
         return Deadlines(ttl_s, watchdog_s=self._tiers.watchdog_s, cut_s=self._tiers.cut_s)
 
     async def open(self) -> SessionFacts:
-        """Create the session, or go on with it if this very session exists already.
+        """Create the session, or go on with it if this very session exists already. It keeps its ttl then.
 
         Waits for an older session of the same name to expire. Raises BadConfiguration if somebody else keeps
         it alive, LeaseLost if this boot was confirmed fenced, StoreUnavailable (to be tried again by the
@@ -165,6 +166,7 @@ class EtcdSession:
         node, boot_id = self.holder.node, self.holder.boot_id
         t0 = boot_ns()
         lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
+        self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         try:
             answer = await self._etcd.write(
                 [

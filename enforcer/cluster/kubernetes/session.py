@@ -39,6 +39,7 @@ class KubernetesSession:
     """The session of one holder. Not safe for concurrent use: one task renews."""
 
     last_pet_ns = 0  # no watchdog is fed with this store
+    least_ttl_s = 0  # each renewal names its own ttl
 
     def __init__(self, api: Api, store: Store, holder: Holder, run_dir: Path, state_dir: Path) -> None:
         self.holder = holder

@@ -64,6 +64,7 @@ def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Somebody has changed enforcer.toml since, and others still judge this host by what it joined with."""
+    joined: list[int] = []
     (tmp_path / "hosts").mkdir()
     sanlock_hosts = SanlockHosts(tmp_path / "hosts")
     told: list[tuple[int, int]] = []
@@ -77,9 +78,10 @@ def test_the_io_timeout_with_which_sanlock_has_joined_counts_and_not_that_of_the
         disk = Disk(sanlock_hosts, tmp_path, ahead=1)
         store = await disk.open(Holder("node-1", "boot", "s1"))
         changed = Store(StoreKind.SANLOCK, cluster=disk.name, device=disk.device, host_id=1, io_timeout_s=20.0)
-        task = asyncio.create_task(follow(changed, tell, sanlock_hosts.host(1).socket))
+        task = asyncio.create_task(follow(changed, tell, sanlock_hosts.host(1).socket, joined=joined.append))
         try:
             await until(lambda: told)
+            assert joined[-1] == IO_TIMEOUT_S
             assert (await store.leases(), store.gone_after_s) == ((), 8 * IO_TIMEOUT_S + 60)
         finally:
             task.cancel()

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The settings by which the keeper goes, which may be older than the file.
+
+A restarted keeper goes on with the session in etcd, and that keeps its ttl. But the other times were checked against
+the ttl in the file. In a shorter session they could let it run out between two renewals, or put the cut and the reset
+into the past.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from enforcer.cluster.keeper_state import KeeperState, read_state, running_ttl_s, write_state
+from enforcer.lost.files import read_deadline
+from enforcer.model.deadlines import Deadlines
+from enforcer.settings import Settings, StoreKind
+from enforcer.settings.changes import KEEPER, after_reload, differing, values
+
+log = logging.getLogger(KEEPER)
+_LEAST_RENEW_S = 1.0
+
+
+def within_session(chosen: Settings) -> Settings:
+    """Keep the cut and the watchdog of the keeper before, if the running session is too short for the new times."""
+    run_dir = Path(chosen.paths.run_dir)
+    granted_s = running_ttl_s(run_dir) if chosen.store.kind is StoreKind.ETCD else 0
+    if not granted_s or not replace(chosen.deadlines(), ttl_s=granted_s).problem():
+        return chosen
+    before = read_deadline(run_dir)
+    if before is None:
+        return chosen
+    lost = replace(chosen.lost, cut_s=min(chosen.lost.cut_s, before.cut_s))
+    if not before.watchdog_s:
+        lost = replace(lost, watchdog="")
+    elif before.watchdog_s < lost.watchdog_timeout_s:
+        lost = replace(lost, watchdog_timeout_s=before.watchdog_s)
+    if lost != chosen.lost:
+        log.warning("the session keeps its ttl of %d s, so the longer times of [lost] wait for a new one", granted_s)
+    return replace(chosen, lost=lost)
+
+
+def renew_s(chosen: Settings, granted_s: int) -> float:
+    """The pause between two renewals of a session with that ttl."""
+    wanted = chosen.deadlines()
+    if granted_s >= wanted.ttl_s:
+        return wanted.renew_s
+    fitting_s = Deadlines(granted_s, watchdog_s=wanted.watchdog_s, cut_s=wanted.cut_s).most_renew_s
+    return min(wanted.renew_s, max(fitting_s, _LEAST_RENEW_S))
+
+
+class InForce:
+    """Tells the daemon, the unit's reload and the next keeper. A failure to do so stops no renewal."""
+
+    def __init__(self, chosen: Settings) -> None:
+        self._run_dir = Path(chosen.paths.run_dir)
+        self._state = KeeperState(
+            pid=os.getpid(),
+            settings=values(chosen, KEEPER),
+            ttl_s=running_ttl_s(self._run_dir),
+            least_ttl_s=read_state(self._run_dir).least_ttl_s,
+        )
+
+    def begin(self) -> None:
+        """Call it once this is the only keeper."""
+        self._write(self._state)
+
+    def granted(self, ttl_s: int, least_ttl_s: int) -> None:
+        """Note an opened session. ``least_ttl_s`` is 0 unless the store has just granted more than was asked."""
+        least_ttl_s = least_ttl_s or min(self._state.least_ttl_s, ttl_s)
+        self._write(replace(self._state, ttl_s=ttl_s, least_ttl_s=least_ttl_s))
+
+    def joined(self, io_timeout_s: int) -> None:
+        """Note the io_timeout by which sanlock renews."""
+        if io_timeout_s != self._state.io_timeout_s:
+            self._write(replace(self._state, io_timeout_s=io_timeout_s))
+
+    def reloaded(self, began_ns: int, fresh: Settings) -> list[str]:
+        """Note a reload. Returns the names of the changed settings that it has not applied."""
+        read = values(fresh, KEEPER)
+        now = after_reload(self._state.settings, read)
+        self._write(replace(self._state, settings=now, reloaded_ns=began_ns, reload_error=""))
+        return differing(now, read)
+
+    def not_reloaded(self, began_ns: int, why: str) -> None:
+        """Note a reload that has failed."""
+        self._write(replace(self._state, reloaded_ns=began_ns, reload_error=why))
+
+    def _write(self, state: KeeperState) -> None:
+        self._state = state
+        try:
+            write_state(self._run_dir, state)
+        except OSError as error:
+            log.error("enforcerd cannot be told which settings are in force: %s", error)
