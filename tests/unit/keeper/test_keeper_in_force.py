@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A keeper that goes on with a shorter session takes no times that do not fit, and its reload is confirmed."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from enforcer import settings
+from enforcer.cluster.identity import write_session
+from enforcer.cluster.session import SessionFacts
+from enforcer.install import reloading
+from enforcer.keeper.duties import Keeper
+from enforcer.keeper.in_force import InForce, renew_s, within_session
+from enforcer.lost.files import write_deadline
+from enforcer.model.clock import boot_ns
+from enforcer.model.guarantee import Tiers
+
+WATCHDOG = 'watchdog = "/dev/watchdog9"\nwatchdog_timeout = "60s"'
+
+
+def configured(where: Path, store: str = "", lost: str = "") -> settings.Settings:
+    (where / "enforcer.toml").write_text(
+        f'[node]\nname = "node-1"\n[paths]\nrun_dir = "{where}"\nstate_dir = "{where}"\n[lost]\n{lost}\n'
+        f'[store]\nkind = "etcd"\nendpoints = ["http://etcd.invalid:2379"]\nttl = "120s"\n{store}\n'
+    )
+    return settings.load(where / "enforcer.toml")
+
+
+def session_of_20_s(where: Path, before: Tiers, left_s: int = 600) -> None:
+    write_session(where, SessionFacts(1, 1, 20))
+    write_deadline(where, boot_ns() + left_s * 10**9, cut_s=before.cut_s, watchdog_s=before.watchdog_s)
+
+
+@pytest.mark.parametrize(
+    ("before", "lost", "taken"),
+    [
+        (Tiers(3), 'cut = "30s"', Tiers(3)),
+        (Tiers(3), 'cut = "4s"', Tiers(4)),
+        (Tiers(), WATCHDOG, Tiers()),
+        (Tiers(0, 4), WATCHDOG, Tiers(0, 4)),
+    ],
+    ids=["longer cut", "cut that fits", "first watchdog", "longer watchdog"],
+)
+def test_times_that_do_not_fit_wait_for_a_new_session(tmp_path: Path, before: Tiers, lost: str, taken: Tiers) -> None:
+    chosen = configured(tmp_path, lost=lost)
+    session_of_20_s(tmp_path, before)
+    assert within_session(chosen).lost.most == taken
+    session_of_20_s(tmp_path, before, left_s=-5)
+    assert within_session(chosen) == chosen
+
+
+def test_the_ttl_is_known_after_a_keeper_that_has_not_reached_the_store(tmp_path: Path) -> None:
+    chosen = configured(tmp_path, lost='cut = "30s"')
+    session_of_20_s(tmp_path, Tiers(3))
+    InForce(chosen).begin()
+    write_session(tmp_path, None, "not renewed")
+    assert within_session(chosen).lost.cut_s == 3
+
+
+def test_a_short_session_is_renewed_often_enough(tmp_path: Path) -> None:
+    chosen = configured(tmp_path, 'renew = "30s"')
+    assert (renew_s(chosen, 20), renew_s(chosen, 120)) == (6.4, 30)
+
+
+def test_the_unit_s_reload_fails_if_the_keeper_cannot_use_valid_settings(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    keeper = Keeper(configured(tmp_path))
+    keeper._access, _ = keeper._make_session()
+    monkeypatch.setattr(os, "kill", lambda *_: keeper.reload())
+    file = tmp_path / "enforcer.toml"
+    words = ["--config", str(file), "keeper", str(os.getpid())]
+    assert reloading.main(words) == 0
+    file.write_text(file.read_text().replace("http:", "https:") + f'ca = "{tmp_path}/missing"\n')
+    assert reloading.main(words) == 1
+    assert f"{tmp_path}/missing" in capsys.readouterr().err
+
+
+def test_a_keeper_of_an_older_version_gets_its_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    signalled: list[int] = []
+    monkeypatch.setattr(os, "kill", lambda pid, _: signalled.append(pid))
+    monkeypatch.setattr(reloading, "_SILENT_S", 0)
+    assert reloading.main(["--config", configured(tmp_path).file, "keeper", "4711"]) == 0
+    assert signalled == [4711]
