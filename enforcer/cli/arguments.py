@@ -23,6 +23,7 @@ _FENCE = "switch a node off by its fence agent, so that its leases may be taken 
 _LEASE_RUN = "run a command on one node of the cluster at a time"
 _REBUILD = "rebuild a restored etcd from what the nodes really use"
 _MOVE = "confirm that this node is to use the other cluster or store that its settings name"
+_SESSION = "replace this node's session in etcd, so that a changed ttl counts"
 _CLEAR = "end the veto against an ext4 that an unknown machine has left mounted"
 _TRIAL = "try the reservations of an idle LUN, and print the setting for it"
 _UNKEY = "remove the keys of mount-enforcer from a LUN, with no daemon and no store"
@@ -233,8 +234,10 @@ def _store(parser: Parser) -> None:
     rebuild = verbs.add_parser("rebuild", help=_REBUILD, description=f"{_REBUILD}. Once, on any node.")
     rebuild.add_argument("--force", action="store_true", help="even if no node has noticed a restore")
     confirm = verbs.add_parser("confirm", help=_MOVE, description=f"{_MOVE}. It restarts keeper and daemon.")
-    confirm.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
-    for verb in (rebuild, confirm):
+    new = verbs.add_parser("new-session", help=_SESSION, description=f"{_SESSION}. The node must hold no lease.")
+    for verb in (confirm, new):
+        verb.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
+    for verb in (rebuild, confirm, new):
         verb.add_argument("--json", action="store_true", help="one object")
 
 
@@ -406,7 +409,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     ),
     "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
     "store": (
-        "rebuild a restored etcd, or confirm that this node changes its cluster",
+        "rebuild a restored etcd, or change this node's cluster or session",
         "enforcer store rebuild",
         _store,
     ),

@@ -18,6 +18,7 @@ there is. The daemon ends in this order:
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,6 +30,7 @@ from enforcer.daemon.core import Start as Start
 from enforcer.daemon.disks import wiring as disks_wiring
 from enforcer.daemon.feature import Feature, together
 from enforcer.daemon.fencing import wiring as fencing_wiring
+from enforcer.daemon.files import Files
 from enforcer.daemon.gate import Gate
 from enforcer.daemon.health import wiring as health_wiring
 from enforcer.daemon.judging import wiring as judging_wiring
@@ -39,6 +41,7 @@ from enforcer.daemon.lvm import wiring as lvm_wiring
 from enforcer.daemon.mounted import wiring as mounted_wiring
 from enforcer.daemon.named import wiring as named_wiring
 from enforcer.daemon.own_session import OwnSession
+from enforcer.daemon.pending import Pending
 from enforcer.daemon.pools import wiring as pools_wiring
 from enforcer.daemon.preparing import wiring as preparing_wiring
 from enforcer.daemon.queries import wiring as queries_wiring
@@ -89,8 +92,12 @@ async def put_together(
         """The report is made before the rounds, but the first round comes after all features are there."""
         return {key: value for section in features.status for key, value in section().items()}
 
+    async def status(request: Mapping[str, object]) -> Answer:
+        await files.look()
+        return await Status(view, sections).answer(request)
+
     def accept() -> tuple[str, ...]:
-        return configuration.accepted
+        return configuration.taken.settings.findings.accept
 
     # The core.
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
@@ -142,14 +149,17 @@ async def put_together(
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
-    memory = Remembering(base.settings, lambda: configuration.last_read)
+    memory = Remembering(base.settings, lambda: configuration.taken.settings)
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
+    files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
+    pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
+    features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)
     selftest = SelftestVerb(devices, base.recorder, base.settings.paths, to_all(*features.on_kernel_event))
-    reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder)
-    health = health_wiring.wire(base, report, accept, status=Status(view, sections).answer, reload=reload.answer)
+    reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder, pending.settings)
+    health = health_wiring.wire(base, report, accept, status=status, reload=reload.answer)
     control = _control(base, together(features, health, Feature(acting={"selftest": selftest.answer})))
 
     # The start.

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, cast
 
 from enforcer.cluster.board import Board, HasBoard, NoBoard
 from enforcer.cluster.identity import node_name, read_session
+from enforcer.cluster.keeper_state import running_ttl_s
 from enforcer.cluster.mount_board import HasMountBoard, MountBoard
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, NoCluster
@@ -97,7 +98,7 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
             store.cluster,
             me,
             session=lambda: read_session(run_dir)[0],
-            ttl_s=store.ttl_s,
+            ttl_s=max(store.ttl_s, running_ttl_s(run_dir)),  # a rebuild must outwait a session from before a change
             guarantee=guarantees.of,
             preempts=False,
         )

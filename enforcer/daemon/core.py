@@ -54,6 +54,7 @@ class Start:
     shut_down: ShutDown | None = None  # of filesystems, after an eviction
     cut: Callable[[str, Device], None] | None = None  # of one way to a LUN, after an eviction
     reconfigure_multipathd: Callable[[], Awaitable[bool]] | None = None
+    policy_given: bool = False  # the command line has replaced the policy_dirs of the file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -121,8 +121,10 @@ def _start(options: Namespace, starting: Starting) -> int:
     with lock.held(Path(chosen.paths.run_dir)):
         starting.tell_keeper(Path(chosen.paths.run_dir))
         audit_only = options.audit_only or switch == "audit"
+        pinned = not options.no_pin
+        given = bool(options.policy)
         with asyncio.Runner(loop_factory=Loop) as runner:
-            runner.run(serve(chosen, pinned=not options.no_pin, audit_only=audit_only, ready=starting.end))
+            runner.run(serve(chosen, pinned=pinned, audit_only=audit_only, ready=starting.end, policy_given=given))
     return Exit.OK
 
 

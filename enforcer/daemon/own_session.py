@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from enforcer.cluster.identity import read_session
+from enforcer.cluster.keeper_state import running_ttl_s
 from enforcer.cluster.session import SLACK_S, SessionFacts
 from enforcer.daemon.reporting import report
 from enforcer.kernel.tables import Tables
@@ -39,11 +41,19 @@ class OwnSession:
         deadline = self.deadline_ns()
         return None if deadline is None else (deadline - boot_ns()) / 1e9
 
+    def granted_ttl_s(self) -> float | None:
+        """The ttl of the session, which may be older than the settings. None if there is no session with a ttl."""
+        if self._settings.store.kind not in (StoreKind.ETCD, StoreKind.KUBERNETES):
+            return None
+        facts = self.facts()
+        return float(facts.ttl_s if facts is not None else running_ttl_s(self._run_dir)) or None
+
     def worst_takeover_s(self) -> float | None:
         """Seconds until another node has the leases of this one, if it falls silent; None if time frees none."""
         if self._settings.store.kind is not StoreKind.ETCD:
             return None
-        return self._settings.deadlines().worst_takeover_s(SLACK_S, ROUND_S)
+        wanted = self._settings.deadlines()
+        return replace(wanted, ttl_s=self.granted_ttl_s() or wanted.ttl_s).worst_takeover_s(SLACK_S, ROUND_S)
 
     def silences_itself(self) -> bool:
         """True if [lost] gives this machine a cut or a watchdog. The keeper may not have started yet."""

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from enforcer.daemon.backends import make_access
+from enforcer.daemon.files import Taken, policy_stamp
 from enforcer.daemon.policies import load_policy, tell_fstypes
 from enforcer.daemon.reporting.recorder import Recorder
 from enforcer.kernel.tables import Tables
@@ -18,6 +20,7 @@ from enforcer.policy.document import Problem
 from enforcer.policy.rules import Implicit, Policy
 from enforcer.settings import Settings, membership
 from enforcer.settings import load as load_settings
+from enforcer.settings.changes import DAEMON, after_reload, values
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
@@ -31,10 +34,10 @@ class Configuration:
     def __init__(self, settings: Settings, *, audit_only: bool) -> None:
         """``audit_only``: no rule refuses anything. Raises BadConfiguration."""
         self._settings, self._audit_only = settings, audit_only
-        self.last_read = settings
+        stamp = policy_stamp(settings)
         self.first_policy = load_policy(settings, 1, audit_only=audit_only)
+        self.taken = Taken(settings, values(settings, DAEMON), self.first_policy, stamp)
         self.access = make_access(settings)
-        self.accepted = settings.findings.accept
         self._warned = set[Problem]()
         self._warn(settings, self.first_policy)
 
@@ -43,20 +46,20 @@ class Configuration:
 
         Raises EnforcerError; nothing has changed then.
         """
-        settings, policy = await asyncio.to_thread(self._read, generation)
-        self.accepted = settings.findings.accept
-        fresh = settings.store
+        taken = await asyncio.to_thread(self._read, generation)
+        fresh = taken.settings.store
         # not in the thread: its connections belong to the loop
         if self.access is not None and membership.is_same(fresh, self._settings.store) and self.access.change(fresh):
             log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
-        self.last_read = settings
-        return policy
+        self.taken = taken
+        return taken.policy
 
-    def _read(self, generation: int) -> tuple[Settings, Policy]:
+    def _read(self, generation: int) -> Taken:
         fresh = load_settings(self._settings.file or None)
+        stamp = policy_stamp(self._settings)
         policy = load_policy(self._settings, generation, audit_only=self._audit_only)
         self._warn(fresh, policy)
-        return fresh, policy
+        return Taken(fresh, after_reload(self.taken.in_force, values(fresh, DAEMON)), policy, stamp)
 
     def _warn(self, settings: Settings, policy: Policy) -> None:
         """Log the keys without effect and the masks that match nothing. A reload logs only new ones."""
@@ -78,7 +81,10 @@ class Reload:
         devices: Devices,
         uncounted: UncountedUses,
         recorder: Recorder,
+        pending: Callable[[], list[dict[str, object]]] = list,
     ) -> None:
+        """``pending()``: the changed settings that no reload applies."""
+        self._pending = pending
         self._configuration, self._policy, self._tables = configuration, policy, tables
         self._devices, self._uncounted, self._recorder = devices, uncounted, recorder
         self._turn = asyncio.Lock()
@@ -90,7 +96,13 @@ class Reload:
         Raises EnforcerError; what was in force then stays.
         """
         async with self._turn:
-            policy = await self._configuration.read_again(self._policy.now.generation + 1)
+            generation = self._policy.now.generation
+            try:
+                policy = await self._configuration.read_again(generation + 1)
+            except EnforcerError as error:
+                why = error.for_journal()
+                log.error("the policy was not reloaded, generation %d stays in force: %s", generation, why)
+                raise
             self._policy.now = policy
             tell_fstypes(policy, self._tables)
             self._tables.configure(unknown_allow=int(policy.defaults.unknown is Implicit.ALLOW))
@@ -99,6 +111,8 @@ class Reload:
             self._recorder.log.reopen()
             said = f"policy generation {policy.generation} is in force"
             self._recorder.notice("reload", said, {"policy": policy.digest})
+            if names := ", ".join(str(each["setting"]) for each in self._pending()):
+                log.warning("a reload does not apply %s; for what does, run enforcer status", for_terminal(names, 2048))
             return policy
 
     def soon(self) -> None:
@@ -109,13 +123,11 @@ class Reload:
 
     async def try_now(self) -> None:
         """As :meth:`now`. A mistake is only logged."""
-        try:
+        with contextlib.suppress(EnforcerError):
             await self.now()
-        except EnforcerError as error:
-            generation = self._policy.now.generation
-            log.error("the policy was not reloaded, generation %d stays in force: %s", generation, error.for_journal())
 
     async def answer(self, _request: Mapping[str, object]) -> dict[str, object]:
         """The verb ``policy-reload``."""
         policy = await self.now()
-        return {"generation": policy.generation, "digest": policy.digest, "rules": len(policy.rules)}
+        told = {"generation": policy.generation, "digest": policy.digest, "rules": len(policy.rules)}
+        return {**told, "pending": self._pending()}

@@ -8,10 +8,11 @@ import logging
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import SETTINGS, Settings, StoreKind, membership
+from enforcer.settings.changes import CHANGES, Step
 
 log = logging.getLogger(__name__)
-_RELOADED = ("endpoints", "ca", "cert", "key", "server_name", "username", "password_file", "token_file", "exec_file")
+_RELOADED = [x.attribute for x in SETTINGS if x.section == "store" and CHANGES[f"store.{x.key}"].step is Step.RELOAD]
 
 
 class Remembering:

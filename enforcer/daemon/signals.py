@@ -26,7 +26,14 @@ log = logging.getLogger(__name__)
 HUNG_S = 30.0  # a slow loop gets twice as long, which is within the 90 s that systemd gives a mount
 
 
-async def serve(chosen: Settings, *, pinned: bool, audit_only: bool, ready: Callable[[], None] = lambda: None) -> None:
+async def serve(
+    chosen: Settings,
+    *,
+    pinned: bool,
+    audit_only: bool,
+    ready: Callable[[], None] = lambda: None,
+    policy_given: bool = False,
+) -> None:
     """Serve until it is told to end. Raises EnforcerError if it cannot start."""
 
     def began() -> None:
@@ -37,7 +44,7 @@ async def serve(chosen: Settings, *, pinned: bool, audit_only: bool, ready: Call
     gate = in_force(
         Path(chosen.paths.bpffs) if pinned else None, Path(chosen.paths.run_dir), protect=chosen.daemon.protect
     )
-    service = Service(Start(chosen, pinned=pinned, audit_only=audit_only), gate, began)
+    service = Service(Start(chosen, pinned=pinned, audit_only=audit_only, policy_given=policy_given), gate, began)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, service.stop)

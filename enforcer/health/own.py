@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
-from enforcer.model.findings import Finding, finding, some
+from enforcer.model.findings import CODES, Finding, finding, some
 from enforcer.model.plural import counted
 
 Status = Mapping[str, object]
@@ -32,6 +32,8 @@ def of_status(status: Status) -> list[Finding]:
         *_session(status),
         *_store(status),
         *_change(status),
+        *_files(status),
+        *map(_pending, mappings(status, "pending")),
         *_leases(status),
         *_gate(status),
     ]
@@ -92,6 +94,33 @@ def _change(status: Status) -> Iterator[Finding]:
     if change := mapping(status, "cluster_change"):
         remedy = "" if change.get("remembered") else "if the other nodes have the same [store]: enforcer store confirm"
         yield finding("cluster-changed", "", text(change, "message", SENTENCE), remedy)
+
+
+def _files(status: Status) -> Iterator[Finding]:
+    files = mapping(status, "files")
+    said = "the files differ from what is in force"
+    changed = [*["the policy"] * (files.get("policy_differs") is True), *texts(files, "not_reloaded")]
+    if mistakes := texts(files, "mistakes"):
+        remedy = "correct them, and reload; to see the mistakes: enforcer config check && enforcer policy check"
+        yield finding("files-differ", "", f"{said}, and no reload or restart takes them: see {some(mistakes)}", remedy)
+    elif changed:
+        yield finding("files-differ", "", f"{said}: {some(changed, 8)}")
+
+
+def _pending(setting: Status) -> Finding:
+    name = text(setting, "setting")
+    step = text(setting, "step")
+    if "granted_s" in setting:
+        kept = f"the session keeps its {number(setting, 'granted_s')} s"
+        return finding("ttl-pending", "", f"a ttl of {number(setting, 'wanted_s')} s is pending: {kept}")
+    restart = f"systemctl restart {' '.join(texts(setting, 'programs'))}"
+    remedies = {
+        "restart": restart,
+        "drain": f"move this node's work away, then: enforcer drain && {restart}",
+        "session": CODES["ttl-pending"].remedy,
+        "reboot": "move this node's work away, then: systemctl reboot",
+    }
+    return finding("restart-pending", name, f"{name} is changed in the file, but not in force", remedies.get(step, ""))
 
 
 def _leases(status: Status) -> Iterator[Finding]:

@@ -179,6 +179,15 @@ CODES: dict[str, Code] = {
         "correct [store] and reload; if the change is meant: enforcer drain && enforcer store confirm",
     ),
     "stranded": _warning(Verdict.BUT, "a node that is gone has stranded leases", "enforcer who", published=False),
+    "files-differ": _warning(Verdict.BUT, "the files differ from what is in force", "systemctl reload enforcerd"),
+    "ttl-pending": _warning(
+        Verdict.BUT,
+        "the session keeps its old ttl",
+        "move this node's work away, then: enforcer store new-session",
+    ),
+    "restart-pending": _warning(
+        Verdict.BUT, "a changed setting is not in force yet", "to see what applies it, on that node: enforcer status"
+    ),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
     "rule-without-disk": _warning(
         Verdict.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """``enforcer store``: ``rebuild`` makes a restored etcd say what the nodes really use, and lets it grant again.
 
-``confirm`` moves this node into the cluster that its settings name.
+``confirm`` moves this node into the cluster that its settings name. ``new-session`` applies a changed ttl.
 """
 
 from __future__ import annotations
@@ -22,6 +22,10 @@ def run(options: Namespace, output: Output) -> int:
         from enforcer.cli import confirm_cluster
 
         return confirm_cluster.run(options, output)
+    if getattr(options, "action", "") == "new-session":
+        from enforcer.cli import new_session
+
+        return new_session.run(options, output)
     if not options.json:
         output.line("the nodes have one ttl from the stop to report what they use ...", at_once=True)
     data = Client(options.socket, timeout=LONGEST_S).ask("store-rebuild", {"force": options.force})

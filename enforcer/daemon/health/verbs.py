@@ -15,6 +15,7 @@ from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, rank, ranked,
 from enforcer.model.lease import NodeRecord
 
 _OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here", "peer-unguarded")
+_NOT_APPLIED = ("cluster-changed", "files-differ", "ttl-pending", "restart-pending")
 
 
 class HealthVerbs:
@@ -35,10 +36,10 @@ class HealthVerbs:
         return {**told, "health": _health(found), "findings": [each.as_json() for each in found]}
 
     async def reload(self, request: Mapping[str, object]) -> Answer:
-        """Add the findings that a policy can cause."""
+        """Add the findings that a policy can cause, and those of settings that it has not applied."""
         told = await self._reload(request)
         found = await self._report.findings(await self._status({}))
-        return {**told, "findings": [each.as_json() for each in found if each.code in _OF_POLICY]}
+        return {**told, "findings": [each.as_json() for each in found if each.code in _OF_POLICY + _NOT_APPLIED]}
 
     async def cluster(self, _request: Mapping[str, object]) -> Answer:
         """Describe every node from a new look at the store. If that is silent, only this node is shown."""

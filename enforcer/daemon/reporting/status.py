@@ -68,7 +68,11 @@ def _other_versions(devices: Devices) -> list[Section]:
 
 
 def of_store(
-    store: LeaseStore, state: StoreState, conflicts: Conflicts, keeper_runs: Callable[[], bool] = lambda: True
+    store: LeaseStore,
+    state: StoreState,
+    conflicts: Conflicts,
+    keeper_runs: Callable[[], bool] = lambda: True,
+    granted_ttl_s: Callable[[], float | None] = lambda: None,
 ) -> Section:
     """Whether it answers, and what is wrong with the leases."""
     sessionless, joining = state.trouble == NO_SESSION, store.joining if isinstance(store, Joins) else ""
@@ -79,7 +83,7 @@ def of_store(
             # programs wait for it at a start, so it stays false while a keeper is about to open the session
             "reachable": (not state.trouble and state.adopted) or (sessionless and not keeper_runs()),
             "detail": state.trouble,
-            "ttl_s": store.ttl_s,
+            "ttl_s": granted_ttl_s() or store.ttl_s,
             **{key: said for key, said in unusual.items() if said},
         },
         "warnings": [*conflicts.warnings, *([f"store: {state.trouble}"] if state.trouble else [])],

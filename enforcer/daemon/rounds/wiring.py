@@ -82,6 +82,16 @@ def wire(
         reconciler_for=reconciler_for,
         reading={"node-list": nodes.list},
         acting={"node-retire": nodes.retire, "store-rebuild": rebuild.rebuild},
-        status=(partial(status.of_store, store, base.store_state, conflicts, core.session.keeper_runs), nodes.status),
+        status=(
+            partial(
+                status.of_store,
+                store,
+                base.store_state,
+                conflicts,
+                core.session.keeper_runs,
+                core.session.granted_ttl_s,
+            ),
+            nodes.status,
+        ),
         on_leases=(nodes.hear,),
     )

@@ -36,13 +36,14 @@ run_dir = "{RUN}/enforcer"
 state_dir = "{VAR}/state"
 log_dir = "{VAR}/log"
 bpffs = "/run/no-gate"
-policy_dirs = ["{ROOT}/policy"]
+policy_dirs = ["{ROOT}/policy", "{RUN}/policy.d"]
 """
 # Stands for the interpreter, and can be held before it begins.
 _PYTHON = """#!/bin/sh
 touch {where}/begun
 while [ -e {where}/hold ]; do sleep 0.02; done
 [ "$2" = -m ] || exit 0
+[ "$3" != enforcer.install.reloading ] || PYTHONPATH={path} exec {python} -m "$3" --config {where}/enforcer.toml $4 $5
 PYTHONPATH={path} exec {python} -c 'import lab_units; lab_units.program()' "$3" {where}
 """
 
@@ -221,6 +222,31 @@ def reloads(where: Path) -> dict[str, object]:
     systemctl("reload", KEEPER)
     wait_for(lambda: said(where, KEEPER).count("reload: ") == 2)
     return {"restarts": [show(unit, "NRestarts") for unit in ALL], "status": status()}
+
+
+def wrong_reloads(where: Path) -> dict[str, object]:
+    """For each edit: whether the reloads of daemon and keeper succeed, and what ``status`` says of the files."""
+
+    def reload() -> list[object]:
+        codes = [subprocess.run(["systemctl", "reload", unit], check=False).returncode for unit in (DAEMON, KEEPER)]
+        return [*(not code for code in codes), json.loads(status("--json"))["files"]["mistakes"]]
+
+    _mount()
+    systemctl("start", *ALL)
+    wait_for(_serve)
+    pids = [show(unit, "MainPID") for unit in ALL]
+    policy = RUN / "policy.d/20-site.toml"
+    policy.parent.mkdir()
+    policy.write_text('[defaults]\nimplicit = "private-word"\n')
+    policy.chmod(0o600)
+    seen: dict[str, object] = {"policy": reload()}
+    policy.unlink()
+    (where / "enforcer.toml").write_text("[store\n")
+    seen["settings"] = reload()
+    (where / "enforcer.toml").write_text(_SETTINGS)
+    seen["mended"] = reload()
+    seen["go on"] = pids == [show(unit, "MainPID") for unit in ALL] and show(DAEMON, "SubState") == "running"
+    return seen
 
 
 def no_room(where: Path) -> dict[str, object]:

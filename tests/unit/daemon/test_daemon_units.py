@@ -51,6 +51,17 @@ def test_a_reload_ends_nothing_that_starts_and_the_keeper_counts_as_alive(tmp_pa
     assert re.search(r"^keeper +alive *$", seen["status"], re.MULTILINE), seen["status"]
 
 
+def test_a_reload_fails_for_a_mistake_and_stops_nothing(tmp_path: Path) -> None:
+    assert play("wrong_reloads", tmp_path, "Environment=JOURNAL_STREAM=1:1") == {
+        "policy": [False, True, [f"{lab_units.RUN}/policy.d/20-site.toml:2"]],
+        "settings": [False, False, [f"{tmp_path}/enforcer.toml:1"]],
+        "mended": [True, True, []],
+        "go on": True,
+    }
+    journal = lab_units.said(tmp_path, DAEMON)
+    assert "20-site.toml:2" in journal and "private-word" not in journal
+
+
 def test_a_reload_spares_a_process_that_cannot_take_the_signal_yet() -> None:
     with subprocess.Popen(["env", "--default-signal=HUP", "sh", "-c", "echo; read line"], stdin=-1, stdout=-1) as it:
         assert it.stdout is not None and it.stdout.readline()
