@@ -39,6 +39,7 @@ from tools.mutants import (
     giving_back,
     gone,
     guests,
+    in_force,
     kubernetes,
     lint,
     model,
@@ -61,7 +62,7 @@ from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
-    *(drivers, gone, giving_back, neighbours, findings, shared_block, model, cluster, chaos, lint),
+    *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
 ROOT = Path(__file__).resolve().parents[2]

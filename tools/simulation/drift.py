@@ -16,7 +16,7 @@ from enforcer.daemon.health import detached
 from enforcer.kernel.abi import GuardFlag, GuardState
 from tools.simulation.block import Device
 from tools.simulation.loop import VirtualLoop
-from tools.simulation.messages import OTHER_CLUSTER
+from tools.simulation.messages import EDITED, OTHER_CLUSTER
 from tools.simulation.node import Boot, Node
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import Process, sleep, world
@@ -71,6 +71,7 @@ class _Admin:
         world.say("plan", f"{self._node.name}: {edit.__name__}, {act.__name__}")
         edit()
         self._node.conditions.note(OTHER_CLUSTER)
+        self._node.conditions.note(EDITED)
         if not self._node.boot.host.on:
             self.reboot()
         act()

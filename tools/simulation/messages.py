@@ -12,6 +12,7 @@ LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use 
 OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
 NO_SESSION = "no-session"
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
+EDITED = "edited"  # a setting was changed that a reload does not apply
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 FALSE_REFUSALS = ("does not know has mounted", "none of ours", "the array has put", "an internal error")
 _HELD_UP = ("stop-daemon", "starve", "slow-state")
@@ -28,6 +29,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "this node was evicted, so its uses there are stopped": (LAPSE,),
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
+    "^a reload does not apply|^the session keeps its ttl": (EDITED,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),

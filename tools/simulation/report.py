@@ -7,7 +7,15 @@ import contextlib
 from argparse import Namespace
 from collections import Counter
 
-from tools.simulation import drift, mirror_stories, neighbour_stories, plans, runs, stories  # noqa: F401, for stories
+from tools.simulation import (  # noqa: F401, for their stories
+    drift,
+    mirror_stories,
+    neighbour_stories,
+    plans,
+    runs,
+    settings_stories,
+    stories,
+)
 from tools.simulation.story import STORIES
 
 

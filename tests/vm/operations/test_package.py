@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator
 
@@ -57,6 +58,32 @@ def test_a_stop_and_a_crash_leave_the_mount_and_the_refusals(site: Site) -> None
     )
     site.sh(WRITE)
     assert site.leases() == before
+
+
+def test_a_reload_with_a_mistake_fails_and_the_daemons_go_on(site: Site) -> None:
+    pids = shown(site, UNITS, "MainPID")
+    site.node.put("/etc/enforcer/policy.d/20-wrong.toml", "[[rule]\n")
+    assert "20-wrong.toml:1" in site.sh("! systemctl reload enforcerd && COLUMNS=200 enforcer status")
+    site.sh("rm /etc/enforcer/policy.d/20-wrong.toml && echo [wrong >> /etc/enforcer/enforcer.toml")
+    site.sh("! systemctl reload enforcer-keeper && ! systemctl reload enforcerd")
+    site.configure()
+    site.sh("systemctl reload enforcer-keeper && systemctl reload enforcerd")
+    assert "files-differ" not in site.sh("enforcer status --json")
+    site.sh(f"systemctl is-active enforcerd enforcer-keeper && {WRITE}")
+    assert shown(site, UNITS, "MainPID") == pids
+
+
+def test_a_new_ttl_is_pending_until_the_named_command_is_typed(site: Site) -> None:
+    def ttl_s() -> float:
+        return float(json.loads(site.sh("enforcer status --json"))["store"]["ttl_s"])
+
+    site.sh("""sed -i 's/^ttl = .*/ttl = "70s"/' /etc/enforcer/enforcer.toml""")
+    site.sh("systemctl restart enforcer-keeper enforcerd")
+    assert ttl_s() == 60 and "enforcer store new-session" in site.sh("COLUMNS=200 enforcer status")
+    assert "enforcer drain && enforcer store new-session" in site.sh(f"! enforcer store new-session && {WRITE}")
+    site.sh("enforcer drain && enforcer store new-session")
+    assert ttl_s() == 70 and "-pending" not in site.sh("enforcer status --json")
+    site.sh(f"systemctl start /srv/db && {WRITE}")
 
 
 def test_an_upgrade_replaces_daemons_and_programs_and_keeps_the_lease(site: Site) -> None:
