@@ -15,7 +15,7 @@ from enforcer.audit.loose import mapping, mappings, number, text
 from enforcer.health import answers
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
-from enforcer.model.findings import CODES, Finding, Verdict
+from enforcer.model.findings import CODES, Finding, Severity, Verdict
 from enforcer.model.places import DETACHED
 from enforcer.model.plural import counted
 
@@ -60,12 +60,13 @@ def of_answer(status: Mapping[str, object]) -> Headline:
 def of_cluster(cluster: Mapping[str, object]) -> Headline:
     """Judge the answer to ``cluster-status``. The clauses of the codes speak of one node, so this one counts nodes."""
     nodes = mappings(cluster, "nodes")
-    if cluster.get("trouble"):
-        return Headline(Verdict.UNKNOWN, "the store does not answer, so the other nodes are not known")
     counts = Counter(text(node, "health") for node in nodes)
     states = ", ".join(f"{counts[each]} {each}" for each in ("critical", "warning", "unknown", "ok") if counts[each])
     idle = not any(number(mapping(node, "guarded"), "enforce") for node in nodes)
     first = _of_findings(answers.findings(cluster), Headline("Idle" if idle else "Protected", ""), {})
+    if cluster.get("trouble"):
+        unknown = Headline(Verdict.UNKNOWN, "the store does not answer, so the other nodes are not known")
+        return first if first.verdict in _HARMS else unknown
     verdict = first.verdict.removesuffix(", and")
     if verdict == Verdict.HERE or (counts["unknown"] and verdict in ("Protected", Verdict.BUT)):
         verdict = Verdict.UNKNOWN
@@ -74,13 +75,13 @@ def of_cluster(cluster: Mapping[str, object]) -> Headline:
 
 
 def _of_findings(found: Sequence[Finding], without: Headline, clauses: Mapping[str, str]) -> Headline:
-    """Name the most urgent finding, or return ``without``. To accept a finding never makes the verdict better."""
+    """Name the most urgent finding, or return ``without``. Of accepted findings, only the chores are left out."""
     lines: dict[str, Headline] = {}
     for each in sorted(found, key=lambda each: each.accepted):
         known = CODES.get(each.code)
         line = Headline(known.verdict, known.clause) if known else Headline("Unknown", "enforcerd has a newer finding")
         line = replace(line, clause=clauses.get(each.code, line.clause))
-        if not (each.accepted and line.verdict == Verdict.BUT):
+        if not (each.accepted and line.verdict == Verdict.BUT and each.severity is not Severity.CRITICAL):
             lines.setdefault(each.code, replace(line, accepted=each.accepted))
     harms = [line for line in lines.values() if line.verdict in _HARMS]
     troubles = sorted((x for x in lines.values() if x.verdict in _TROUBLES), key=lambda x: x.verdict != Verdict.HERE)

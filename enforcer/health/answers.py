@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.health import own
-from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, ranked, some
+from enforcer.model.findings import BETWEEN_NODES, Finding, Severity, finding, ranked, some
 
 _OLD_CONFLICT = "IN USE ON TWO NODES"
 
@@ -16,7 +16,7 @@ _OLD_CONFLICT = "IN USE ON TWO NODES"
 def findings(status: Mapping[str, object]) -> list[Finding]:
     """Return them in the order of their urgency. All texts are escaped."""
     if "findings" not in status:
-        return ranked(own.of_status(_with_new_fields(status)))
+        return ranked([*own.of_status(_with_new_fields(status)), *_without_peers(status)])
     return [_one(each) for each in mappings(status, "findings")]
 
 
@@ -59,6 +59,13 @@ def _with_new_fields(old: Mapping[str, object]) -> dict[str, object]:
         "keeper": {**keeper, "running": "is not running" not in text(keeper, "detail")},
         "lost": {**lost, "revoker": reason if "enforcer-revoker" in reason else ""},
     }
+
+
+def _without_peers(old: Mapping[str, object]) -> Iterator[Finding]:
+    version = text(old, "version")
+    if version and mapping(old, "guarded") and text(mapping(old, "store"), "kind") != "sqlite":
+        said = f"this enforcerd of version {version} does not know whether the other nodes enforce"
+        yield finding("peers-unknown", "", said, "systemctl restart enforcerd")
 
 
 def _entries(sentences: Iterable[str]) -> list[dict[str, str]]:

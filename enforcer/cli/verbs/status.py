@@ -81,6 +81,7 @@ def _without_daemon(output: Output) -> None:
 
 def _check(options: Namespace, output: Output, *, cluster: bool) -> _Check:
     """Answer as a monitoring plug-in does: one line with figures after a bar, the details below it, and no error."""
+    from enforcer.audit.loose import mappings
     from enforcer.cli import finding_lines
     from enforcer.health import answers
     from enforcer.model.escape import for_terminal
@@ -97,7 +98,9 @@ def _check(options: Namespace, output: Output, *, cluster: bool) -> _Check:
         return state
     found = answers.findings(data)
     state = _Check[severity.name] if (severity := worst(found)) else _Check.OK
-    if state is _Check.OK and data.get("trouble"):
+    # The finding about an unknown node may be accepted. One without a finding shares no disk, as far as is known.
+    unknown = any(node.get("health") == "unknown" and not node.get("codes") for node in mappings(data, "nodes"))
+    if state is _Check.OK and (unknown or data.get("trouble")):
         state = _Check.UNKNOWN
     if options.json:
         made = {"findings": [each.as_json() for each in found]}  # for an older daemon

@@ -63,8 +63,15 @@ class Coverage:
             for resource in (*each.own.resources, *(r for r in each.device.former if r.lun.startswith(VIRTIO)))
             if not is_node_only(resource.lun)
         )
-        rules = (policy.rule(each.guarding.rule) for each in known if _guard(each) is Guard.ENFORCE)
-        return Covered(guards_of(resources), found, any(rule and rule.multi_attached is not False for rule in rules))
+        return Covered(guards_of(resources), found, any(_is_for_a_cluster(policy, each) for each in known))
+
+
+def _is_for_a_cluster(policy: Policy, known: Known) -> bool:
+    if rule := policy.rule(known.guarding.rule):
+        return known.guarding.guarded and rule.multi_attached is not False
+    # The default leases a LUN only once another node sees it.
+    remote = bool(known.device.resources) and known.device.attached_by != "local" and not known.device.system
+    return remote and policy.defaults.multi_attached is MultiAttached.LEASE
 
 
 def _guard(known: Known) -> Guard:
@@ -77,8 +84,9 @@ def _luns_without_rule(policy: Policy, known: Sequence[Known]) -> Iterator[Findi
         return
     disks: dict[str, list[Known]] = {}
     for each in known:
-        if each.facts.seen_by and len(each.own.resources) == 1 and not lies_on_volumes(each.device):
-            disks.setdefault(each.own.resources[0].lun, []).append(each)
+        luns = {resource.lun for resource in each.own.resources} - {hardware for _, hardware in each.device.twins}
+        if each.facts.seen_by and len(luns) == 1 and not lies_on_volumes(each.device):
+            disks.setdefault(luns.pop(), []).append(each)
     for lun, there in sorted(disks.items()):
         if all(each.guarding.default == "multi_attached" and not _has_rule(policy, each) for each in there):
             fate = "would be" if there[0].guarding.audit else "are"

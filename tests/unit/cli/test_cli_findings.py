@@ -37,7 +37,8 @@ def test_each_code_has_a_first_line_that_fits_and_promises_no_more_when_it_is_ac
     plain = headline.of_answer(status(finding(code)))
     accepted = headline.of_answer(status(finding(code), accept=[code]))
     assert plain.verdict == CODES[code].verdict and len(str(plain)) <= 80
-    assert accepted.verdict == plain.verdict.replace("Protected, but", "Protected")
+    is_chore = plain.verdict == "Protected, but" and CODES[code].severity == "warning"
+    assert accepted.verdict == ("Protected" if is_chore else plain.verdict)
     beside = headline.of_answer(status(finding(code), finding("partly-audit"), finding("lease-kept")))
     assert len(str(beside)) <= 80 and not str(beside).startswith("Protected")
 
@@ -67,6 +68,7 @@ def test_a_wrong_code_in_the_settings_is_named_with_its_line_and_stops_no_keeper
         (status(finding("peer-silent", "a|b", "a|b is silent")), 1, "ENFORCER WARNING: Protected here, but"),
         (status(finding("peer-silent"), finding("peer-unguarded")), 2, "ENFORCER CRITICAL: NOT PROTECTED: "),
         (status(finding("peer-unguarded"), accept=["peer-unguarded"]), 0, "ENFORCER OK: NOT PROTECTED: "),
+        (WELL | {"version": "0.3.0", "stranded": []}, 1, "ENFORCER WARNING: Protected here, but"),
         (WELL | {"warnings": ["IN USE ON TWO NODES: wwn-a"]}, 2, "ENFORCER CRITICAL: NOT PROTECTED: "),
     ],
 )
@@ -117,6 +119,14 @@ def test_the_view_of_300_nodes_has_a_row_for_each_fits_80_columns_and_ends_with_
     assert enforcer("--socket", daemon.path, "status", "--cluster", "--check").code == 2
 
 
-def test_a_cluster_with_an_older_node_is_unknown_whatever_that_sees():
+def test_a_silent_store_hides_no_harm():
+    told = {"nodes": [], "findings": [finding("two-writers").as_json()], "trouble": "no answer"}
+    assert headline.of_cluster(told).verdict == "NOT PROTECTED"
+    assert headline.of_cluster(told | {"findings": []}).verdict == "Unknown"
+
+
+def test_a_cluster_with_an_older_node_is_unknown_whatever_that_sees(daemon):
     told = cluster([record("one", GUARDED), record("two", {"wwn-c": "e"}, tells=False)])
     assert str(headline.of_cluster(told)) == "Unknown: 2 nodes (1 unknown, 1 ok)"
+    daemon.replies = {"status": status(), "cluster-status": told}
+    assert enforcer("--socket", daemon.path, "status", "--cluster", "--check").code == 3
