@@ -197,7 +197,7 @@ def of_readiness(
         yield Words(f"{case.count:,} x {case.kind} of {subject} by {who} on {case.node}", "heading")
         yield Words(f"Last at {moment(case.last)}, {case.event}: {in_zone(case.reason)}")
         for line in advice.lines(f"To let it pass: {case.change}"):
-            yield Words(line, "code" if advice.offers_confirm(line) else "")
+            yield Words(line, "code", warned=True) if advice.offers_confirm(line) else Words(line)
         yield from (Words(line, "code") for line in case.exception.split("\n") if line)
     if objected:
         return

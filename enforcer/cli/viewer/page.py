@@ -20,6 +20,7 @@ class Words:
     text: str
     tone: Tone = ""
     row: int | None = None
+    warned: bool = False  # it offers ``fence confirm``, and the block before is its warning
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,6 @@ _BAR = 16  # cells
 def draw(blocks: Iterable[Block], output: Output) -> None:
     """Titles, headings and tables have an empty line before them."""
     width, spaced = output.console.width, True
-    warned = False
     for block in blocks:
         heads = isinstance(block, Words) and block.tone in ("title", "heading")
         if not spaced and (heads or isinstance(block, Grid)):
@@ -53,7 +52,7 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
         spaced = heads
         match block:
             case Words(text, "code") if advice.offers_confirm(text):
-                output.advise(for_terminal(text, PATH_LIMIT), warned=warned, style=_TONES["code"])
+                output.advise(for_terminal(text, PATH_LIMIT), warned=block.warned, style=_TONES["code"])
             case Words(text, "code"):  # whoever copies it gets one line
                 output.console.print(cell(f"  {text}", _TONES["code"]), soft_wrap=True)
             case Words(text, tone):
@@ -64,7 +63,6 @@ def draw(blocks: Iterable[Block], output: Output) -> None:
                 output.draw(*_lanes(block, width))
             case Legend():
                 output.draw(*_legend(width))
-        warned = isinstance(block, Words) and advice.is_warning(block.text)
 
 
 def _grid(grid: Grid, width: int) -> Table:
