@@ -8,7 +8,6 @@ from typing import Protocol
 
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
-from enforcer.cluster.session import NO_SESSION
 from enforcer.cluster.store import Joins, LeaseStore
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
@@ -75,7 +74,7 @@ def of_store(
     granted_ttl_s: Callable[[], float | None] = lambda: None,
 ) -> Section:
     """Whether it answers, and what is wrong with the leases."""
-    sessionless, joining = state.trouble == NO_SESSION, store.joining if isinstance(store, Joins) else ""
+    sessionless, joining = state.no_session, store.joining if isinstance(store, Joins) else ""
     unusual = {"stopped": state.stopped, "no_session": sessionless, "joining": not state.trouble and joining}
     return {
         "store": {

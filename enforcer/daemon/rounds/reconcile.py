@@ -17,7 +17,7 @@ from enforcer.cluster.store import Telling
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.neighbours import Neighbours
 from enforcer.model.deadlines import ROUND_S
-from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped, StoreUnavailable
+from enforcer.model.errors import EnforcerError, LeaseLost, NoSession, StoreStopped, StoreUnavailable
 from enforcer.model.lease import HeldLease
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
@@ -86,10 +86,12 @@ class Reconciler:
             if self._state.trouble:
                 log.info("the lease store answers again")
             self._state.trouble, self._state.stopped = "", False
+            self._state.no_session = False
         except (StoreUnavailable, LeaseLost) as error:
             if not self._state.trouble:
                 log.warning("the lease store: %s; no lease is granted meanwhile", error)
             self._state.trouble, self._state.stopped = str(error), isinstance(error, StoreStopped)
+            self._state.no_session = isinstance(error, NoSession)
             self._neighbours.publish_again()
         except EnforcerError as error:
             log.error("reconciling: %s", error)

@@ -45,7 +45,9 @@ def wire(
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
-    conflicts = Conflicts(make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found)
+    conflicts = Conflicts(
+        make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
+    )
     covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
     neighbours = Neighbours(
         store,

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping
+from typing import NamedTuple
 
 from enforcer.cluster.board import Board, DoubleUse, TellsUses
 from enforcer.cluster.store import Telling
@@ -26,6 +27,11 @@ from enforcer.workflow.disks.lease_entries import HeldDevices
 
 log = logging.getLogger(__name__)
 MOST_WARNINGS = 20
+
+
+class _Shouted(NamedTuple):
+    sentence: str
+    facts: Mapping[str, object]  # of its notes in the audit log
 
 
 class Conflicts:
@@ -39,13 +45,18 @@ class Conflicts:
         notice: Callable[[str, str], None],
         *,
         in_handovers: Callable[[], Mapping[ResourceId, DoubleUse]] = dict,
+        with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
     ) -> None:
-        """``in_handovers()``: the hand-overs in which this node has found that both nodes write."""
-        self._board, self._devices, self._me, self._notice = board, devices, me, notice
+        """``in_handovers()``: the hand-overs in which this node has found that both nodes write.
+
+        ``with_facts(kind, sentence, facts)`` takes the place of ``notice``.
+        """
+        self._board, self._devices, self._me = board, devices, me
+        self._notice = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
         self.warnings: list[str] = []  # for status: the newest of what was shouted and is not over
         self._mine: dict[ResourceId, DoubleUse] = {}
         self._before: dict[ResourceId, DoubleUse] = {}
-        self._told: dict[tuple[str, str, ResourceId], str] = {}  # what was shouted, and is not over
+        self._told: dict[tuple[str, str, ResourceId], _Shouted] = {}  # what was shouted, and is not over
         self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
         self.without_lease: dict[str, str] = {}  # the same warnings -> their devices
         self._objections: dict[DevNum, str] = {}  # those of them that a lease does not end
@@ -77,7 +88,7 @@ class Conflicts:
         sentence = f"{says} here, and {denied.reason}"
         if sentence not in self._unleased:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
-            self._warn(sentence)
+            self._warn(sentence, {})
         self._unleased[sentence] = True
         self.without_lease[sentence] = device.name
         if denied.standing is Standing.ELSEWHERE:
@@ -112,7 +123,7 @@ class Conflicts:
 
     def shouted(self) -> list[tuple[ResourceId, str]]:
         """List the conflicts that concern this node, each with its warning."""
-        return [(resource, sentence) for (_, _, resource), sentence in self._told.items()]
+        return [(resource, told.sentence) for (_, _, resource), told in self._told.items()]
 
     def _is_mine(self, use: DoubleUse) -> bool:
         return (use.node, use.boot_id) == (self._me.node, self._me.boot_id)
@@ -132,37 +143,39 @@ class Conflicts:
 
     def _shout(self, use: DoubleUse, what: str) -> None:
         sentence = f"IN USE ON TWO NODES: {use.resource}: {what}"
+        now = _Shouted(sentence, {"resource": str(use.resource), "detail": what})
         before = self._told.get((use.node, use.boot_id, use.resource))
-        if before == sentence:
+        if before == now:
             return
-        if before in self.warnings:
-            self.warnings.remove(before)
-        self._told[use.node, use.boot_id, use.resource] = sentence
+        if before and before.sentence in self.warnings:
+            self.warnings.remove(before.sentence)
+        self._told[use.node, use.boot_id, use.resource] = now
         if is_pool(use.resource.lun):
             log.critical("%s. Stop it on one node, or set pool_lease = false in the rule of a snapshot", sentence)
         else:
             log.critical(
                 "%s; nothing new on it is permitted. End one of the two uses, then check the filesystem", sentence
             )
-        self._warn(sentence)
+        self._warn(*now)
 
-    def _warn(self, sentence: str) -> None:
+    def _warn(self, sentence: str, facts: Mapping[str, object]) -> None:
         self.warnings.append(sentence)
         del self.warnings[:-MOST_WARNINGS]
-        self._notice("conflict", sentence)
+        self._notice("conflict", sentence, facts)
 
     def _over(self) -> None:
         still = {(use.node, use.boot_id, use.resource) for use in self.known}
         ended = [self._told.pop(key) for key in self._told.keys() - still]
-        ended += [sentence for sentence, found in self._unleased.items() if not found]
-        self._objections = {dev: sentence for dev, sentence in self._objections.items() if sentence not in ended}
-        for sentence in ended:
+        ended += [_Shouted(sentence, {}) for sentence, found in self._unleased.items() if not found]
+        over = {each.sentence for each in ended}
+        self._objections = {dev: sentence for dev, sentence in self._objections.items() if sentence not in over}
+        for sentence, facts in ended:
             self._unleased.pop(sentence, None)
             self.without_lease.pop(sentence, None)
             if sentence in self.warnings:
                 self.warnings.remove(sentence)
             log.warning("over: %s", sentence)
-            self._notice("conflict-over", sentence)
+            self._notice("conflict-over", sentence, facts)
 
 
 def _both_write(use: DoubleUse) -> str:

@@ -13,3 +13,4 @@ class StoreState:
     trouble: str = ""  # what is wrong with the store, or ""
     adopted: bool = False  # the leases that this boot held before the daemon started are known
     stopped: bool = False  # it answers, but went back in time
+    no_session: bool = False  # it answers, but this node has no live session

@@ -32,6 +32,7 @@ class Round:
     board: Board = field(default_factory=NoBoard)
     view: ClusterView = field(default_factory=NoCluster)
     notices: list[tuple[str, str]] = field(default_factory=list)
+    facts: dict[str, object] = field(default_factory=dict)  # of the last notice of each kind
     session: SessionFacts | None = None
     started: bool = False
 
@@ -41,7 +42,7 @@ class Round:
         node.build()
         self.state = StoreState()
         self.uncounted = UncountedUses(node.devices, node.leases.uses, node.disks)
-        self.conflicts = Conflicts(self.board, node.devices, ME, self.notice)
+        self.conflicts = Conflicts(self.board, node.devices, ME, self.notice, with_facts=self.notice)
         consent = Consent(self.view, node.leases)
         (node.sysfs / "proc").mkdir(exist_ok=True)
         (node.sysfs / "proc/diskstats").touch()
@@ -58,8 +59,9 @@ class Round:
         )
         self.reconciler = Reconciler(node.devices, node.leases, neighbours, self.uncounted, covered, self.state)
 
-    def notice(self, kind: str, sentence: str, _facts: object = None) -> None:
+    def notice(self, kind: str, sentence: str, facts: object = None) -> None:
         self.notices.append((kind, sentence))
+        self.facts[kind] = facts
 
     async def go(self, times: int = 1) -> None:
         """So many rounds, of a daemon that starts now if none has started."""

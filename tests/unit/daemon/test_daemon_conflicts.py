@@ -201,6 +201,8 @@ def test_it_is_over_when_the_use_ends(turn: Turn, counted: bool) -> None:
         turn.node.used = {}
         await turn.go(2)
         assert turn.wall.mine == () and turn.kinds == ["conflict", "conflict-over"]
+        detail = f"sdb is {'in use' if counted else 'mounted at /srv'} here, and leased to node-2"
+        assert turn.facts["conflict"] == turn.facts["conflict-over"] == {"resource": str(B), "detail": detail}
         assert turn.conflicts.warnings == []
         assert turn.node.devices.table.double(turn.node.there[SECOND]) == ""
 

@@ -14,11 +14,13 @@ from lab_reconciling import Round
 from lab_waiting import HANG_S, in_vain
 
 from enforcer.cluster.etcd.session import SessionFacts
+from enforcer.cluster.session import NO_SESSION
+from enforcer.daemon.reporting.status import of_store
 from enforcer.keeper import watchdog_feeding
 from enforcer.kernel.abi import GuardState
 from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import read
-from enforcer.model.errors import LeaseLost
+from enforcer.model.errors import LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import NodeRecord
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.policy.rules import Policy
@@ -457,3 +459,23 @@ def test_a_slow_disk_for_what_others_see_holds_up_no_round(turn: Round, monkeypa
         assert len(writers) == 1 and writers[0] is not threading.main_thread()
 
     run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("error", "missed"), [(SessionMissing("x"), True), (SessionEnded("x"), True), (StoreUnavailable(NO_SESSION), False)]
+)
+def test_the_class_of_an_error_tells_status_that_the_session_is_missing(
+    turn: Round, monkeypatch: pytest.MonkeyPatch, error: Exception, missed: bool
+) -> None:
+    async def fail(*_: object) -> None:
+        raise error
+
+    def no_session() -> bool:
+        return "no_session" in of_store(turn.node.store, turn.state, turn.conflicts)["store"]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(turn.node.store, "publish", fail)
+        run(turn.go())
+    assert no_session() is missed
+    run(turn.go())
+    assert not no_session()
