@@ -56,6 +56,7 @@ class Conflicts:
         self.warnings: list[str] = []  # for status: the newest of what was shouted and is not over
         self._mine: dict[ResourceId, DoubleUse] = {}
         self._before: dict[ResourceId, DoubleUse] = {}
+        self._found_on: dict[ResourceId, DevNum] = {}  # the devices of both
         self._told: dict[tuple[str, str, ResourceId], _Shouted] = {}  # what was shouted, and is not over
         self._unleased: dict[str, bool] = {}  # the warnings of unclear(), and whether this round has found each again
         self.without_lease: dict[str, str] = {}  # the same warnings -> their devices
@@ -75,17 +76,20 @@ class Conflicts:
             )
             if holders:
                 self._mine[resource] = DoubleUse(self._me.node, self._me.boot_id, resource, _says(device), holders)
+                self._found_on[resource] = device.dev
 
     def begin(self) -> None:
         """A round begins: what is not found again is over."""
         self._before, self._mine = self._mine, {}
+        self._found_on = {resource: self._found_on[resource] for resource in self._before}
         self._unleased = dict.fromkeys(self._unleased, False)
 
     def unclear(self, device: Device, denied: Denied) -> None:
         """The device is in use here without a lease, and nobody says who has it: a conflict known before goes on."""
-        says = _says(device)
-        self._mine.update({r: use for r, use in self._before.items() if r in device.resources or use.says == says})
-        sentence = f"{says} here, and {denied.reason}"
+        for resource, use in self._before.items():
+            if resource in device.resources or self._found_on[resource] == device.dev:
+                self._mine[resource] = use
+        sentence = f"{_says(device)} here, and {denied.reason}"
         if sentence not in self._unleased:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence, {})

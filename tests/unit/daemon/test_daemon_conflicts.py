@@ -19,6 +19,7 @@ from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
 from enforcer.storage.usage import Usage
+from enforcer.workflow.leasing import conflicts
 
 MOUNTED = Usage(mounted_at=["/srv"])
 NEIGHBOURS = DoubleUse(OTHER.node, OTHER.boot_id, B, "sdz is mounted at /mnt", ("node-1",))
@@ -142,7 +143,7 @@ def test_a_counted_use_is_a_conflict_in_every_round(turn: Turn) -> None:
     assert turn.wall.posts == 1 and turn.kinds == ["conflict"]
 
 
-def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn: Turn) -> None:
+def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn: Turn, monkeypatch) -> None:
     async def silence(call: str) -> None:
         if call == "acquire":
             raise StoreUnavailable("the lease store did not answer")
@@ -153,6 +154,7 @@ def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn:
     run(turn.go(3))
     assert [(use.resource, use.holders) for use in turn.wall.mine] == [(resource("y"), ("node-2",))]
     turn.node.store.during = silence
+    monkeypatch.setattr(conflicts, "_says", lambda _: "the same use, in other words")
     run(turn.go(2))
     assert turn.wall.mine and "conflict-over" not in turn.kinds
 
