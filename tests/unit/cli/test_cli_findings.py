@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 
 import pytest
-from lab_day import REPLIES, ROOT, answer, enforcer
+from lab_day import REPLIES, ROOT, answer, enforcer, fits
 from lab_peers import GUARDED, record
 
 from enforcer import settings
@@ -115,7 +115,7 @@ def test_the_view_of_300_nodes_has_a_row_for_each_fits_80_columns_and_ends_with_
         "1",
     ]
     assert "and 94 more" in "\n".join(lines[302:])
-    assert len(answer("status", "--cluster", socket=daemon.path)["nodes"]) == 300
+    fits(answer("status", "--cluster", socket=daemon.path), "status-cluster")
     assert enforcer("--socket", daemon.path, "status", "--cluster", "--check").code == 2
 
 
