@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from itertools import chain
 from typing import Generic, TypeVar
@@ -40,6 +40,7 @@ from enforcer.cluster.etcd.records import (
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
 from enforcer.model.errors import StoreUnavailable
+from enforcer.model.disk_facts import STATE
 from enforcer.model.lease import Claim, HeldLease, Holder, NodeRecord
 from enforcer.model.lease_names import is_name
 
@@ -83,6 +84,7 @@ class Overview:
     turns: Callable[[], tuple[tuple[str, str, int], ...]]  # LUN, node, token of the last grant
     uses: Callable[[], tuple[DoubleUse, ...]]  # what stands on the board
     records: Records | None = None
+    seen_pairs: tuple[KeyValue, ...] = ()  # of ``seen``, in its order
 
     async def leases(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         return self.now.held if lun is None else tuple(h for h in self.now.held if h.lease.resource.lun == lun)
@@ -97,6 +99,11 @@ class Overview:
     def _nodes(self) -> tuple[NodeRecord, ...]:
         present = self.now.witness.present
         seen = {record.holder: record for record in self.seen()}
+        for record, pair in zip(self.seen(), self.seen_pairs, strict=False):
+            session = self.now.sessions.get(record.holder.node)
+            if session is not None and pair.mod_revision < session.create_revision:
+                # Its gate may have been detached between two sessions, when it could tell nobody.
+                seen[record.holder] = replace(record, luns=tuple(x for x in record.luns if not x.startswith(STATE)))
         live = set(present.values())
         gone = {s.lease.holder for s in self.now.stored if s.lease.holder.node not in present}
         silent = set(seen) - live - gone  # gone, and holding nothing; or back, and not at work yet
@@ -217,6 +224,7 @@ class Snapshots:
             partial(self._turns.read, records.below[layout.turns]),
             partial(uses, layout, records),
             records,
+            records.below[layout.seens],
         )
         turns = (*records.below[layout.turns], *records.below[layout.names_turn])
         newest = max(turns, key=lambda pair: pair.mod_revision, default=None)

@@ -367,7 +367,7 @@ class EtcdStore:
         mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
         session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
         alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
-        if alive and any(pair.value == value for pair in seen):
+        if alive and any(pair.value == value and pair.mod_revision > facts.create_revision for pair in seen):
             return  # to write it again would make every other node read it again
         try:
             answer = await self._etcd.write(
