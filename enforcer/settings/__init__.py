@@ -16,7 +16,7 @@ from typing import Any
 from enforcer.policy.document import Document, LocatedErrors, Problem, parse_bytes, read_bytes
 from enforcer.policy.fields import Fields
 from enforcer.settings import membership, unused
-from enforcer.settings.checks import LEAST_WATCHDOG_S, check, check_beside_store
+from enforcer.settings.checks import LEAST_WATCHDOG_S, check
 from enforcer.settings.disks import Disks, GivenName, Known, Mark, read_disks
 from enforcer.settings.fencing import FenceAgent, Fencing, node_tables, read_nodes
 from enforcer.settings.readers import READERS
@@ -158,10 +158,7 @@ def _read(data: bytes, file: str, *, private: bool, fencing: bool) -> tuple[Sett
 
 
 def _checked(settings: Settings, document: Document) -> Settings:
-    if settings.change is None or settings.change.remembered is None:  # remembered sections have passed before
-        check(settings, document)
-    else:
-        check_beside_store(settings, document)
+    check(settings, document)
     if document.problems:
         raise SettingsErrors(sorted(dict.fromkeys(document.problems), key=lambda problem: problem.line))
     return _complete(settings)

@@ -31,7 +31,10 @@ def check(settings: Settings, document: Document) -> None:
         what = "the watchdog's time-out is too short: it is programmed with half of it, in whole seconds"
         document.problem(("lost", "watchdog_timeout"), what, f"Set it to {LEAST_WATCHDOG_S:g}s or more")
     _check_lost(settings, document)
-    check_beside_store(settings, document)
+    if settings.daemon.on_conflict is OnConflict.CUT:
+        what = '"cut" cannot be done: nothing in this version ends a use by force'
+        document.problem(("daemon", "on_conflict"), what, 'Set on_conflict = "alert"')
+    check_fencing(settings.fencing, document)
     if any(("store", s.key) in unread for s in SETTINGS if s.section == "store" and s.key not in ("ttl", "renew")):
         return
     if settings.store.kind is StoreKind.ETCD and not settings.store.endpoints:
@@ -43,14 +46,6 @@ def check(settings: Settings, document: Document) -> None:
         _check_external(settings.store, document)
     if settings.store.kind is StoreKind.SANLOCK:
         _check_sanlock(settings.store, document)
-
-
-def check_beside_store(settings: Settings, document: Document) -> None:
-    """Check the sections that do not depend on the store."""
-    if settings.daemon.on_conflict is OnConflict.CUT:
-        what = '"cut" cannot be done: nothing in this version ends a use by force'
-        document.problem(("daemon", "on_conflict"), what, 'Set on_conflict = "alert"')
-    check_fencing(settings.fencing, document)
 
 
 def _check_lost(settings: Settings, document: Document) -> None:

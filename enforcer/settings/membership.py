@@ -70,10 +70,10 @@ def _stay(written: Settings) -> Settings:
     change = Change(named, Identity.of(known.store))
     store = known.store
     if store.kind is StoreKind.EXTERNAL and not store.socket:
-        if written.store.kind is StoreKind.EXTERNAL and (written.store.command or written.store.socket):
-            store = replace(store, command=written.store.command, socket=written.store.socket)
-        else:
-            change = replace(change, obstacle=f"it was in {change.remembered}, whose command is not remembered")
+        if written.store.kind is not StoreKind.EXTERNAL:
+            why = f"it was in {change.remembered}, whose command is not remembered"
+            return replace(written, change=replace(change, obstacle=why))
+        store = replace(store, command=written.store.command, socket=written.store.socket)
     return replace(written, node=known.node, store=store, lost=known.lost, change=change)
 
 

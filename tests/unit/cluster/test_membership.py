@@ -223,6 +223,12 @@ def test_a_slip_that_the_upgrade_would_apply_is_caught(node: Node, sample: Path)
     assert now.store.cluster == "c/1" and now.change and not now.change.obstacle
 
 
+def test_a_slip_at_the_upgrade_hides_no_other_mistake(node: Node) -> None:
+    noted(node, other=9)
+    with pytest.raises(SettingsErrors, match="Raise ttl"):
+        node.write(ETCD + CUT.replace("6s", "39s"))
+
+
 def test_no_guess_is_made_among_several_earlier_names(node: Node) -> None:
     noted(node, one=9, two=90)
     assert "several others (one, two)" in membership.obstacle(node.write(ETCD))
