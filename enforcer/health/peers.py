@@ -16,6 +16,7 @@ from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
 from enforcer.model.resource import ResourceId
 
 _UNASKED = (Guard.OFF, Guard.AUDIT)
+_UNLISTED = {Guard.MIXED: (Guard.ENFORCE,), Guard.PARTS: _UNASKED}  # and the guards that the LUN itself may have
 _NO_GATE = LunGuard(Guard.OFF)
 
 
@@ -29,6 +30,12 @@ class Peer:
     policy_digest: str = ""
     luns: frozenset[str] | None = None  # None if it has never said which it sees
     state: NodeState | None = None
+
+    @property
+    def rules(self) -> str:
+        """Name the rules by which it guards. Nodes that go by the same ones cannot disagree about a disk."""
+        in_force = self.state is not None and self.state.gate is not Gate.OFF and self.state.mode == "enforce"
+        return self.policy_digest if in_force else f"{self.policy_digest}, not in force"
 
     @property
     def guards(self) -> Mapping[str, LunGuard]:
@@ -71,7 +78,7 @@ def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
         yield from _about(peer, mine)
         theirs = peer.guards
         for lun in loose.keys() & theirs.keys():
-            for disk in _unasked(lun, loose[lun], theirs[lun], same_policy=peer.policy_digest == me.policy_digest):
+            for disk in _unasked(lun, loose[lun], theirs[lun], same_policy=peer.rules == me.rules):
                 exposed.setdefault(disk, []).append(peer.node)
     if exposed:
         disks = sorted(exposed)
@@ -95,15 +102,15 @@ class _Guarded:
         for node in nodes:
             for lun, guard in node.guards.items():
                 if not _all_parts(guard) <= set(_UNASKED):
-                    self._ways.setdefault(lun, {}).setdefault((guard, node.policy_digest), []).append(node.node)
+                    self._ways.setdefault(lun, {}).setdefault((guard, node.rules), []).append(node.node)
 
     def written_by(self, peer: Peer) -> list[str]:
         """List the disks that a node can write to unasked."""
         found = {
             disk
             for lun, loose in _loose(peer).items()
-            for guard, digest in self._ways.get(lun, ())
-            for disk in _unasked(lun, loose, guard, same_policy=digest == peer.policy_digest)
+            for guard, rules in self._ways.get(lun, ())
+            for disk in _unasked(lun, loose, guard, same_policy=rules == peer.rules)
         }
         return sorted(found)
 
@@ -152,11 +159,11 @@ def _loose(peer: Peer) -> dict[str, LunGuard]:
 
 def _unasked(lun: str, writer: LunGuard, guard: LunGuard, *, same_policy: bool) -> Iterator[str]:
     """Yield the largest parts of a LUN that one node guards and the other does not."""
-    if same_policy and writer.whole is guard.whole:
-        return  # they only differ in the volumes that are active
+    if same_policy and (writer.whole is guard.whole or writer.whole in _UNLISTED.get(guard.whole, ())):
+        return  # they only differ in the volumes that are active, or in how many of them they list
     found: list[tuple[str, ...]] = []
     for path in sorted({(), *(path for path, _ in (*writer.parts, *guard.parts))}):
-        open_to_writer = writer.of(path) in _UNASKED or (writer.whole is Guard.MIXED and not same_policy)
+        open_to_writer = writer.of(path) in _UNASKED or (writer.whole in _UNLISTED and not same_policy)
         if open_to_writer and guard.of(path) not in _UNASKED and not any(path[: len(x)] == x for x in found):
             found.append(path)
             yield str(ResourceId(lun, path))
@@ -172,7 +179,8 @@ def _why(peer: Peer, disks: Iterable[str]) -> str:
     words = {
         Guard.AUDIT: "its policy only records (mode audit)",
         Guard.OFF: "no rule guards it there, or its rule is off",
-        Guard.MIXED: "its policy guards only some parts",
+        Guard.PARTS: "its policy guards only some parts",
+        Guard.MIXED: "its policy leaves some parts out",
     }
     return "; ".join(said for guard, said in words.items() if guard in guards)
 

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import groupby
 from typing import Any, NamedTuple
@@ -27,7 +27,7 @@ from typing import Any, NamedTuple
 from enforcer.model.findings import Severity
 from enforcer.model.resource import ResourceId
 
-SMALL_BYTES = 1000  # with its prefix, such a state fits into the 1 KiB that sanlock gives it
+SMALL_BYTES = 960  # as a string of JSON; with all that belongs to it, such a state fits into sanlock's 1 KiB
 _MOST_PARTS = 40  # that differ from their LUNs
 _MOST_SUBJECT = 80
 _NO_GUARD = "-"
@@ -45,7 +45,8 @@ class Guard(StrEnum):
 
     OFF = "o"
     AUDIT = "a"
-    MIXED = "m"  # its parts differ, and are too many to list
+    PARTS = "p"  # only some of its parts are guarded, and they are too many to list
+    MIXED = "m"  # it is guarded, and too many of its parts are not
     ENFORCE = "e"
 
 
@@ -100,10 +101,14 @@ def guards_of(found: Iterable[tuple[ResourceId, Guard]]) -> dict[str, LunGuard]:
             if len(summed.parts) <= room and guard is not summed.of(path):
                 summed = LunGuard(summed.whole, (*summed.parts, (path, guard)))
         if len(summed.parts) > room:
-            summed = _PLAIN[Guard.MIXED if Guard.ENFORCE in paths.values() else Guard.OFF]
+            summed = _without_parts(summed.whole, paths.values())
         room -= len(summed.parts)
         guards[lun] = summed
     return guards
+
+
+def _without_parts(whole: Guard, parts: Iterable[Guard]) -> LunGuard:
+    return _PLAIN[Guard.MIXED if whole is Guard.ENFORCE else Guard.PARTS if Guard.ENFORCE in parts else Guard.OFF]
 
 
 def write(state: NodeState, names: Iterable[str]) -> str:
@@ -123,9 +128,24 @@ def write(state: NodeState, names: Iterable[str]) -> str:
     for most in (_MOST_SUBJECT, 0):
         body["findings"] = {x.code: [x.severity, x.number, int(x.accepted), x.subject[:most]] for x in state.findings}
         text = json.dumps(body, separators=(",", ":"), sort_keys=True)
-        if len(text) <= SMALL_BYTES:
+        if _is_small(text):
             break
     return text
+
+
+def shortened(text: str, names: Collection[str]) -> str:
+    """Make a written state small, by calling its LUNs mixed instead of listing their parts. "" if it stays large."""
+    if not _is_small(text) and (state := read(text, names)):
+        guards = {
+            lun: _without_parts(each.whole, (guard for _, guard in each.parts)) if each.parts else each
+            for lun, each in state.guards.items()
+        }
+        text = write(replace(state, guards=guards), names)
+    return text if _is_small(text) else ""
+
+
+def _is_small(text: str) -> bool:
+    return len(json.dumps(text)) <= SMALL_BYTES
 
 
 def read(text: str, names: Iterable[str]) -> NodeState | None:

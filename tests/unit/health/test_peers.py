@@ -89,6 +89,16 @@ def test_more_parts_than_a_state_lists_still_show_a_peer_that_differs():
     assert found(record("one", many), record("two", {"wwn-a": "o"}))[0][0] == "peer-unguarded"
 
 
+def test_one_policy_excuses_no_detached_node_and_no_list_of_parts_is_a_difference():
+    volume = {"wwn-a": "o", "wwn-a/lv-0": "e"}
+    detached = record("two", volume, gate=Gate.OFF)
+    assert found(record("one", volume), detached) == [("peer-unguarded", "two", ("wwn-a/lv-0",))]
+    many = volume | {f"wwn-a/lv-{number}": "e" for number in range(500)}
+    for mine in (volume, {"wwn-a": "o"}):
+        assert not found(record("one", mine), record("two", many))
+    assert found(record("one", {"wwn-a": "e"}), record("two", many, policy="q"))[0][0] == "peer-unguarded"
+
+
 def test_the_state_of_a_node_with_many_luns_and_findings_stays_small():
     luns = {f"wwn-0x{number:032x}": "eo"[number > 2900] for number in range(3000)}
     findings = tuple(Summary(code, x.severity, 99, False, "s" * 200) for code, x in CODES.items() if x.published)
