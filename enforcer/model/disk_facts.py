@@ -17,6 +17,7 @@ entry                             means
 ``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
+``about-disk:joined:NUMBER``      on sanlock, the generation of its host in which it has written that state
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
 ================================  ====================================================================================
 
@@ -39,6 +40,7 @@ _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
 _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
 STATE = f"{_DISK}state:"
+JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
 

@@ -7,10 +7,10 @@ Pure: no disk, no daemon.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from enforcer.cluster.claims import Witness, near
-from enforcer.cluster.sanlock.area import Delta
+from enforcer.cluster.sanlock.area import BODY_BYTES, Delta
 from enforcer.cluster.sanlock.client import HostState
 from enforcer.cluster.sanlock.records import NodeEntry, Records
 from enforcer.model.errors import BadConfiguration, LeaseLost
@@ -26,6 +26,9 @@ class Moment:
     token: int = 0  # under which a write of this step goes
     still: frozenset[int] = frozenset()  # host ids whose renewals have stopped (``standstill.py``)
     reader: str = ""  # the boot id of who has read this
+    deltas: Mapping[int, Delta] = field(default_factory=dict)
+    used_bytes: int = 0  # of the records
+    most_bytes: int = BODY_BYTES
 
     def held(self, lun: str | None = None) -> tuple[HeldLease, ...]:
         found = (lease for lease in self.records.leases if lun is None or lease.resource.lun == lun)

@@ -25,6 +25,7 @@ was mounted stays mounted when enforcerd ends. ``install/lock_space.py`` leaves 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import random
@@ -34,6 +35,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from enforcer.cluster import state_room
 from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.claims import (
     Witness,
@@ -51,9 +53,10 @@ from enforcer.cluster.etcd.records import trim_facts, utc_now
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
+from enforcer.cluster.sanlock import states as node_states
 from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image, WrongLeader
 from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
-from enforcer.cluster.sanlock.records import NodeEntry, Records
+from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
 from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
@@ -107,6 +110,7 @@ class SanlockStore:
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure = SureTokens()
         self._last_read = Records()
+        self._offered: node_states.Offer | None = None
         self._turn = asyncio.Lock()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -127,6 +131,11 @@ class SanlockStore:
         except (StoreUnavailable, LeaseLost) as error:
             log.warning("%s; what is guarded is denied", error)
         self._spawn(self._stay())
+
+    async def open_if_joined(self) -> bool:
+        """Open the store for a short command, which must not join the lock space. Raises StoreUnavailable."""
+        self._tokens.load()
+        return self._daemon.may_run() and await self._daemon.joined(self._space, budget_s=CALL_S)
 
     async def close(self) -> None:
         for task in list(self._tasks):
@@ -244,30 +253,50 @@ class SanlockStore:
         return {boot: at for boot, (_, at) in now.records.fenced.items() if boot not in renewing}
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
-        return self._nodes(await self._look(CALL_S))
+        now = await self._look(CALL_S)
+        mine = now.records.nodes.get(self.holder.node)
+        if self._offered is not None and mine is not None and mine.holder == self.holder:
+            with contextlib.suppress(EnforcerError):  # other nodes take room and give it back; each round comes here
+                if await self._publish(now):
+                    now = await self._look(CALL_S)
+        return self._nodes(now)
 
     def _nodes(self, now: Moment) -> tuple[NodeRecord, ...]:
         told = {entry.holder: entry for entry in now.records.nodes.values()}
         live = frozenset(now.witness.present.values())
         known = told.keys() | {x.holder for x in now.records.leases if x.holder.node not in now.records.nodes}
         return tuple(
-            NodeRecord(h, told[h].policy if h in told else "", told[h].luns if h in told else (), h in live)
+            NodeRecord(h, told[h].policy, node_states.believed(told[h], now), h in live)
+            if h in told
+            else NodeRecord(h, "", (), h in live)
             for h in sorted(known, key=lambda h: (h.node, h.boot_id, h.session))
         )
 
     # -- what befalls nodes ----------------------------------------------------------------------------------------
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
-        told = (await self._look(CALL_S)).records.nodes.get(self.holder.node)
-        if told == NodeEntry(self.holder, self._space.host_id, policy_digest, tuple(sorted(luns))):
-            return  # as every few seconds
+        self._offered = node_states.Offer(policy_digest, *state_room.split(luns))
+        try:
+            await self._publish(await self._look(CALL_S))
+        except EnforcerError:
+            self._offered = None  # the caller tries again
+            raise
+
+    async def _publish(self, seen: Moment) -> bool:
+        """Take a step if the records lack the last offer, or if the states must go. False if none was needed."""
 
         def work(now: Moment) -> tuple[None, Records]:
             mine = now.records.nodes[self.holder.node]
-            mine = replace(mine, luns=tuple(sorted(luns)), policy=policy_digest)
+            mine = self._offered.written_into(mine, now) if self._offered else mine
             return None, replace(now.records, nodes={**now.records.nodes, self.holder.node: mine})
 
+        told = seen.records.nodes.get(self.holder.node)
+        is_known = told is not None and (told.holder, told.host_id) == (self.holder, self._space.host_id)
+        crowded = node_states.must_go(seen.records, seen.used_bytes, seen.most_bytes)
+        if is_known and not crowded and work(seen)[1].nodes == seen.records.nodes:
+            return False  # as every few seconds
         await self._change(work, CALL_S)
+        return True
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         def work(now: Moment) -> tuple[None, Records]:
@@ -372,8 +401,9 @@ class SanlockStore:
             present = {**now.witness.present, self.holder.node: self.holder}
             witness = replace(now.witness, present=present, fenced=here.fenced.keys())
             answer, after = work(replace(now, records=here, witness=witness))
-            if always_writes or after != now.records or not image.whole:
-                await self._in_thread(lambda: self._area.write(lease, token, after.dump(), end_s=end))
+            crowded = node_states.must_go(after, now.used_bytes, now.most_bytes)
+            if always_writes or after != now.records or not image.whole or crowded:
+                await self._in_thread(lambda: self._area.write(lease, token, _body(after, now.most_bytes), end_s=end))
                 await self._tokens.raise_to({"": token})
             return answer
         finally:
@@ -440,7 +470,8 @@ class SanlockStore:
         if not self.trouble:
             present[self.holder.node] = self.holder
         witness = Witness(present, records.fenced.keys(), watched=self._attendance.watched)
-        return Moment(records, witness, token, still, self.holder.boot_id)
+        sizes = (len(image.body), image.geometry.body_bytes)
+        return Moment(records, witness, token, still, self.holder.boot_id, image.deltas, *sizes)
 
     async def _within(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         """Answer in time; what has begun goes on behind it, because a disk cannot be told to stop."""
@@ -476,3 +507,9 @@ class SanlockStore:
 
     def _same_boot(self, other: Holder) -> bool:
         return (other.node, other.boot_id) == (self.holder.node, self.holder.boot_id)
+
+
+def _body(records: Records, most_bytes: int) -> bytes:
+    """Make the document. In a crowded one, no node keeps its state."""
+    body = records.dump()
+    return node_states.dropped(records).dump() if node_states.must_go(records, len(body), most_bytes) else body

@@ -1,0 +1,15 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The entries that a node with a state publishes."""
+
+from __future__ import annotations
+
+from enforcer.model import node_state
+from enforcer.model.disk_facts import Published
+from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
+
+
+def entries(boot_id: str, gate: Gate = Gate.ON, **guards: Guard | LunGuard) -> frozenset[str]:
+    """Make them for a node that guards these LUNs so."""
+    by_lun = {lun: each if isinstance(each, LunGuard) else LunGuard(each) for lun, each in guards.items()}
+    state = node_state.write(NodeState(boot_id, gate, guards=by_lun), guards)
+    return Published(frozenset(guards), version="0.4.0", state=state).entries()
