@@ -85,6 +85,7 @@ class Peer:
         self._why = ""  # the last line was cut
         self._ending: set[asyncio.Task[None]] = set()
         self._closed = False
+        self.state_bytes = 0  # of the last answer to ``who``
 
     async def call(
         self, call: str, body: Mapping[str, Any], *, budget_s: float, on_late: OnLate | None = None
@@ -172,6 +173,8 @@ class Peer:
         number, body = protocol.parse_line(data, self.schema)
         line.quiet_since = asyncio.get_running_loop().time()
         line.activity = None
+        if body.get("answer") == "state":
+            self.state_bytes = len(data)
         if number in line.waiting:
             future, _ = line.waiting.pop(number)
             if not future.done():

@@ -19,13 +19,15 @@ nobody may be taken over whom the peer does not call fenced or rebooted.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import json
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from enforcer.cluster import terms
+from enforcer.cluster import state_room, terms
 from enforcer.cluster.claims import Witness, by_resource, check_fence, judge, refusal
 from enforcer.cluster.external import protocol
 from enforcer.cluster.external.peer import Peer
@@ -34,6 +36,7 @@ from enforcer.cluster.external.retired import RetiredNodes, without_retired
 from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sure_tokens import SureTokens
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
 from enforcer.model.request_clock import wait_s
@@ -45,6 +48,8 @@ GONE_AFTER_S = 150.0  # the peer does not say; the slowest of ours, sanlock, tak
 CALL_S = 3.0  # budget of calls that bring none of their own
 GREET_S = 1.0  # that a start waits for the peer
 MOST_CHANGES = 5  # of what we hold, between an answer and the next request
+_FIRST_PAUSE_S = 10.0  # after a peer has not taken this node's state; it doubles with each further refusal
+_MOST_PAUSE_S = 3600.0
 
 Body = Mapping[str, Any]
 Wanted = Mapping[ResourceId, Claim]
@@ -77,6 +82,11 @@ class ExternalStore:
         self._tasks: set[asyncio.Task[None]] = set()
         self._retired = RetiredNodes(state_dir / "external-retired.json")
         self._published: tuple[frozenset[str], str] | None = None
+        self._state = ""  # its entry among those that were published
+        self._has_state = False  # the peer has taken it
+        self._state_pause_s = _FIRST_PAUSE_S
+        self._state_due_ns = 0
+        self._node_count = 0
         self._namesakes = holder.after is not None  # the peer may have leases of this name that are not proven ours
 
     async def open(self) -> None:
@@ -275,12 +285,16 @@ class ExternalStore:
             await asyncio.to_thread(self._retired.drop_living, nodes)
             if self._published is not None:
                 await self.publish(*self._published)
+        if self._published is not None and self._has_state != self._state_fits():
+            with contextlib.suppress(StoreUnavailable):  # the next round tries again
+                await self.publish(*self._published)
         return tuple(sorted(without_retired(nodes), key=lambda node: (node.holder.node, node.holder.boot_id)))
 
     async def _who(self) -> StoreState:
         self._believe()
         floor = self._tokens.known
         state: StoreState = self._read(await self._call("who", {}), state=protocol.read_state)[1]
+        self._node_count = len(state.nodes)
         seen = {lun: token for lun, (_, token) in state.last.items()}
         for lun, known in sorted(floor.items()):
             if seen.get(lun, 0) < known:
@@ -304,9 +318,35 @@ class ExternalStore:
     # -- what befalls nodes --------------------------------------------------------------------------------------
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
-        answer = await self._call("publish", {"luns": sorted(luns | self._retired.entries), "policy": policy_digest})
-        self._read(answer, done=protocol.read_done)
+        entries, self._state = state_room.split(luns)
+        taken = self._state_fits() and await self._publish_with_state(entries, policy_digest)
+        if not taken:
+            await self._publish(entries, policy_digest)
+        self._has_state = taken
         self._published = luns, policy_digest
+
+    def _state_fits(self) -> bool:
+        """All records must fit into the answer to ``who``. Every node may add its state at the same moment."""
+        if not self._state or boot_ns() < self._state_due_ns:
+            return False
+        more_bytes = 0 if self._has_state else len(json.dumps(self._state)) * self._node_count
+        return state_room.has_room(self._peer.state_bytes + more_bytes, protocol.LINE_BYTES, stored=self._has_state)
+
+    async def _publish_with_state(self, entries: frozenset[str], policy_digest: str) -> bool:
+        """A peer that was written before there were states may refuse so long an entry, or end."""
+        try:
+            await self._publish(entries | {self._state}, policy_digest)
+        except (StoreUnavailable, LeaseLost) as error:
+            log.warning("this node's state is left out for %.0f s: %s", self._state_pause_s, error)
+            self._state_due_ns = boot_ns() + int(self._state_pause_s * 1e9)
+            self._state_pause_s = min(2 * self._state_pause_s, _MOST_PAUSE_S)
+            return False
+        self._state_pause_s = _FIRST_PAUSE_S
+        return True
+
+    async def _publish(self, entries: frozenset[str], policy_digest: str) -> None:
+        answer = await self._call("publish", {"luns": sorted(entries | self._retired.entries), "policy": policy_digest})
+        self._read(answer, done=protocol.read_done)
 
     async def retire(self, node: str) -> None:
         """See Retires. Leases of a node that was fenced stay with the peer until somebody takes them over."""

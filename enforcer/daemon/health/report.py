@@ -122,7 +122,7 @@ class Report:
             found = await asyncio.to_thread(lambda: [*peers.around(me, peers.peers_of(others))])
             self._compared = made_of, found
         told = [record for record in self._mine if record.live and record.policy_digest]
-        if told and not any(entry.startswith(disk_facts.STATE) for record in told for entry in record.luns):
+        if any(each.state is None for each in peers.peers_of(told)):
             said = "the store has no room for the state of this node, so its peers are not known for sure"
             return [*found, finding("peers-unknown", "", said)]
         if self._cluster and not others and covered.for_a_cluster:
