@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Tells the other nodes that this node's gate is detached. Its keeper may go on, so they would not notice."""
+"""Tells the other nodes that this node's gate is detached. Its session may go on, so they would not notice."""
 
 from __future__ import annotations
 
@@ -8,19 +8,24 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING, cast
 
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
+from enforcer.cluster.session import NO_SESSION
 from enforcer.cluster.store import LeaseStore, look
 from enforcer.daemon.backends import Guarantees, make_access, make_store
 from enforcer.health import peers
 from enforcer.linux import atomic_file
 from enforcer.lost.single_instance import is_locked
 from enforcer.model import disk_facts, node_state
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import NodeRecord
 from enforcer.model.places import DETACHED
-from enforcer.settings import Settings
+from enforcer.settings import Settings, StoreKind
+
+if TYPE_CHECKING:
+    from enforcer.cluster.sanlock.store import SanlockStore
 
 _LIMIT_S = 10.0  # a way out must not hang
 
@@ -28,12 +33,12 @@ _LIMIT_S = 10.0  # a way out must not hang
 def tell_peers(settings: Settings) -> str:
     """Return a sentence for the administrator, or "". The caller holds the daemon's lock. Raises nothing."""
     run_dir = Path(settings.paths.run_dir)
-    if not settings.store.renews:
-        return ""  # sqlite has no peers, and the session of an external store ends with the daemon
+    if settings.store.kind is StoreKind.SQLITE or not (run_dir / "session-id").exists():
+        return ""  # sqlite has no peers, and without that file nothing was published in this boot
     try:
         said = asyncio.run(tell(settings))
     except (EnforcerError, OSError) as error:
-        if not is_locked(run_dir / "keeper.lock"):
+        if not _may_stay_live(settings):
             return ""  # the session ends by itself, and the others then call this node silent
         why = str(error) or "the store did not answer"
         return f"the other nodes were not told ({why}), and may count on this gate; try again: enforcerd --detach"
@@ -49,10 +54,22 @@ async def tell(settings: Settings, root: Path = Path("/")) -> str:
     store = make_store(settings, me, make_access(settings), Guarantees())
     try:
         async with asyncio.timeout(_LIMIT_S):
-            await store.open()
-            return await _change_state(store, me.node, await (await look(store)).nodes())
+            if settings.store.kind is not StoreKind.SANLOCK:
+                await store.open()
+            elif not await cast("SanlockStore", store).open_if_joined():
+                return ""  # the others call this node silent
+            records = await (await look(store)).nodes()
+            if _may_stay_live(settings) and not any(x.live for x in records if x.holder.node == me.node):
+                raise StoreUnavailable(NO_SESSION)  # its old state would count again with the next session
+            return await _change_state(store, me.node, records)
     finally:
         await store.close()
+
+
+def _may_stay_live(settings: Settings) -> bool:
+    """sanlock and an external program decide that by themselves. Any other session needs the keeper."""
+    by_itself = settings.store.kind in (StoreKind.SANLOCK, StoreKind.EXTERNAL)
+    return by_itself or is_locked(Path(settings.paths.run_dir) / "keeper.lock")
 
 
 async def _change_state(store: LeaseStore, node: str, records: Sequence[NodeRecord]) -> str:
