@@ -34,7 +34,7 @@ dropping of its caches, and nobody can tell. The same holds for a grant whose an
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol, runtime_checkable
 
 from enforcer.model.clean_release import CleanRelease
@@ -141,8 +141,9 @@ class TellsNearby(Protocol):
     """A store that cannot afford to tell every node everything in every round."""
 
     async def nearby(self) -> Telling:
-        """Tell of this node's leases, of those in its way, and of at least one other node for each shared LUN.
+        """Tell of this node's leases, of those in its way, and of some other nodes for each shared LUN.
 
+        Among them is one for each way in which that LUN is guarded or not.
         What other nodes have done may be missing for a while. Raises StoreUnavailable.
         """
 
@@ -150,6 +151,14 @@ class TellsNearby(Protocol):
 async def look_nearby(store: LeaseStore) -> Telling:
     """For a caller that asks again and again on every node. Raises StoreUnavailable."""
     return await (store.nearby() if isinstance(store, TellsNearby) else look(store))
+
+
+@runtime_checkable
+class TellsAbsences(Protocol):
+    """A store that knows more of absent nodes than it can prove. That is only for findings."""
+
+    async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
+        """Call the nodes of a look silent that seem so, and leave out those that have left. Raises StoreUnavailable."""
 
 
 @runtime_checkable

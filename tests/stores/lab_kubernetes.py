@@ -103,13 +103,13 @@ class KubernetesCluster(Cluster):
         taints = [{"key": TAINT, "value": "nodeshutdown", "effect": "NoExecute"}] * tainted
         self.admin("PATCH", f"/api/v1/nodes/{node}", {"spec": {"taints": taints}})
 
-    def wait_for_cache(self):
-        """Wait until the server's memory has the sessions and the Nodes as etcd has them."""
+    def wait_for_cache(self, *kinds):
+        """Wait until the server's memory has these kinds, or the sessions and the Nodes, as etcd has them."""
 
         def versions(path):
             return [item["metadata"]["resourceVersion"] for item in self.admin("GET", path)["items"]]
 
-        for path in ("nodesessions", "/api/v1/nodes"):
+        for path in kinds or ("nodesessions", "/api/v1/nodes"):
             pace.until(
                 30, lambda p=path: set(versions(p)) == set(versions(f"{p}?resourceVersion=0")), path, every_s=0.01
             )

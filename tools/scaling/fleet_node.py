@@ -6,7 +6,7 @@ It has no kernel and no disks, and no processes of its own, so a thousand of the
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,12 +15,14 @@ from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.kubernetes.session import KubernetesSession
 from enforcer.cluster.kubernetes.store import KubernetesStore
 from enforcer.cluster.view import NoCluster
+from enforcer.daemon.health.coverage import Coverage
+from enforcer.daemon.health.report import Report
 from enforcer.daemon.rounds.covered_uses import CoveredUses
 from enforcer.daemon.rounds.neighbours import Neighbours
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.resource import ResourceId, UseKind
-from enforcer.policy.rules import Defaults, Match, Policy, Rule
+from enforcer.policy.rules import Defaults, Match, Policy, Rule, RuleMode
 from enforcer.storage.identity import Identities
 from enforcer.storage.system import SystemDevices
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -99,10 +101,10 @@ class Daemon(NamedTuple):
     leases: Leases
 
 
-def daemon_of(member: Node, site: Site) -> Daemon:
-    """With all that these parts need."""
+def daemon_of(member: Node, site: Site, mode: RuleMode = RuleMode.ENFORCE, *, has_state: bool = True) -> Daemon:
+    """With all that these parts need. Without a state, it publishes what a daemon of 0.3.0 does."""
     tables, disks = DictTables(), Disks(site.root)
-    policy = CurrentPolicy(Policy(rules=(ALL,), defaults=Defaults(), generation=1))
+    policy = CurrentPolicy(Policy(rules=(replace(ALL, mode=mode),), defaults=Defaults(), generation=1))
     devices = Devices(
         tables,
         Identities(site.root, node=member.holder.node),
@@ -118,6 +120,8 @@ def daemon_of(member: Node, site: Site) -> Daemon:
     uncounted = UncountedUses(devices, uses, disks)
     conflicts = Conflicts(member.store.board(), devices, member.holder, lambda *_: None)
     covered = CoveredUses(devices, leases, Consent(NoCluster(), leases), conflicts, lambda *_: None)
+    coverage = Coverage(devices, policy, knows_all=isinstance(member.store, EtcdStore))
+    report = Report(member.holder, policy, coverage, lambda: {"enforcing": True, "mode": "enforce"}, tuple, "")
     neighbours = Neighbours(
         member.store,
         devices,
@@ -125,6 +129,7 @@ def daemon_of(member: Node, site: Site) -> Daemon:
         here=member.holder.node,
         session=lambda: member.session.facts,
         cache=site.root / f"seen-{member.holder.node}.json",
+        report=report if has_state else None,
     )
     reconciler = Reconciler(devices, leases, neighbours, uncounted, covered, state)
     return Daemon(reconciler, state, devices, leases)

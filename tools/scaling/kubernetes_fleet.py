@@ -38,7 +38,7 @@ WATCHES = 2  # looks for taints between two sweeps, with that ttl
 TIMES = 600  # for each piece of quiet work, so that the server's garbage collection is in the mean
 GRANTS = 60
 IDLE_S = 5.0
-SETTLING = 2  # sweeps of each node: in one it hears that a LUN is shared, in the next the others stop telling it
+SETTLING = 3  # sweeps of each node: it hears the news, the others stop telling it, and it sees that
 
 RENEWAL = "a renewal of the session"
 QUIET = "a round without a sweep"
@@ -62,16 +62,21 @@ class Fleet:
         return a_second([(self.costs[what], rate) for what, rate in rates.items()])
 
 
-async def grown(plane: ControlPlane, sizes: Sequence[int], place: Path) -> AsyncIterator[Sequence[KubernetesNode]]:
+async def grown(
+    plane: ControlPlane, sizes: Sequence[int], place: Path, *, roll_out: bool = False
+) -> AsyncIterator[Sequence[KubernetesNode]]:
     """Let nodes join, and yield them in their steady state at each of these rising sizes."""
     nodes: list[KubernetesNode] = []
     try:
         for size in sizes:
             while len(nodes) < size:
-                nodes.append(KubernetesNode(plane, len(nodes), place))
+                nodes.append(KubernetesNode(plane, len(nodes), place, roll_out=roll_out))
                 await nodes[-1].join()
-            for node in nodes * SETTLING:
-                await node.round(sweeps=True)
+            for _ in range(SETTLING):
+                for node in nodes:
+                    await node.round(sweeps=True)
+                for node in nodes:
+                    node.stop_telling()
             yield nodes
     finally:
         for node in nodes:

@@ -11,7 +11,9 @@ from enforcer.cluster.etcd.http1 import Connection
 from enforcer.cluster.kubernetes.api import Api, Json
 from enforcer.cluster.kubernetes.session import KubernetesSession
 from enforcer.cluster.kubernetes.store import KubernetesStore
+from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Granted, Holder
+from enforcer.policy.rules import RuleMode
 from enforcer.settings import Store, StoreKind
 from tools.lab.kubernetes.control_plane import ControlPlane
 from tools.rig import many_luns
@@ -41,11 +43,14 @@ class CountingApi(Api):
 
 
 class KubernetesNode(Node):
-    """It does nothing by the clock. ``place`` gets a directory with its disks and files."""
+    """It does nothing by the clock. ``place`` gets a directory with its disks and files.
+
+    In a ``roll_out``, every fourth node is in mode audit, and as many have no state.
+    """
 
     store: KubernetesStore
 
-    def __init__(self, plane: ControlPlane, number: int, place: Path) -> None:
+    def __init__(self, plane: ControlPlane, number: int, place: Path, *, roll_out: bool = False) -> None:
         name = f"node-{number:04}"
         root, pem, first = place / name, str(plane.kubelet_identity(name)), 1 + number * (VOLUMES + 1)
         many_luns.make(root, VOLUMES + 1, mounted=0, named=[*range(first, first + VOLUMES), COMMON])
@@ -57,7 +62,9 @@ class KubernetesNode(Node):
             self.client, self.holder, access.deadlines(), root / "run", lambda: self.session.facts
         )
         self.store.standing.join_s = 0  # nobody restores this store
-        self._daemon = daemon_of(self, Site(access.endpoints, access.cluster, root))
+        kind = number % 4 if roll_out else 0
+        mode = RuleMode.AUDIT if kind == 2 else RuleMode.ENFORCE
+        self._daemon = daemon_of(self, Site(access.endpoints, access.cluster, root), mode, has_state=kind != 3)
 
     async def join(self) -> None:
         """Register, open the session, publish the disks, and lease the own volumes."""
@@ -72,10 +79,15 @@ class KubernetesNode(Node):
     async def renew(self) -> None:
         await self.session.renew(budget_s=WITHIN_S)
 
+    def stop_telling(self) -> None:
+        """Do as if the time had passed for which it tells others of its stances."""
+        self.store._neighbours._told.clear()
+
     async def round(self, *, sweeps: bool = False, watches: bool = False) -> None:
         """Do one whole round of the daemon, with the sweep and the look for taints due or not."""
         self.store._taints._next_ns = 0 if watches else 1 << 62
         self.store._looks._next_ns = 0 if sweeps else 1 << 62
+        self.store._neighbours._refreshed_ns = boot_ns()  # a real node has its turn more often
         await self._daemon.reconciler.once()
         assert not self._daemon.state.trouble, self._daemon.state.trouble
 

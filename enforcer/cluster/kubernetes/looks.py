@@ -118,9 +118,11 @@ class Looks:
             if lun not in mine.sees and lun != WISHES and not any(map(parts.own.is_mine, disk.leases)):
                 del known[lun]
         await self._own_leases.check(self._state, fenced=session is not None and parts.me.boot_id in session.fenced)
+        heard: Collection[str] = ()
         if session is not None and session.holder == parts.me:
             await self._neighbours.refresh()
-        self._heard.clear()
+            heard = self._neighbours.heard
+        self._heard = set(heard)
         self.sweeps += 1
         await parts.disk_leases.trim()
 

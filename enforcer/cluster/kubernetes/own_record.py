@@ -14,6 +14,7 @@ from enforcer.model.resource import Mode
 
 HOLDS, SEES, TELLS = "holds", "sees", "tells"  # the relations of its labels
 ASKS = "asks"
+TAKES = "takes"  # each of its stances, and "" if it has any: see ``stances.py``
 ANSWERS = "answers"  # every record of this version has that label: see ``questions.py``
 
 
@@ -39,9 +40,11 @@ class OwnRecord:
                 self._now = NodeDisk.read(await self.objects.ensure(self._me.node), self._now)
         return self._now
 
-    async def others(self, relation: str = "", of: str = "", *, since: int | None = None) -> list[NodeDisk]:
-        """List the records of all nodes, or of those with this relation to a LUN or a node."""
-        listed = await self.objects.all(relation and label(relation, of), since=since)
+    async def others(
+        self, relation: str = "", of: str = "", *, since: int | None = None, also: str = ""
+    ) -> list[NodeDisk]:
+        """List the records of all nodes, or of those with this relation to a LUN or a node. ``also``: a selector."""
+        listed = await self.objects.all(relation and label(relation, of) + (also and f",{also}"), since=since)
         found = [NodeDisk.read(x, self._now if x.of == self._me.node else self._holders.get(x.of)) for x in listed]
         if relation == HOLDS:
             self._holders = {each.stored.of: each for each in found}
@@ -58,6 +61,7 @@ class OwnRecord:
                 sees = now.sees if spec.get("luns") == list(now.entries) else luns_in(spec.get("luns", ()))
                 related = {HOLDS: spec.get("copies", ()), SEES: sees, TELLS: spec.get("tells")}
                 related |= {ASKS: asks if isinstance(asks := spec.get("asks"), dict) else (), ANSWERS: [""]}
+                related |= {TAKES: ["", *map(str, taken)] if isinstance(taken := spec.get("stances"), list) else ()}
                 pairs = [(relation, each) for relation, names in related.items() for each in names or ()]
                 self._labels = {pair: self._labels.get(pair) or label(*pair) for pair in pairs}
                 self._now, self._unanswered = None, True

@@ -9,6 +9,7 @@ DiskLease      disk; holders: node -> leases (path, boot, session, mode, token, 
 NodeSession    node; its keeper writes boot, session, after, ttl, beat, renewed, sawTaint;
                other nodes write fenced (boot -> by, at), unheard, retired
 NodeDisk       node; boot, session, luns, policy: what it publishes; shared, tells: see ``neighbours.py``;
+               stances, knows, misses: see ``stances.py``;
                uses: see ``cluster/board.py``; copies: disk -> its leases; report: stop, boot, highest, knows;
                asks: node -> id -> resources, and answers: id -> text: see ``questions.py``
 StoreState     name; stop: the id of the last stop; stopped: its reason, until the rebuild; base: of tokens

@@ -29,6 +29,7 @@ from enforcer.model.lease import Holder
 
 log = logging.getLogger(__name__)
 TAINT = "node.kubernetes.io/out-of-service"
+_CLOSE_NS = 90_000_000_000  # three sweeps
 
 
 class Sessions:
@@ -37,6 +38,11 @@ class Sessions:
     def __init__(self, api: Api, me: Holder) -> None:
         self._api, self._me, self._objects = api, me, Objects(api, "NodeSession", "node")
         self._last: dict[str, tuple[NodeSession, int, int]] = {}  # the same since when, and when it was asked for
+        self.seen_renewing: dict[str, bool] = {}  # by node: its last renewal came between two close reads
+
+    def last(self, node: str) -> NodeSession | None:
+        """Return a node's session as it was last read."""
+        return self._last[node][0] if node in self._last else None
 
     async def get(self, node: str) -> NodeSession | None:
         asked_ns = boot_ns()
@@ -125,8 +131,10 @@ class Sessions:
         return (asked_ns - since_ns) / 1e9 if _renewal(last) == _renewal(session) else 0.0
 
     def _saw(self, session: NodeSession, asked_ns: int) -> NodeSession:
-        last, since_ns, _ = self._last.get(session.holder.node, (None, 0, 0))
+        last, since_ns, before_ns = self._last.get(session.holder.node, (None, 0, 0))
         same = last is not None and _renewal(last) == _renewal(session)
+        if last is not None and not same:
+            self.seen_renewing[session.holder.node] = asked_ns - before_ns <= _CLOSE_NS
         self._last[session.holder.node] = session, since_ns if same else boot_ns(), asked_ns
         return session
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import check_fence, fence_command
 from enforcer.cluster.kubernetes import node_label
+from enforcer.cluster.kubernetes.absences import Absences
 from enforcer.cluster.kubernetes.api import LOOK, Api
 from enforcer.cluster.kubernetes.disk_leases import DiskLeases
 from enforcer.cluster.kubernetes.grants import Grants
@@ -50,7 +51,9 @@ class KubernetesStore:
         sessions, stops, own = Sessions(api, holder), Stops(api), OwnRecord(api, holder)
         self.standing = OwnStanding(holder, sessions, stops, own, deadlines, run_dir, session)
         parts = self._parts = Parts(holder, DiskLeases(api, holder.node), sessions, own, stops, self.standing)
-        self._grants, self._own_leases, self._neighbours = Grants(parts), OwnLeases(parts), Neighbours(holder, own)
+        self._grants, self._own_leases = Grants(parts), OwnLeases(parts)
+        self._absences = Absences(api, sessions)
+        self._neighbours = Neighbours(holder, own, self._absences)
         self._taints = Taints(api, holder, parts.disk_leases, deadlines.ttl_s, run_dir)
         self._looks = Looks(parts, self._own_leases, self._neighbours)
         self.questions = Questions(parts)
@@ -139,6 +142,10 @@ class KubernetesStore:
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return (await self.look()).records
+
+    async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
+        """See TellsAbsences."""
+        return await self._absences.as_peers(records)
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
         await self.standing.check()

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from enforcer.cluster.store import LeaseStore, look
+from enforcer.cluster.store import LeaseStore, TellsAbsences, look
 from enforcer.daemon.control import Answer, Verb
 from enforcer.daemon.health.report import Report
 from enforcer.health import peers
@@ -48,7 +48,8 @@ class HealthVerbs:
         records: Sequence[NodeRecord] = ()
         trouble = ""
         try:
-            records = await (await look(self._store)).nodes()
+            found = await (await look(self._store)).nodes()
+            records = await self._store.as_peers(found) if isinstance(self._store, TellsAbsences) else found
             mine = [each for each in mine if each.code not in BETWEEN_NODES]  # the new look has these for all nodes
         except EnforcerError as error:
             trouble = str(error)

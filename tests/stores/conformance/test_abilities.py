@@ -26,7 +26,7 @@ from enforcer.cluster.mount_board import HasMountBoard
 from enforcer.cluster.rebuilding import HasRebuilder, Report
 from enforcer.cluster.retiring import Retires
 from enforcer.cluster.rosters import HasRosters
-from enforcer.cluster.store import HearsOfUses, Joins, KeepsCleanReleases, TellsAtOnce, TellsNearby, look
+from enforcer.cluster.store import HearsOfUses, Joins, KeepsCleanReleases, TellsAbsences, TellsAtOnce, TellsNearby, look
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import LeaseLost, StoreStopped
 from enforcer.model.lease import Denied, Standing
@@ -200,6 +200,12 @@ async def a_near_look_leaves_out_other_disks(c: Cluster, _place: Path) -> None:
     assert tuple(each.lease for each in await (await one.store.nearby()).leases()) == held.leases
 
 
+async def a_silent_node_without_its_node_object_is_no_peer(c: Cluster, _place: Path) -> None:
+    one, two = await pair(c)
+    await two.crash()
+    assert [record.holder for record in await one.store.as_peers(await one.store.nodes())] == [one.holder]
+
+
 async def others_see_that_a_lease_is_used(c: Cluster, _place: Path) -> None:
     one, two = await pair(c)
     await one.must_take("a")
@@ -224,6 +230,7 @@ ABILITIES = {
     TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
+    TellsAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
     HearsOfUses: ("Hears when", others_see_that_a_lease_is_used),
 }
 
@@ -256,6 +263,7 @@ def test_the_code_asks_a_store_for_no_other_ability() -> None:
                 declared.add(getattr(importlib.import_module(module), node.name))
             elif isinstance(node, ast.Call) and re.match(r"(has|get)attr\([\w.]*store, '", ast.unparse(node)):
                 probed.append(f"{path.name}: {ast.unparse(node)}")
+    declared = {each for each in declared if not each.__name__.startswith("_")}  # no other module can ask for these
     assert declared - {KnowsThePast} == ABILITIES.keys(), "give each ability a trial here, and a row in the manual"
     assert probed == [], "declare the ability as a protocol"
 

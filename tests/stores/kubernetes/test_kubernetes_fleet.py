@@ -20,11 +20,11 @@ async def asked(node: KubernetesNode, *, sweeps: bool, watches: bool = False) ->
 
 
 def test_no_quiet_node_asks_more_among_24_than_among_4(kubernetes: KubernetesCluster, tmp_path: Path) -> None:
-    """All nodes see one LUN, so each of them could take all others for its neighbours."""
+    """All nodes see one LUN, so each of them could take all others for its neighbours. Half of them do not enforce."""
 
     async def dearest_rounds() -> list[Traffic]:
         found = []
-        async for nodes in kubernetes_fleet.grown(kubernetes.plane, (4, 24), tmp_path):
+        async for nodes in kubernetes_fleet.grown(kubernetes.plane, (4, 24), tmp_path, roll_out=True):
             for sweeps in (True, False):
                 rounds = [await asked(node, sweeps=sweeps, watches=True) for node in nodes]
                 found.append(Traffic(max(each.requests for each in rounds), max(each.bytes for each in rounds)))
