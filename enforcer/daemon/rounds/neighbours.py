@@ -9,16 +9,16 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
 from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
-from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, look_nearby
+from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, TellsAbsences, look_nearby
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
-from enforcer.model.disk_facts import Published, read
+from enforcer.model.disk_facts import STATE, Published, read
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -36,6 +36,34 @@ class Reports(Protocol):
     async def state(self, names: Published) -> str: ...
 
     def hear(self, mine: Sequence[NodeRecord], others: Sequence[NodeRecord]) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class _Sorted:
+    """The records of one look. A store gives the same objects again for all that has not changed."""
+
+    nodes: tuple[NodeRecord, ...] = ()
+    mine: Sequence[NodeRecord] = ()
+    others: Sequence[NodeRecord] = ()
+    stateless: Sequence[NodeRecord] = ()  # the others without their states, which change no guard
+    all_live: bool = True
+
+    def after(self, nodes: tuple[NodeRecord, ...], here: str) -> _Sorted:
+        if nodes is self.nodes:
+            return self
+        others = [each for each in nodes if each.holder.node != here]
+        known = {id(old.luns): new.luns for old, new in zip(self.others, self.stateless, strict=True)}
+        stateless = [
+            NodeRecord(x.holder, x.policy_digest, known.get(id(x.luns)) or _without_state(x.luns), x.live)
+            for x in others
+        ]
+        mine = [each for each in nodes if each.holder.node == here]
+        is_same = stateless == self.stateless
+        return _Sorted(nodes, mine, others, self.stateless if is_same else stateless, all(x.live for x in others))
+
+
+def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple([entry for entry in entries if not entry.startswith(STATE)])
 
 
 class Neighbours:
@@ -72,6 +100,8 @@ class Neighbours:
         self._kept = kept
         self._former, self._initiators = former, initiators
         self._report = report
+        self._absences = store if isinstance(store, TellsAbsences) else None
+        self._sorted = _Sorted()
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
@@ -98,18 +128,21 @@ class Neighbours:
 
     async def learn(self, now: Telling) -> bool:
         """What the others see. True if that has changed. Raises StoreUnavailable."""
-        mine, nodes = await self._devices.publication.now(), await now.nodes()
-        records: Sequence[NodeRecord] = [each for each in nodes if each.holder.node != self._here]
-        if self._former is not None:
-            records = await self._former.others(records, now)
+        mine = await self._devices.publication.now()
+        nodes = await now.nodes()
+        found = self._sorted = self._sorted.after(nodes, self._here)
+        peers = found.others if self._former is None else await self._former.others(found.others, now)
+        if peers is not found.others:
+            found = _Sorted(nodes, found.mine, peers, peers, all(each.live for each in peers))
+        records = found.stateless
         leases: tuple[HeldLease, ...] = ()
         older = any(not lun.startswith(VIRTIO) for lun in mine.former)
-        if older or not all(record.live for record in records):
+        if older or not found.all_live:
             # only now: a node that was upgraded a moment ago may hold leases by former names alone
             leases = await now.leases()
         heard = (mine, records, leases)
         if self._report is not None:
-            self._report.hear([each for each in nodes if each.holder.node == self._here], records)
+            self._report.hear(found.mine, await self._absences.as_peers(peers) if self._absences else peers)
         if heard == self._heard:
             return False  # with a thousand nodes, the rest takes a while
         held = [each for each in leases if each.lease.holder.node != self._here]

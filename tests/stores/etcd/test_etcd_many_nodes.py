@@ -7,7 +7,10 @@ import asyncio
 import contextlib
 import random
 import shutil
-from collections.abc import Iterable
+import sys
+import threading
+from collections.abc import Awaitable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,6 +18,7 @@ from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node
 from lab_engines import Absence
 from lab_engines import Etcd as Engine
+from lab_states import entries
 
 from enforcer.cluster.etcd import record_copy
 from enforcer.cluster.etcd.api import Etcd, delete, get_prefix, get_written, put
@@ -22,9 +26,13 @@ from enforcer.cluster.etcd.client import EtcdClient, EtcdRefused, Json
 from enforcer.cluster.etcd.record_copy import RecordCopy
 from enforcer.cluster.etcd.records import Layout, write_node, write_seen
 from enforcer.cluster.store import Telling
+from enforcer.daemon.health import report as health_report
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Denied, Holder, Liveness
+from enforcer.model.node_state import Gate, Guard
 from tools.lab.etcd import EtcdServer as Members
+from tools.rig import many_luns
+from tools.scaling.fleet_node import Member, Site, daemon_of
 from tools.scaling.traffic import CountingClient, Traffic
 
 pytestmark = pytest.mark.thorough
@@ -99,6 +107,55 @@ def test_one_change_costs_what_has_changed(quiet_cluster: Cluster) -> None:
         assert await now.leases() == () and "node-2" not in {each.holder.node for each in await now.nodes()}
 
     play(quiet_cluster, scenario)
+
+
+async def lines_of(work: Awaitable[None]) -> int:
+    """Count the lines that it runs of the product, in any thread. The client's depend on how the bytes arrive."""
+    lines = 0
+
+    def count(frame, event, _argument):
+        nonlocal lines
+        lines += event == "line"
+        file = frame.f_code.co_filename
+        return count if "/enforcer/" in file and not file.endswith(("http1.py", "client.py")) else None
+
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())  # only a new thread is traced
+    threading.settrace(count)
+    sys.settrace(count)
+    try:
+        await work
+    finally:
+        sys.settrace(None)
+        threading.settrace(None)
+    return lines
+
+
+def test_a_round_does_no_work_for_each_node_and_little_after_a_new_state(own_etcd: EtcdServer, tmp_path: Path) -> None:
+    many_luns.make(tmp_path, 2, mounted=0)
+    guards = dict.fromkeys(LUNS, Guard.ENFORCE)
+
+    async def work_among(nodes: int) -> tuple[int, int]:
+        site = Site((own_etcd.url,), f"of-{nodes}", tmp_path)
+        await join(Cluster("etcd", own_etcd.url, cluster=site.cluster), nodes)
+        me, other = Member(site, "node-1"), Member(site, "node-2")
+        await other.join(entries(other.holder.boot_id, **guards))
+        await me.session.open()
+        daemon = daemon_of(me, site)
+        for _ in range(3):
+            await daemon.reconciler.once()
+        when_quiet = await lines_of(daemon.reconciler.once())
+        await other.store.publish(entries(other.holder.boot_id, Gate.OFF, **guards), "d" * 64)
+        after_a_state = await lines_of(daemon.reconciler.once())
+        assert not daemon.state.trouble
+        for member in (me, other):
+            await member.client.close()
+        return when_quiet, after_a_state
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(health_report, "boot_ns", lambda: 0)  # now and then, a round reads this node's own status
+        few, many = (asyncio.run(work_among(nodes)) for nodes in (FEW, MANY))
+    assert many[0] == few[0]
+    assert many[1] - few[1] < len(LUNS) // 2 * (MANY - FEW), "it does not read the LUNs of all nodes again"
 
 
 def test_a_lease_costs_the_same_in_a_cluster_of_any_size(etcd_cluster: Cluster, etcd: EtcdServer) -> None:
