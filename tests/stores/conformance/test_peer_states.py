@@ -1,0 +1,202 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Two whole nodes on each real store. One stops to enforce in each way, and the other one says so."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import json
+import os
+import subprocess
+import sys
+import tarfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from lab_cluster import GFS_CLUSTERD, Cluster
+from lab_day import ROOT, answer, enforcer
+from lab_waiting import LONG_S
+from released_versions import V0_3
+
+from enforcer.cli.client import Client
+from enforcer.cluster.sanlock.area import Area
+from enforcer.model.errors import NotRunning
+from tools.lab import pace
+from tools.rig import many_luns
+
+pytestmark = pytest.mark.thorough
+
+LUN = many_luns.name(0)
+USES = ["mount", "swap", "write-open", "dm-load", "loop"]
+SETTINGS = """
+[node]
+name = "{name}"
+[daemon]
+group = "no-such-group"
+[paths]
+run_dir = "{place}/run"
+state_dir = "{place}/state"
+log_dir = "{place}/log"
+bpffs = "{place}/no-pins"
+policy_dirs = ["{place}/policy.d"]
+[store]
+"""
+POLICY = '[[rule]]\nid = "san"\nmode = "{mode}"\non = {uses}\nmatch = {{ device = "wwn-*" }}\n'
+
+
+class Whole:
+    """A node that sees one LUN. ``whole_node.py`` runs its programs."""
+
+    def __init__(self, cluster: Cluster, number: int, place: Path) -> None:
+        self.name = f"node-{number}"
+        self.place = place / self.name
+        self.socket = self.place / "run/control.sock"
+        self._sanlock = cluster.disk.hosts.host(number).socket if cluster.disk else str(place / "no-sanlock")
+        many_luns.make(self.place / "root", 1, mounted=0)
+        (self.place / "policy.d").mkdir()
+        (self.place / "boot-id").write_text(f"boot-of-{self.name}")
+        store = "".join(f"{key} = {json.dumps(value)}\n" for key, value in _store(cluster, number).items())
+        (self.place / "enforcer.toml").write_text(SETTINGS.format(name=self.name, place=self.place) + store)
+        self.write_policy("enforce")
+
+    def write_policy(self, mode: str) -> None:
+        (self.place / "policy.d/10-san.toml").write_text(POLICY.format(mode=mode, uses=USES))
+
+    def start(self, stack: ExitStack, code: Path = ROOT) -> None:
+        with (self.place / "errors").open("a") as errors:
+            self.process = subprocess.Popen(
+                [sys.executable, ROOT / "tests/stores/whole_node.py", self.place, self._sanlock],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+                env={**os.environ, "PYTHONPATH": f"{code}:{ROOT}"},
+            )
+        stack.enter_context(self.process)
+        stack.callback(self.process.kill)
+        assert self._answer() == f"{code}/enforcer/__init__.py"
+
+    def ask(self, *question: str) -> Any:
+        print(json.dumps(question), file=self.process.stdin, flush=True)
+        return self._answer()
+
+    def _answer(self) -> Any:
+        line = self.process.stdout.readline()
+        assert line, (self.place / "errors").read_text()
+        return json.loads(line)
+
+    def findings(self) -> object:
+        try:
+            return [(each["code"], each["subject"]) for each in Client(self.socket).ask("status")["findings"]]
+        except NotRunning as error:
+            return error
+
+    def comes_to_find(self, *wanted: tuple[str, str]) -> None:
+        try:
+            pace.until(LONG_S, lambda: self.findings() == [*wanted], f"{wanted} on {self.name}", every_s=0.1)
+        except pace.TooLate as late:
+            late.add_note(f"{self.findings()}\n{(self.place / 'errors').read_text()}")
+            raise
+
+    def rows(self) -> list[tuple[str, ...]]:
+        nodes = answer("status", "--cluster", socket=self.socket)["nodes"]
+        return [(each["node"], each["health"], each["gate"]) for each in nodes]
+
+
+def _store(cluster: Cluster, number: int) -> dict[str, object]:
+    store: dict[str, object] = {"kind": cluster.kind, "cluster": cluster.cluster.replace("/", "-")}
+    if cluster.kind == "etcd":
+        return store | {"endpoints": [cluster.where], "renew": "0.6s"}
+    if cluster.kind == "kubernetes":
+        access = cluster.access_of(f"node-{number}")
+        identity = {"ca": access.ca, "cert": access.cert, "key": access.key}
+        return {"kind": cluster.kind, "endpoints": access.endpoints, "renew": "0.6s", **identity}
+    if cluster.disk is not None:
+        return store | {
+            "cluster": cluster.disk.name,
+            "device": cluster.disk.device,
+            "host_id": number,
+            "io_timeout": "1s",
+        }
+    return store | {"command": [sys.executable, "-I", "-S", str(GFS_CLUSTERD), f"{cluster.where}/gfs"]}
+
+
+@pytest.fixture(scope="module")
+def code_of_0_3(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    place = tmp_path_factory.mktemp("0.3.0")
+    for archive in V0_3.place.glob("source-*.tar.xz"):
+        with tarfile.open(archive) as packed:
+            for member in (each for each in packed if each.isfile() and each.name.startswith("enforcer/")):
+                (place / member.name).parent.mkdir(parents=True, exist_ok=True)
+                (place / member.name).write_bytes(packed.extractfile(member).read())
+    return place
+
+
+@pytest.fixture
+def stack(cluster: Cluster) -> Iterator[ExitStack]:
+    with ExitStack() as made:
+        if cluster.disk is not None:
+            cluster.disk.ahead = 2
+            asyncio.run(cluster.disk.format())
+        made.callback(lambda: asyncio.run(cluster.close()))
+        yield made
+
+
+def become_healthy(one: Whole, two: Whole) -> None:
+    for node in (one, two):
+        node.comes_to_find()
+    pace.until(LONG_S, lambda: one.rows() == [("node-1", "ok", "on"), ("node-2", "ok", "on")], "two healthy nodes")
+
+
+def take_turns(first: Whole, second: Whole) -> None:
+    pace.until(LONG_S, lambda: first.ask("mount") == 0, f"a mount on {first.name}", every_s=0.3)
+    assert second.ask("mount") == errno.EBUSY
+    assert first.name in second.ask("typed", "who")
+    first.ask("umount")
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "kubernetes", "sanlock", "external"], indirect=True)
+def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
+    cluster: Cluster, stack: ExitStack, code_of_0_3: Path, tmp_path: Path
+) -> None:
+    one, two = (Whole(cluster, number, tmp_path) for number in (1, 2))
+    for node in (one, two):
+        node.start(stack)
+    become_healthy(one, two)
+
+    two.write_policy("audit")
+    two.ask("typed", "policy", "reload")
+    one.comes_to_find(("peer-unguarded", "node-2"))
+    two.comes_to_find(("policy-audit", ""), ("unguarded-here", "node-2"))
+    assert f"node-2 can write unasked to {LUN}" in " ".join(enforcer("--socket", one.socket, "status").out.split())
+    assert one.rows() == [("node-1", "ok", "on"), ("node-2", "critical", "on")]
+
+    two.write_policy("enforce")
+    two.ask("typed", "policy", "reload")
+    become_healthy(one, two)
+    if cluster.disk is not None:
+        area = Area(cluster.disk.device, cluster.disk.name)
+        written = area.read().sequence
+        time.sleep(1)  # three rounds
+        assert area.read().sequence == written, "quiet nodes take no step"
+
+    two.ask("stop")
+    assert two.ask("detach") == f"node-2 can write unasked to {LUN}, which node-1 guards: its gate is detached"
+    one.comes_to_find(("peer-unguarded", "node-2"))
+    assert one.rows() == [("node-1", "ok", "on"), ("node-2", "critical", "off")]
+
+    two.process.kill()
+    two.process.wait()
+    two.start(stack, code_of_0_3)
+    one.comes_to_find(("peer-unknown", "node-2"))
+    assert one.rows() == [("node-1", "ok", "on"), ("node-2", "unknown", "unknown")]
+    take_turns(two, one)
+    take_turns(one, two)
+    said = [two.ask("typed", *words) for words in (["who"], ["who", "--json"], ["node", "list"], ["status"])]
+    assert "node-1" in said[2]
+    assert [each for each in said if "about-" in each or '"gate"' in each] == []
+    assert json.loads((two.place / "state/seen.json").read_text()) == {LUN: ["node-1"]}

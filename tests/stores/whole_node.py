@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Daemon and keeper of one node, on a gate that is no kernel's: ``whole_node.py PLACE SANLOCK_SOCKET``.
+
+It runs with today's code, and with that of 0.3.0. It reads one JSON list a line, a question and its arguments, and
+prints the answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import json
+import sys
+from pathlib import Path
+
+from lease_programs import Deadlines
+
+import enforcer
+from enforcer import settings
+from enforcer.cli import main as cli
+from enforcer.cluster import identity
+from enforcer.cluster.etcd import joining
+from enforcer.cluster.kubernetes import looks, standing
+from enforcer.cluster.machine import Machine
+from enforcer.cluster.sanlock import client
+from enforcer.daemon import control
+from enforcer.daemon.assembly import Start
+from enforcer.daemon.rounds import reconcile
+from enforcer.daemon.service import Service
+from enforcer.keeper import duties
+from enforcer.lost import single_instance
+from tools.rig import many_luns
+from tools.rig.disks import Disks
+from tools.rig.gate import AskingGate
+
+ROUND_S = 0.3
+
+
+class WholeNode:
+    def __init__(self, place: Path) -> None:
+        self._place = place
+        self._settings = settings.load(place / "enforcer.toml")
+        self._gate = AskingGate()
+        self._gate.tables.deadline = Deadlines(place / "run")
+        root = place / "root"
+        self._service = Service(Start(self._settings, root=root, disks=Disks(root)), self._gate.in_force())
+        self._keeper = asyncio.create_task(duties.Keeper(self._settings).run())
+        self._daemon = asyncio.create_task(self._service.run())
+
+    async def mount(self) -> int:
+        """The errno, or 0."""
+        return await self._gate.mount(many_luns.numbers(1)[0])
+
+    async def umount(self) -> None:
+        await self._gate.close(many_luns.numbers(1)[0])
+
+    async def typed(self, *words: str) -> str:
+        """Run this version's command."""
+        with contextlib.redirect_stdout(io.StringIO()) as said:
+            await asyncio.to_thread(cli.main, ["--socket", str(self._place / "run/control.sock"), *words])
+        return said.getvalue()
+
+    async def stop(self) -> None:
+        """End the daemon. The keeper goes on."""
+        self._service.stop()
+        await self._daemon
+
+    async def detach(self) -> str:
+        from enforcer.daemon.health.detached import tell_peers
+
+        return await asyncio.to_thread(tell_peers, self._settings)
+
+
+async def main(place: Path) -> None:
+    assert not {"enforcer.cluster.sanlock.store", "enforcer.keeper.renewals"} & sys.modules.keys()
+    client.SOCKET = sys.argv[2]  # those two take it for their default
+    identity._BOOT_ID = place / "boot-id"
+    control._uid = lambda _: 0
+    reconcile.EVERY_S = looks.SWEEP_S = joining.ROUND_S = standing.ROUND_S = ROUND_S
+    # The keeper of 0.3.0 has no arguments for this. It must only renew, and leave this machine's processes alone.
+    duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
+    duties.Keeper._watch_daemon = duties.Keeper._watch_revoker = duties._keep_weights = lambda *_: asyncio.Future()
+    node = WholeNode(place)
+    single_instance.lock("enforcer-keeper", place / "run/keeper.lock")
+    print(json.dumps(enforcer.__file__), flush=True)
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        question, *arguments = json.loads(line)
+        print(json.dumps(await getattr(node, question)(*arguments)), flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(Path(sys.argv[1])))
