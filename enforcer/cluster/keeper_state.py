@@ -62,5 +62,10 @@ def running_ttl_s(run_dir: Path) -> int:
         return 0
     if told is None or boot_ns() >= told.stop_ns + int((told.cut_s + told.watchdog_s) * SECOND_NS):
         return 0
+    return last_ttl_s(run_dir)
+
+
+def last_ttl_s(run_dir: Path) -> int:
+    """The granted ttl of the last session, or 0. After an outage etcd revives a session, however old its deadline."""
     facts, _ = read_session(run_dir)
     return facts.ttl_s if facts is not None else read_state(run_dir).ttl_s

@@ -13,7 +13,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.cluster.keeper_state import KeeperState, read_state, running_ttl_s, write_state
+from enforcer.cluster.keeper_state import KeeperState, last_ttl_s, read_state, write_state
 from enforcer.lost.files import read_deadline
 from enforcer.model.deadlines import Deadlines
 from enforcer.settings import Settings, StoreKind
@@ -24,9 +24,9 @@ _LEAST_RENEW_S = 1.0
 
 
 def within_session(chosen: Settings) -> Settings:
-    """Keep the cut and the watchdog of the keeper before, if the running session is too short for the new times."""
+    """Keep the cut and the watchdog of the keeper before, if the last session is too short for the new times."""
     run_dir = Path(chosen.paths.run_dir)
-    granted_s = running_ttl_s(run_dir) if chosen.store.kind is StoreKind.ETCD else 0
+    granted_s = last_ttl_s(run_dir) if chosen.store.kind is StoreKind.ETCD else 0
     if not granted_s or not replace(chosen.deadlines(), ttl_s=granted_s).problem():
         return chosen
     before = read_deadline(run_dir)
@@ -38,7 +38,7 @@ def within_session(chosen: Settings) -> Settings:
     elif before.watchdog_s < lost.watchdog_timeout_s:
         lost = replace(lost, watchdog_timeout_s=before.watchdog_s)
     if lost != chosen.lost:
-        log.warning("the session keeps its ttl of %d s, so the longer times of [lost] wait for a new one", granted_s)
+        log.warning("the last session has a ttl of %d s, so the longer times of [lost] are held back", granted_s)
     return replace(chosen, lost=lost)
 
 
@@ -56,11 +56,13 @@ class InForce:
 
     def __init__(self, chosen: Settings) -> None:
         self._run_dir = Path(chosen.paths.run_dir)
+        before = read_state(self._run_dir)
+        in_force = values(chosen, KEEPER)
+        pins = before.settings.get("paths.bpffs")
+        if pins and os.path.exists(f"{pins}/maps/deadline"):  # noqa: PTH110, a Path may raise
+            in_force["paths.bpffs"] = pins  # the gate that is pinned there outlasts a restart
         self._state = KeeperState(
-            pid=os.getpid(),
-            settings=values(chosen, KEEPER),
-            ttl_s=running_ttl_s(self._run_dir),
-            least_ttl_s=read_state(self._run_dir).least_ttl_s,
+            pid=os.getpid(), settings=in_force, ttl_s=last_ttl_s(self._run_dir), least_ttl_s=before.least_ttl_s
         )
 
     def begin(self) -> None:

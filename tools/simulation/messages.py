@@ -29,7 +29,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "this node was evicted, so its uses there are stopped": (LAPSE,),
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
-    "^a reload does not apply|^the session keeps its ttl": (EDITED,),
+    "^a reload does not apply|^the last session has a ttl": (EDITED,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
