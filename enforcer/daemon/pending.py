@@ -62,19 +62,23 @@ class Pending:
                     steps[name] = step
                 programs.setdefault(name, []).append(program)
         store = found.settings.store
+        if store.kind is StoreKind.SANLOCK and keeper.io_timeout_s not in (0, store.io_timeout_s):
+            steps["store.io_timeout"] = Step.REBOOT
+        needed = {step for name, step in steps.items() if self._counts(name, found)}
         times = dict[str, dict[str, int]]()
         granted_s = self._session.granted_ttl_s()
         wanted_s = max(store.deadlines().ttl_s, keeper.least_ttl_s)
         if self._kind is store.kind is StoreKind.ETCD and granted_s and granted_s != wanted_s:
             steps |= dict.fromkeys((_TTL, *steps.keys() & _WITH_TTL), Step.SESSION)
             times[_TTL] = {"wanted_s": int(wanted_s), "granted_s": int(granted_s)}
-        if store.kind is StoreKind.SANLOCK and keeper.io_timeout_s not in (0, store.io_timeout_s):
-            steps["store.io_timeout"] = Step.REBOOT
         return [
-            {"setting": name, "step": str(step), "programs": programs.get(name, []), **times.get(name, {})}
+            {"setting": name, "step": _raised(step, needed), "programs": programs.get(name, []), **times.get(name, {})}
             for name, step in sorted(steps.items())
-            if name not in self._without_effect and not (found.settings.change and name.startswith(_REMEMBERED))
+            if self._counts(name, found)
         ]
+
+    def _counts(self, name: str, found: Found) -> bool:
+        return name not in self._without_effect and not (found.settings.change and name.startswith(_REMEMBERED))
 
     def _of_program(self, program: str, in_force: Values, read: Values) -> Iterator[tuple[str, Step]]:
         if program == KEEPER:  # one of another version knows other settings, or tells none
@@ -92,6 +96,13 @@ class Pending:
             elif step in by_restart and name.startswith("store."):
                 step = Step.RESTART
             yield name, step
+
+
+def _raised(step: Step, needed: set[Step]) -> str:
+    """A restart applies the whole file, so it must be safe for every changed setting."""
+    if step is not Step.RELOAD and Step.REBOOT in needed:
+        return str(Step.REBOOT)
+    return str(Step.DRAIN if step is Step.RESTART and Step.DRAIN in needed else step)
 
 
 def _is_https(settings: Values) -> bool:

@@ -260,6 +260,34 @@ def test_a_setting_is_pending_until_each_of_its_programs_has_restarted(node: Nod
     run(scenario())
 
 
+@pytest.mark.parametrize(("name", "step"), [("node.name", "drain"), ("lost.cut", "drain"), ("paths.run_dir", "reboot")])
+def test_no_restart_is_named_that_would_apply_another_setting_unsafely(node: Node, name: str, step: str) -> None:
+    async def scenario() -> None:
+        edits = ETCD | {"store.renew": "4s", name: OTHER[name]}
+        node.configure(edits)
+        assert {each for each, _ in (await node.pending()).values()} == {step}
+        node.configure(edits | {"store.ttl": "120s"})
+        write_session(node.where / "run", SessionFacts(1, 1, 30))
+        pending = await node.pending()
+        assert (pending["store.renew"][0], pending["store.ttl"][0]) == (step, step.replace("drain", "session"))
+
+    node.configure(ETCD)
+    node.play(scenario)
+
+
+def test_a_restart_does_not_hide_that_the_gate_is_pinned_elsewhere(node: Node) -> None:
+    async def scenario() -> None:
+        async with node.keeping():
+            node.configure({"paths.bpffs": "{where}/other-gate"})
+        (node.where / "no-gate/maps").mkdir(parents=True)
+        (node.where / "no-gate/maps/deadline").touch()
+        for _ in range(2):
+            async with node.keeping(), node.serving():
+                assert await node.pending() == {"paths.bpffs": ("reboot", [KEEPER])}
+
+    run(scenario())
+
+
 def test_a_reload_of_the_daemon_alone_leaves_the_endpoints_of_the_keeper(node: Node) -> None:
     async def scenario() -> None:
         node.configure(ETCD | {"store.endpoints": ["{nobody}", "{nobody}/"]})
