@@ -39,6 +39,8 @@ def _daemon(run_dir: Path, pid: int) -> None:
     try:
         Client(str(run_dir / "control.sock")).ask("policy-reload", timeout=_ANSWER_S)
     except ClientError as error:
+        if isinstance(error.__cause__, TimeoutError):
+            raise EnforcerError(f"enforcerd has not answered within {_ANSWER_S:g} s, and may still reload") from None
         if error.code != Exit.NOT_RUNNING:  # its sentence may quote a private file
             raise EnforcerError("enforcerd has not taken the files; to see why, run enforcer policy reload") from None
         os.kill(pid, signal.SIGHUP)  # run_dir may have changed in the file

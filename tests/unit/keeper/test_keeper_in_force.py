@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from pathlib import Path
 
 import pytest
@@ -48,13 +49,12 @@ def test_times_that_do_not_fit_wait_for_a_new_session(tmp_path: Path, before: Ti
     chosen = configured(tmp_path, lost=lost)
     session_of_20_s(tmp_path, before)
     assert within_session(chosen).lost.most == taken
-    session_of_20_s(tmp_path, before, left_s=-5)
-    assert within_session(chosen) == chosen
 
 
-def test_the_ttl_is_known_after_a_keeper_that_has_not_reached_the_store(tmp_path: Path) -> None:
+@pytest.mark.parametrize("left_s", [600, -5], ids=["short outage", "outage beyond the ttl"])
+def test_the_ttl_is_known_after_a_keeper_that_has_not_reached_the_store(tmp_path: Path, left_s: int) -> None:
     chosen = configured(tmp_path, lost='cut = "30s"')
-    session_of_20_s(tmp_path, Tiers(3))
+    session_of_20_s(tmp_path, Tiers(3), left_s)
     InForce(chosen).begin()
     write_session(tmp_path, None, "not renewed")
     assert within_session(chosen).lost.cut_s == 3
@@ -77,6 +77,19 @@ def test_the_unit_s_reload_fails_if_the_keeper_cannot_use_valid_settings(
     file.write_text(file.read_text().replace("http:", "https:") + f'ca = "{tmp_path}/missing"\n')
     assert reloading.main(words) == 1
     assert f"{tmp_path}/missing" in capsys.readouterr().err
+
+
+def test_a_daemon_that_answers_too_late_may_still_reload_and_gets_no_signal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    signalled: list[int] = []
+    monkeypatch.setattr(os, "kill", lambda pid, _: signalled.append(pid))
+    monkeypatch.setattr(reloading, "_ANSWER_S", 0.01)
+    with socket.socket(socket.AF_UNIX) as silent:
+        silent.bind(str(tmp_path / "control.sock"))
+        silent.listen()
+        assert reloading.main(["--config", configured(tmp_path).file, "daemon", "4711"]) == 1
+    assert "may still reload" in capsys.readouterr().err and not signalled
 
 
 def test_a_keeper_of_an_older_version_gets_its_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
