@@ -11,6 +11,7 @@ import signal
 import time
 from argparse import Namespace
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from enforcer import settings
@@ -18,56 +19,112 @@ from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.verbs.drain import held
+from enforcer.cluster.keeper_state import last_ttl_s, read_state, write_state
 from enforcer.install.pair.services import run_command
+from enforcer.lost.files import read_deadline
 from enforcer.lost.single_instance import is_locked
 from enforcer.model.errors import BadConfiguration, EnforcerError, Exit, UsageError
+from enforcer.policy import parse
+from enforcer.settings.changes import Step
 
 _KEEPER = "enforcer-keeper"
+_WATCHDOGS = Path("/sys/class/watchdog")
+_REBOOT = "move this node's work away, then: systemctl reboot"
 _POLL_S = 0.5
 _SPARE_S = 30.0  # beyond the ttl, which a new leader of etcd begins anew
 
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-
-    def systemctl(*words: str) -> None:
-        code, said = run_command(("systemctl", *words))
-        if code:
-            raise EnforcerError(f"systemctl {' '.join(words)} has failed: {said}", hint=f"systemctl status {words[-1]}")
-
     client = Client(options.socket)
     run_dir = Path(options.socket).parent
-    before_s = _check(client, options)
-    if not options.json:
-        output.line(f"the old session runs out within {before_s:g} s, and no lease is granted meanwhile", at_once=True)
-    handlers = {each: signal.signal(each, signal.default_int_handler) for each in (signal.SIGTERM, signal.SIGHUP)}
-    try:
-        systemctl("stop", _KEEPER)
-        _let_run_out(client, run_dir, 2 * before_s + _SPARE_S)
-    finally:
-        systemctl("start", _KEEPER)
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
-    systemctl("restart", "enforcerd")
-    _wait(lambda: _is_back(client.ask("status")), _SPARE_S, "the keeper has opened no new session")
-    ttl_s = _ttl_s(client.ask("status"))
+    chosen = settings.load(options.config)
+    status = client.ask("status")
+    _check_files(status, chosen)
+    before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 tells the ttl of its file
+    if before_s == _wanted_s(chosen, run_dir):
+        ttl_s = before_s
+        said = f"nothing to do: the session already has a ttl of {ttl_s:g} s"
+    else:
+        _check_no_reboot(status, chosen, run_dir)
+        watchdog = _stoppable_watchdog(chosen, run_dir)
+        _is_over(client)
+        if not options.json:
+            notice = f"the old session runs out within {before_s:g} s, and no lease is granted meanwhile"
+            output.line(notice, at_once=True)
+        _replace(client, run_dir, watchdog, 2 * before_s + _SPARE_S)
+        ttl_s = _ttl_s(client.ask("status"))
+        if ttl_s != (wanted_s := _wanted_s(chosen, run_dir)):
+            raise EnforcerError(f"the new session has a ttl of {ttl_s:g} s, not {wanted_s} s", hint="enforcer status")
+        said = f"this node has a new session, with a ttl of {ttl_s:g} s"
     if options.json:
         output.json({"schema": 1, "ttl_s": ttl_s, "ttl_before_s": before_s})
     else:
-        output.line(f"this node has a new session, with a ttl of {ttl_s:g} s")
+        output.line(said)
     return Exit.OK
 
 
-def _check(client: Client, options: Namespace) -> float:
-    """Refuse what would fail later, with the keeper stopped. Returns the present ttl."""
-    settings.load(options.config)
-    status = client.ask("status")
+def _systemctl(*words: str) -> None:
+    code, said = run_command(("systemctl", *words))
+    if code:
+        raise EnforcerError(f"systemctl {' '.join(words)} has failed: {said}", hint=f"systemctl status {words[-1]}")
+
+
+def _replace(client: Client, run_dir: Path, watchdog: Path | None, within_s: float) -> None:
+    handlers = {each: signal.signal(each, signal.default_int_handler) for each in (signal.SIGTERM, signal.SIGHUP)}
+    try:
+        _systemctl("stop", _KEEPER)
+        if watchdog and _attribute(watchdog / "state") != "inactive":
+            raise EnforcerError(f"the session stays, because {watchdog.name} runs on without the keeper", hint=_REBOOT)
+        _let_run_out(client, run_dir, within_s)
+    finally:
+        _systemctl("start", _KEEPER)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    _systemctl("restart", "enforcerd")
+    _wait(lambda: _is_back(client.ask("status")), _SPARE_S, "the keeper has opened no new session")
+
+
+def _check_files(status: Mapping[str, object], chosen: settings.Settings) -> None:
+    """Refuse what would fail later, with the keeper stopped."""
+    if "files" not in status:  # a daemon of 0.3.0 does not look at them
+        parse.load(chosen.paths.policy_dirs)
     if mistakes := texts(mapping(status, "files"), "mistakes"):
         raise BadConfiguration(f"enforcerd would not start again: see {mistakes[0]}", hint="enforcer policy check")
     if (kind := text(mapping(status, "store"), "kind")) != settings.StoreKind.ETCD:
         raise UsageError(f"only etcd keeps the ttl of a session, and this node uses {kind}", hint="enforcer status")
-    _is_over(client)
-    return _ttl_s(status)
+
+
+def _check_no_reboot(status: Mapping[str, object], chosen: settings.Settings, run_dir: Path) -> None:
+    """The restarts would apply the whole file."""
+    moved = Path(chosen.paths.run_dir).resolve() != run_dir.resolve()  # a daemon of 0.3.0 names nothing as pending
+    if moved or any(text(each, "step") == Step.REBOOT for each in mappings(status, "pending")):
+        raise EnforcerError("another changed setting needs a reboot, which also applies the ttl", hint=_REBOOT)
+
+
+def _stoppable_watchdog(chosen: settings.Settings, run_dir: Path) -> Path | None:
+    """The directory in sysfs of the keeper's watchdog, if it has one. Raises EnforcerError if it may not stop."""
+    told = read_deadline(run_dir)
+    if told is None or not told.watchdog_s:
+        return None
+    device = str(read_state(run_dir).settings.get("lost.watchdog", chosen.lost.watchdog))
+    name = Path(device).resolve().name
+    watchdog = _WATCHDOGS / ("watchdog0" if name == "watchdog" else name)
+    if (nowayout := _attribute(watchdog / "nowayout")) != "0":
+        why = "has nowayout" if nowayout else "may have nowayout, which sysfs does not tell"
+        raise EnforcerError(f"a stop of the keeper could reset this node: its watchdog {why}", hint=_REBOOT)
+    return watchdog
+
+
+def _attribute(file: Path) -> str:
+    try:
+        return file.read_text().strip()
+    except OSError:
+        return ""
+
+
+def _wanted_s(chosen: settings.Settings, run_dir: Path) -> int:
+    return max(int(chosen.store.deadlines().ttl_s), read_state(run_dir).least_ttl_s)
 
 
 def _let_run_out(client: Client, run_dir: Path, within_s: float) -> None:
@@ -77,6 +134,7 @@ def _let_run_out(client: Client, run_dir: Path, within_s: float) -> None:
     # deadline, and the keeper then goes on with the old session.
     (run_dir / "session.json").unlink(missing_ok=True)
     _wait(lambda: _is_over(client), within_s, "the old session has not ended")
+    write_state(run_dir, replace(read_state(run_dir), ttl_s=0))  # so that the next keeper holds no times back
 
 
 def _is_over(client: Client) -> bool:

@@ -25,6 +25,7 @@ from enforcer.daemon.assembly import Start, put_together
 from enforcer.daemon.tasks import Tasks
 from enforcer.health import own
 from enforcer.keeper.duties import Keeper
+from enforcer.lost.files import read_deadline
 from tools.rig.gate import FakeGate
 
 BOTH = ("enforcer-keeper", "enforcerd")
@@ -47,11 +48,12 @@ class Node:
             (where / directory).mkdir(parents=True)
         (where / "gate/maps/deadline").touch()
 
-    def restart_with(self, ttl: str, renew: str = "100ms") -> None:
+    def restart_with(self, ttl: str, renew: str = "100ms", cut: str = "") -> None:
         places = "\n".join(f'{key}_dir = "{self.where}/{key}"' for key in ("run", "state", "log"))
         self.file.write_text(
             f'[node]\nname = "node-1"\n[store]\n{self._store}\nttl = "{ttl}"\nrenew = "{renew}"\n'
             f'[paths]\n{places}\nbpffs = "{self.where}/gate"\npolicy_dirs = ["{self.where}/policy.d"]\n'
+            + (f'[lost]\ncut = "{cut}"\nhypervisor_pauses = "no"\n' if cut else "")
         )
         self.run(("systemctl", "restart", *BOTH))
         until(lambda: self.status()["store"]["reachable"] and self.status()["keeper"]["alive"])
@@ -137,6 +139,15 @@ def test_a_changed_ttl_is_pending_until_the_named_command_is_typed(node: Node, w
     (remedy,) = node.remedies()
     assert node.type(remedy) == 0
     assert (node.status()["store"]["ttl_s"], node.remedies()) == (wanted_s, [])
+
+
+@pytest.mark.thorough
+def test_the_command_applies_a_cut_that_was_held_back(node: Node) -> None:
+    node.restart_with("4s", cut="1s")
+    node.restart_with("120s", cut="40s")
+    assert read_deadline(node.where / "run").cut_s == 1
+    assert node.type(node.remedies()[0]) == 0
+    assert (read_deadline(node.where / "run").cut_s, node.remedies()) == (40, [])
 
 
 @pytest.mark.thorough
