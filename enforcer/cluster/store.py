@@ -158,7 +158,7 @@ class TellsAbsences(Protocol):
     """A store that knows more of absent nodes than it can prove. That is only for findings."""
 
     async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
-        """Call the nodes of a look silent that seem so, and leave out those that have left. Raises StoreUnavailable."""
+        """Call the nodes of a look silent that seem so, and leave out those that have left. Raises nothing."""
 
 
 @runtime_checkable

@@ -20,6 +20,7 @@ from enforcer.cluster.kubernetes.sessions import Sessions, node_path
 from enforcer.cluster.kubernetes.stances import DEPARTED, SILENT, state_in
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, margin_s
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Gate
 
@@ -27,7 +28,7 @@ _KEEP_NS = 300 * SECOND_NS  # for which an answer about a Node is used
 
 
 class Absences:
-    """Every method raises StoreUnavailable."""
+    """Remembers for a while which Nodes are deleted."""
 
     def __init__(self, api: Api, sessions: Sessions) -> None:
         self._api = api
@@ -35,7 +36,7 @@ class Absences:
         self._deleted: dict[str, tuple[bool, int]] = {}  # by node, and until when that is believed
 
     async def of(self, record: NodeDisk) -> str:
-        """Read a node's session. Return SILENT, DEPARTED, or "" if its record is true now."""
+        """Read a node's session. Return SILENT, DEPARTED, or "" if its record is true. Raises StoreUnavailable."""
         node = record.holder.node
         await self._sessions.witness([node])
         session = self._sessions.last(node)
@@ -70,7 +71,10 @@ class Absences:
     async def _has_departed(self, node: str, entries: Sequence[str], boot_id: str) -> bool:
         is_deleted, until_ns = self._deleted.get(node, (False, 0))
         if boot_ns() >= until_ns:
-            is_deleted = await self._api.get(f"{node_path(node)}?resourceVersion=0") is None
+            try:
+                is_deleted = await self._api.get(f"{node_path(node)}?resourceVersion=0") is None
+            except StoreUnavailable:
+                return False  # a failed round would stop the grants, and this is only for a finding
             self._deleted = {name: each for name, each in self._deleted.items() if boot_ns() < each[1]}
             self._deleted[node] = is_deleted, boot_ns() + _KEEP_NS
         state = state_in(entries, boot_id) if is_deleted else None

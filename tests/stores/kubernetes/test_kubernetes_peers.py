@@ -209,6 +209,11 @@ def test_a_lun_that_moves_on_leaves_no_finding_and_a_first_look_knows_a_silent_n
         new = await site.cluster.boot("new")
         records = await new.store.nodes()
         assert all(record.live for record in records), "no lease goes by the wall clock"
+
+        async def fail(*_):
+            return 500, b"{}"
+
+        site.cluster.wire(new).fate = fail  # a finding needs no answer about the Node
         assert [x.holder for x in await new.store.as_peers(records) if not x.live] == [one.holder]
 
     play(site, scenario)
