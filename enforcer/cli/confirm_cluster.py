@@ -30,6 +30,7 @@ def run(options: Namespace, output: Output) -> int:
     changed = is_needed(written, Client(options.socket))
     runner = run_command if units.has_systemd() else None
     notes = confirm(written, runner) if changed else []
+    membership.take_other_link(written)
     if options.json:
         output.json({"schema": 1, "changed": changed, "store": asdict(named), "notes": notes})
         return Exit.OK
@@ -50,7 +51,7 @@ def is_needed(written: Settings, client: Client) -> bool:
     if before.change is None:
         return False
     cluster_change.check_free(before)
-    if _has_leases(client):
+    if _has_leases(client, before):
         raise cluster_change.leases_held()
     return True
 
@@ -60,12 +61,16 @@ def confirm(written: Settings, runner: Runner | None) -> list[str]:
     return cluster_change.move(membership.in_force(written), written, runner)
 
 
-def _has_leases(client: Client) -> bool:
+def _has_leases(client: Client, before: Settings) -> bool:
     """A lease that is kept without a use would stay stranded in the old cluster. Only the daemon knows of it."""
     try:
         who = client.ask("who")
     except NotRunning:
         return False
+    if (trouble := text(who, "trouble", 1024)) and membership.has_joined_in_this_boot(before.paths):
+        raise cluster_change.leases_unknown(
+            trouble, "wait for the old store; if it is gone for good, unmount and reboot"
+        )
     me = {key: who.get(key) for key in ("node", "boot_id")}
     ours = (each for each in mappings(who, "leases") if me.items() <= mapping(each, "holder").items())
     return any(ResourceId.parse(text(each, "resource")).lun != WISHES for each in ours)

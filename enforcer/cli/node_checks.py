@@ -133,7 +133,7 @@ def _fstab_mistakes(line: generator.Line, lines: list[generator.Line]) -> Iterat
 
 def machine_identity(root: Path = Path("/")) -> Check:
     """A machine without an identity works, so the check passes. Its remedy makes it a warning."""
-    from enforcer.cluster.machine import hardware_identity
+    from enforcer.linux.hardware import hardware_identity
 
     try:
         if identity := hardware_identity(root):

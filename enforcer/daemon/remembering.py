@@ -7,8 +7,12 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any
 
-from enforcer.settings import SETTINGS, Settings, StoreKind, membership
+from enforcer.cluster.keeper_state import read_state
+from enforcer.cluster.store import Telling
+from enforcer.settings import SETTINGS, Settings, Store, membership
 from enforcer.settings.changes import CHANGES, Step
 
 log = logging.getLogger(__name__)
@@ -21,17 +25,23 @@ class Remembering:
     def __init__(self, started: Settings, reloaded: Callable[[], Settings]) -> None:
         self._started = started
         self._reloaded = reloaded
-        self._remembered: Settings | None = None  # as ``reloaded()`` returned them
+        self._has_peers = False
+        self._remembered: tuple[Settings, bool] | None = None
         self._due = asyncio.Event()
 
     def status(self) -> dict[str, object]:
         """For the verb ``status``. Only a restart gives a store to a daemon that has none."""
-        change = (self._started if membership.obstacle(self._started) else self._reloaded()).change
-        return {"cluster_change": {**asdict(change), "message": str(change)}} if change else {}
+        chosen = self._started if membership.obstacle(self._started) else self._reloaded()
+        change = chosen.change
+        if not change or (not change.obstacle and membership.is_same(chosen.store, _named(chosen))):
+            return {}  # the links to sanlock's disk may have appeared since
+        return {"cluster_change": {**asdict(change), "message": str(change)}}
 
-    async def hear(self, _look: object) -> None:
-        """Note that the store has answered. The sqlite store has no cluster."""
-        if self._remembered is not self._reloaded() and self._started.store.kind is not StoreKind.SQLITE:
+    async def hear(self, look: Telling) -> None:
+        """Note that the store has answered."""
+        if not self._has_peers:
+            self._has_peers = any(each.holder.node != self._started.node.name for each in await look.nodes())
+        if self._remembered != (self._in_use(), self._has_peers):
             self._due.set()
 
     async def run(self) -> None:
@@ -39,18 +49,42 @@ class Remembering:
         told = False
         while await self._due.wait():
             self._due.clear()
-            reloaded = self._reloaded()
+            in_use = self._in_use()
+            has_peers = self._has_peers
             try:
-                await asyncio.to_thread(membership.remember, self._in_use(reloaded))
-                self._remembered = reloaded
+                await asyncio.to_thread(membership.remember, in_use, has_peers=has_peers)
+                self._remembered = (in_use, has_peers)
             except OSError as error:
                 if not told:
                     log.error("this node's cluster is not remembered over a reboot: %s", error)
                 told = True
 
-    def _in_use(self, reloaded: Settings) -> Settings:
+    def _in_use(self) -> Settings:
         """A reload changes only the way to the same store."""
         store = self._started.store
-        if not membership.is_same(store, reloaded.store):
-            return self._started
-        return replace(self._started, store=replace(store, **{key: getattr(reloaded.store, key) for key in _RELOADED}))
+        reloaded = self._reloaded()
+        if membership.is_same(store, reloaded.store):
+            store = replace(store, **{key: getattr(reloaded.store, key) for key in _RELOADED})
+        if membership.is_same(store, named := _named(reloaded)):
+            store = replace(store, device=named.device)
+        return _as_the_keeper_has_them(replace(self._started, store=store))
+
+
+def _named(chosen: Settings) -> Store:
+    """Return the store that the file names."""
+    return replace(chosen.store, **asdict(chosen.change.named)) if chosen.change else chosen.store
+
+
+def _as_the_keeper_has_them(chosen: Settings) -> Settings:
+    """Take the times that leases promise from the keeper. It may have been restarted alone, with other ones."""
+    kept: dict[str, Any] = dict(read_state(Path(chosen.paths.run_dir)).settings)
+    if (kept.get("store.kind"), kept.get("store.cluster")) != (chosen.store.kind, chosen.store.cluster):
+        return chosen
+
+    def taken(section: str) -> dict[str, Any]:
+        return {
+            x.attribute: kept[name] for x in SETTINGS if x.section == section and (name := f"{section}.{x.key}") in kept
+        }
+
+    times = {key: value for key, value in taken("store").items() if key in ("ttl_s", "renew_s")}
+    return replace(chosen, store=replace(chosen.store, **times), lost=replace(chosen.lost, **taken("lost")))

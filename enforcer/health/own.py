@@ -92,8 +92,8 @@ def _store(status: Status) -> Iterator[Finding]:
 
 def _change(status: Status) -> Iterator[Finding]:
     if change := mapping(status, "cluster_change"):
-        remedy = "" if change.get("remembered") else "if the other nodes have the same [store]: enforcer store confirm"
-        yield finding("cluster-changed", "", text(change, "message", SENTENCE), remedy)
+        code = "no-cluster" if change.get("obstacle") else "cluster-changed"
+        yield finding(code, "", text(change, "message", SENTENCE))
 
 
 def _files(status: Status) -> Iterator[Finding]:

@@ -17,6 +17,8 @@ from enforcer.install import units
 from enforcer.install.lock_space import LockSpaces
 from enforcer.install.pair.services import Runner, Services
 from enforcer.keeper.watchdog_hold import Sight
+from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.kernel.tables import Tables
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
@@ -31,20 +33,37 @@ def leases_held() -> EnforcerError:
     """Make the refusal."""
     return EnforcerError(
         "this node holds leases, so it cannot leave its cluster",
-        hint="if the old store is gone for good, unmount and reboot; otherwise run enforcer drain",
+        hint="if the old store is gone for good, unmount and reboot; otherwise, while enforcerd runs: enforcer drain",
     )
 
 
+def leases_unknown(why: str, hint: str) -> EnforcerError:
+    """Make the refusal."""
+    return EnforcerError(f"it is not known whether this node holds leases: {why}", hint=hint)
+
+
 def check_free(before: Settings) -> None:
-    """Raises EnforcerError while a guarded disk is in use or a lease is promised, and OSError."""
+    """Raises EnforcerError while a guarded disk is in use or a lease may be held, and OSError."""
     run_dir = Path(before.paths.run_dir)
+    sight = Sight(Path(before.paths.bpffs), run_dir)
     try:
         # A name without a token was only asked for. If the old store is away, it stays listed for ever.
         has_names = any(named.token for named in read_named(run_dir))
-        if has_names or read_promises(run_dir) or Sight(Path(before.paths.bpffs), run_dir).in_use():
+        if has_names or read_promises(run_dir) or sight.in_use():
             raise leases_held()
     except ValueError as error:
-        raise EnforcerError(f"it is not known whether this node holds leases: {error}", hint="reboot") from None
+        raise leases_unknown(str(error), "reboot") from None
+    tables = sight.tables()
+    if tables is None and membership.has_joined_in_this_boot(before.paths):
+        raise leases_unknown("the gate is detached", "systemctl start enforcerd")
+    if tables is not None and _has_lease_in_mode_audit(tables):
+        raise leases_held()
+
+
+def _has_lease_in_mode_audit(tables: Tables) -> bool:
+    """The watchdog's sight leaves these out, because they promise nothing."""
+    entries = map(tables.guard.get, tables.guard.each_key())
+    return any(each and each.flags & GuardFlag.AUDIT and each.state == GuardState.LIVE for each in entries)
 
 
 def move(before: Settings, written: Settings, runner: Runner | None) -> list[str]:

@@ -163,6 +163,13 @@ CODES: dict[str, Code] = {
     "keeper-down": _critical(
         Verdict.BUT, "enforcer-keeper does not run", "systemctl start enforcer-keeper", published=False
     ),
+    "no-cluster": _critical(
+        Verdict.BUT,
+        "this node joins no cluster: new uses are refused",
+        "correct [store], and restart enforcer-keeper and enforcerd; "
+        "or, if the other nodes have the same [store]: enforcer store confirm",
+        published=False,
+    ),
     "no-session": _critical(
         Verdict.BUT, "this node has no session: new uses are refused", "journalctl -u enforcer-keeper", published=False
     ),
@@ -176,7 +183,7 @@ CODES: dict[str, Code] = {
     "cluster-changed": _warning(
         Verdict.BUT,
         "the settings name another cluster",
-        "correct [store] and reload; if the change is meant: enforcer drain && enforcer store confirm",
+        "correct [store] and reload; if the change is meant: enforcer store confirm",
     ),
     "stranded": _warning(Verdict.BUT, "a node that is gone has stranded leases", "enforcer who", published=False),
     "files-differ": _warning(Verdict.BUT, "the files differ from what is in force", "systemctl reload enforcerd"),

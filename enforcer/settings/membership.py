@@ -12,19 +12,22 @@ next boot. ``cluster/etcd/same_cluster.py`` adds the check that the endpoints st
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.linux import atomic_file
+from enforcer.linux.hardware import hardware_identity
 from enforcer.policy.document import Problem, parse_bytes
 from enforcer.policy.fields import Fields
-from enforcer.settings.readers import READERS
+from enforcer.settings.readers import READERS, is_name
 from enforcer.settings.sections import CONFIRM, SECTIONS, SETTINGS, Change, Identity, Paths, Settings, Store, StoreKind
 
 FILE = "cluster.toml"  # in run_dir and in state_dir
 ETCD_FILE = "etcd-cluster.json"  # in state_dir; all that versions before 0.4.0 remember
+_DEADLINE_FILE = "deadline.json"  # in run_dir; every keeper leaves it there from its first session on
 _SECTIONS = ("node", "store", "lost")
 _FIRST_LINE = f"# The cluster that this node has joined. Do not edit: change enforcer.toml, and run {CONFIRM}."
 _LAST_LINE = "# end"  # TOML that is cut off between two lines would be valid, and name the default cluster
@@ -34,6 +37,15 @@ _NEVER = ("command", "path")  # the arguments of the first may hold a password, 
 
 class _UnknownCluster(Exception):
     """The memory does not tell which cluster this node was in."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Memory:
+    """``machine`` has written it. ``has_peers``: another node has been seen in this cluster."""
+
+    settings: Settings
+    machine: str
+    has_peers: bool = False
 
 
 def is_same(one: Store, other: Store) -> bool:
@@ -50,6 +62,24 @@ def obstacle(settings: Settings) -> str:
     return settings.change.obstacle if settings.change else ""
 
 
+def has_joined_in_this_boot(paths: Paths) -> bool:
+    """True if a daemon may have taken leases in this boot. Of an older version, only the keeper leaves a trace."""
+    if os.path.lexists(Path(paths.run_dir, FILE)):
+        return True
+    return _had_session(paths) and not os.path.lexists(Path(paths.state_dir, FILE))
+
+
+def _had_session(paths: Paths) -> bool:
+    return os.path.lexists(Path(paths.run_dir, _DEADLINE_FILE))
+
+
+def _this_machine() -> str:
+    hardware = ""
+    with contextlib.suppress(PermissionError):
+        hardware = hardware_identity()
+    return f"{os.uname().nodename} {hardware}".encode("unicode_escape").decode()  # a host name can hold any bytes
+
+
 def in_force(written: Settings) -> Settings:
     """Return the settings in force. Their ``change`` and their first warning tell of another cluster."""
     chosen = _stay(written)
@@ -62,11 +92,12 @@ def in_force(written: Settings) -> Settings:
 def _stay(written: Settings) -> Settings:
     named = Identity.of(written.store)
     try:
-        known = _recall(written.paths) or _recall_from_older_version(written)
+        memory = _recall(written.paths) or _recall_from_older_version(written)
     except _UnknownCluster as error:
         return replace(written, change=Change(named, None, str(error)))
-    if known is None or not _leaves(known.store, written.store):
+    if memory is None or not _leaves(memory.settings.store, written.store):
         return written
+    known = memory.settings
     change = Change(named, Identity.of(known.store))
     store = known.store
     if store.kind is StoreKind.EXTERNAL and not store.socket:
@@ -74,24 +105,52 @@ def _stay(written: Settings) -> Settings:
             why = f"it was in {change.remembered}, whose command is not remembered"
             return replace(written, change=replace(change, obstacle=why))
         store = replace(store, command=written.store.command, socket=written.store.socket)
-    return replace(written, node=known.node, store=store, lost=known.lost, change=change)
+    if doubt := _doubt(memory, written):
+        change = replace(change, obstacle=f"it remembers {change.remembered}, but {doubt}")
+    return replace(written, node=written.node if doubt else known.node, store=store, lost=known.lost, change=change)
 
 
-def remember(settings: Settings) -> None:
+def _doubt(memory: _Memory, written: Settings) -> str:
+    """Tell why the memory may be wrong, and the settings right. By staying, the node would make a second writer."""
+    known = memory.settings
+    if memory.machine != _this_machine() or written.node.name not in ("", os.uname().nodename, known.node.name):
+        return "under another name or on another machine"
+    in_this_boot = has_joined_in_this_boot(written.paths) or _had_session(written.paths)
+    # Early in a boot, the links to sanlock's disk are missing, so two of them look like two disks.
+    only_the_disk = is_same(known.store, replace(written.store, device=known.store.device))
+    return "" if in_this_boot or memory.has_peers or only_the_disk else "no other node there"
+
+
+def remember(settings: Settings, *, has_peers: bool = False) -> None:
     """Write down the cluster that has answered, unless another one is remembered. Raises OSError."""
     with contextlib.suppress(_UnknownCluster):  # a damaged file is mended
-        if (known := _recall(settings.paths)) and _leaves(known.store, settings.store):
-            return
+        if before := _recall(settings.paths):
+            if _leaves(before.settings.store, settings.store):
+                return
+            has_peers |= before.has_peers and is_same(before.settings.store, settings.store)
+    memory = _Memory(settings, _this_machine(), has_peers)
     try:
-        _write(Path(settings.paths.run_dir), settings)
+        _write(Path(settings.paths.run_dir), memory)
     except OSError:
         Path(settings.paths.run_dir, FILE).unlink(missing_ok=True)  # it would hide the newer file
-    _write(Path(settings.paths.state_dir), settings)
+    _write(Path(settings.paths.state_dir), memory)
+
+
+def take_other_link(written: Settings) -> None:
+    """For the next boot, remember sanlock's disk by the link that the settings name. Raises OSError."""
+    with contextlib.suppress(_UnknownCluster):
+        memory = _recall(written.paths)
+        if memory is None:
+            return
+        store = memory.settings.store
+        if store.device != written.store.device and is_same(store, written.store):
+            known = replace(memory.settings, store=replace(store, device=written.store.device))
+            _write(Path(written.paths.state_dir), replace(memory, settings=known))
 
 
 def confirm(written: Settings) -> None:
     """Remember this cluster instead of any other. Raises OSError, and the old one counts then."""
-    _write(Path(written.paths.state_dir), written)
+    _write(Path(written.paths.state_dir), _Memory(written, _this_machine()))
     Path(written.paths.run_dir, FILE).unlink(missing_ok=True)
 
 
@@ -100,8 +159,12 @@ def _leaves(before: Store, now: Store) -> bool:
     return before.kind is not StoreKind.SQLITE and not is_same(before, now)
 
 
-def _write(directory: Path, settings: Settings) -> None:
-    content = _text(settings).encode()
+def _write(directory: Path, memory: _Memory) -> None:
+    try:
+        content = _text(memory).encode()
+        _parse(content)
+    except ValueError:  # the next keeper would call the file damaged, and renew nothing
+        raise OSError(errno.EINVAL, "the settings could not be read back", str(directory / FILE)) from None
     with contextlib.suppress(OSError):
         if (directory / FILE).read_bytes() == content:
             return
@@ -109,8 +172,10 @@ def _write(directory: Path, settings: Settings) -> None:
     atomic_file.write(directory / FILE, content, mode=0o600, durable=True)
 
 
-def _text(settings: Settings) -> str:
-    values = settings.as_dict()
+def _text(memory: _Memory) -> str:
+    values = memory.settings.as_dict()
+    if not is_name(memory.settings.node.name):  # only the kernel gives such a name, and it will again
+        values["node"]["name"] = ""
     lines = [_FIRST_LINE]
     for section in _SECTIONS:
         lines.append(f"[{section}]")
@@ -120,10 +185,11 @@ def _text(settings: Settings) -> str:
             value = values[section][each.key]
             if value != each.default or each.key in _ALWAYS:
                 lines.append(f"{each.key} = {json.dumps(value, ensure_ascii=False)}")
+    lines += ["[joined]", f"machine = {json.dumps(memory.machine)}", f"has_peers = {json.dumps(memory.has_peers)}"]
     return "\n".join([*lines, _LAST_LINE, ""]).replace("\x7f", r"\u007f")  # else JSON's values are TOML as well
 
 
-def _recall(paths: Paths) -> Settings | None:
+def _recall(paths: Paths) -> _Memory | None:
     """Read the first good copy; None if there is no copy. Raises _UnknownCluster if all are damaged."""
     damage = None
     for file in (Path(paths.run_dir, FILE), Path(paths.state_dir, FILE)):
@@ -142,27 +208,32 @@ def _recall(paths: Paths) -> Settings | None:
     return None
 
 
-def _parse(content: bytes) -> Settings:
+def _parse(content: bytes) -> _Memory:
     """Raises ValueError."""
     document = parse_bytes(content, FILE)
-    top = Fields(document, (), document.data, _SECTIONS)
+    top = Fields(document, (), document.data, (*_SECTIONS, "joined"))
     sections = {}
     for section in _SECTIONS:
         keys = {each.key: each for each in SETTINGS if each.section == section}
         table = top.table(section, list(keys))
         given = {each.attribute: READERS[each.kind](table, each) for key, each in keys.items() if table.has(key)}
         sections[section] = SECTIONS[section](**given)
+    joined = top.table("joined", ("machine", "has_peers"))
+    memory = _Memory(Settings(**sections), joined.string("machine"), joined.boolean("has_peers") is True)
     whole = content.endswith(f"\n{_LAST_LINE}\n".encode()) and all(("store", key) in document.lines for key in _ALWAYS)
     if document.problems or not whole:
         raise ValueError(FILE)
-    return Settings(**sections)
+    return memory
 
 
-def _recall_from_older_version(written: Settings) -> Settings | None:
+def _recall_from_older_version(written: Settings) -> _Memory | None:
     """Find the one etcd cluster that an older version has used, if the settings name a new one.
 
-    That version has noted each name that it ever used, and not which came last. Raises _UnknownCluster for several.
+    That version has noted each name that it ever used, and not which came last. Raises _UnknownCluster for several,
+    and for a lost [store].
     """
+    if written.store.kind is StoreKind.SQLITE and _had_session(written.paths):
+        raise _UnknownCluster("it has had a session in another store since it booted")
     if written.store.kind is not StoreKind.ETCD:
         return None
     try:
@@ -174,4 +245,4 @@ def _recall_from_older_version(written: Settings) -> Settings | None:
         return None
     if len(used) > 1:
         raise _UnknownCluster(f"it has been in several others ({', '.join(used)})")
-    return replace(written, store=replace(written.store, cluster=used[0]))
+    return _Memory(replace(written, store=replace(written.store, cluster=used[0])), _this_machine())

@@ -15,9 +15,13 @@ _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,252}[A-Za-z0-9])?")  # it beco
 _ENDPOINT = re.compile(r"https?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}/?")
 
 
+def is_name(value: str) -> bool:
+    return _NAME.fullmatch(value) is not None
+
+
 def _read_name(table: Fields, setting: Setting) -> str:
     value = table.string(setting.key)
-    if isinstance(table.data[setting.key], str) and not _NAME.fullmatch(value):
+    if isinstance(table.data[setting.key], str) and not is_name(value):
         remedy = "Use letters, digits, dots, dashes and underscores, a letter or digit first and last"
         table.problem(setting.key, f"{value!r} is not a name", remedy)
     return value

@@ -157,9 +157,10 @@ class Change:
 
     @property
     def remedy(self) -> str:
-        if self.remembered is None:
-            return f"If the other nodes have the same [store], run {CONFIRM}"
-        return f"Correct [store] in enforcer.toml. If the change is meant, run enforcer drain && {CONFIRM}"
+        if self.obstacle:
+            restart = "Correct [store], and restart enforcer-keeper and enforcerd"
+            return f"{restart}. Or, if the other nodes have the same [store], run {CONFIRM}"
+        return f"Correct [store] in enforcer.toml. If the change is meant, run {CONFIRM}"
 
     def for_journal(self) -> str:
         return f"{self}. {self.remedy}"

@@ -101,7 +101,7 @@ MUTANTS = (
         "cluster-forgotten",
         "A node whose settings name another cluster stays in the one that it remembers.",
         "enforcer/settings/membership.py",
-        "    if known is None or not _leaves(known.store, written.store):\n",
+        "    if memory is None or not _leaves(memory.settings.store, written.store):\n",
         "    if True:\n",
         "tests/unit/cluster/test_membership.py::test_a_node_stays_in_its_cluster_with_its_name_and_its_cut",
     ),

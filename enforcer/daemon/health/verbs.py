@@ -15,7 +15,7 @@ from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, rank, ranked,
 from enforcer.model.lease import NodeRecord
 
 _OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here", "peer-unguarded")
-_NOT_APPLIED = ("cluster-changed", "files-differ", "ttl-pending", "restart-pending")
+_NOT_APPLIED = ("no-cluster", "cluster-changed", "files-differ", "ttl-pending", "restart-pending")
 
 
 class HealthVerbs:

@@ -16,13 +16,16 @@ from enforcer import settings
 from enforcer.cli.client import Client
 from enforcer.cli.main import main
 from enforcer.install import units
+from enforcer.keeper.watchdog_hold import Sight
 from enforcer.settings import membership
+from tools.rig.tables import DictTables
 
 pytestmark = pytest.mark.thorough
 
 
 @pytest.fixture(autouse=True)
-def _no_systemd(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_systemd_and_an_empty_gate(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Sight, "tables", lambda _: DictTables())
     monkeypatch.setattr(units, "has_systemd", lambda: False)
 
 

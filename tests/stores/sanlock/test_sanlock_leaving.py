@@ -21,10 +21,12 @@ from enforcer.cluster.sanlock.area import LOCK_AT, Area
 from enforcer.cluster.sanlock.client import SanlockDaemon
 from enforcer.install import cluster_change, layout, lock_space, package
 from enforcer.install.lock_space import LockSpaces
+from enforcer.keeper.watchdog_hold import Sight
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Granted, Holder
 from enforcer.model.resource import Mode, ResourceId
 from enforcer.settings import Store, StoreKind, membership
+from tools.rig.tables import DictTables
 
 LUN = ResourceId.parse("wwn-0x5000c50015ea71ac/whole")
 SYSTEMCTL = """#!/bin/sh
@@ -125,6 +127,7 @@ def test_a_node_that_changes_its_store_leaves(node: Node, monkeypatch: pytest.Mo
     written = settings.load()
     store = Store(StoreKind.SANLOCK, cluster=node.disk.name, device=node.disk.device, host_id=1)
     membership.remember(replace(written, store=store))
+    monkeypatch.setattr(Sight, "tables", lambda _: DictTables())
     assert cluster_change.move(settings.load(), written, None) == []
     assert not node.is_in() and settings.load() == written
 

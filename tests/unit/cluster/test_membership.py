@@ -3,25 +3,40 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import os
 import shutil
 import tempfile
 from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer import settings
+from enforcer.cli import confirm_cluster
 from enforcer.cli.main import main
+from enforcer.cluster.identity import write_session
+from enforcer.daemon.remembering import Remembering
+from enforcer.health import own
 from enforcer.install import cluster_change, units
+from enforcer.keeper.in_force import InForce
+from enforcer.keeper.watchdog_hold import Sight
+from enforcer.kernel.abi import Guard, GuardFlag, GuardState
+from enforcer.lost.files import write_deadline
 from enforcer.lost.named import Named, write_named
 from enforcer.lost.single_instance import is_locked
 from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Holder, NodeRecord
 from enforcer.settings import Settings, SettingsErrors, membership
 from enforcer.settings.sections import Identity
+from tools.rig.tables import DictTables
 
 SAMPLES = Path(__file__).parents[1] / "released/samples"
 ETCD = '[store]\nkind = "etcd"\ncluster = "prod"\nendpoints = ["http://192.0.2.1:2379"]\nttl = "40s"\n'
@@ -40,15 +55,21 @@ class Node:
         self.file = where / "enforcer.toml"
         self.run = where / "run"
         self.state = where / "state"
+        self.gate: DictTables | None = DictTables()
 
     def write(self, text: str) -> Settings:
         paths = f'run_dir = "{self.run}"\nstate_dir = "{self.state}"\nbpffs = "{self.run}/pins"\n'
         self.file.write_text(f"{text}[paths]\n{paths}")
         return settings.load(self.file)
 
-    def join(self, text: str) -> Settings:
-        membership.remember(joined := self.write(text))
+    def join(self, text: str, peers: Sequence[str] = ("peer",)) -> Settings:
+        joined = self.write(text)
+        one_round(Remembering(joined, lambda: joined), joined.node.name, *peers)
         return joined
+
+    def open_session(self) -> None:
+        self.run.mkdir(exist_ok=True)
+        write_deadline(self.run, 1, cut_s=0, watchdog_s=0)
 
     def reboot(self) -> None:
         shutil.rmtree(self.run)
@@ -57,9 +78,40 @@ class Node:
         cluster_change.move(settings.load(self.file), settings.load(self.file, as_written=True), runner)
 
 
+class InThisThread(ThreadPoolExecutor):
+    def submit(self, call, /):
+        done = Future()
+        done.set_result(call())
+        return done
+
+
+def one_round(daemon: Remembering, *names: str) -> None:
+    """The store answers, and knows these nodes."""
+
+    async def nodes() -> list[NodeRecord]:
+        return [NodeRecord(Holder(name, "boot", "session"), "", (), live=True) for name in names]
+
+    async def play() -> None:
+        asyncio.get_running_loop().set_default_executor(InThisThread())
+        await daemon.hear(SimpleNamespace(nodes=nodes))
+        writing = asyncio.create_task(daemon.run())
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert not writing.done()
+
+    asyncio.run(play())
+
+
 @pytest.fixture
-def node(tmp_path: Path) -> Node:
-    return Node(tmp_path)
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
+    made = Node(tmp_path)
+    monkeypatch.setattr(Sight, "tables", lambda _: made.gate)
+    return made
+
+
+def name_host(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    now = os.uname()
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result((now[0], name, *now[2:])))
 
 
 @pytest.mark.parametrize("rebooted", [False, True])
@@ -88,6 +140,7 @@ def test_a_node_stays_in_its_cluster_with_its_name_and_its_cut(node: Node, befor
         node.reboot()
     now = node.write(after)
     assert now == joined and settings.for_repair(node.file) == joined
+    assert after == CUT or membership.in_force(settings.load(node.file, as_written=True)).change == now.change
     assert now.change and not now.change.obstacle and now.change.remembered == Identity.of(joined.store)
 
 
@@ -145,10 +198,10 @@ def test_only_a_confirmation_replaces_the_memory(node: Node) -> None:
     assert settings.load(node.file) == joined
 
 
-def test_a_state_directory_that_takes_nothing_is_made_up_for_until_the_reboot(node: Node) -> None:
+def test_a_state_directory_that_takes_nothing_is_made_up_for_until_the_reboot(node: Node, caplog) -> None:
     node.state.write_text("")
-    with pytest.raises(OSError, match="state"):
-        node.join(ETCD)
+    node.join(ETCD)
+    assert "not remembered over a reboot" in caplog.text
     assert node.write("").store.cluster == "prod"
 
 
@@ -192,10 +245,13 @@ def test_any_text_is_remembered_as_it_is(masks: list[str]) -> None:
         assert node.write("") == joined
 
 
-def test_the_stored_sample_opens_whole(node: Node) -> None:
+def test_the_stored_sample_opens_whole(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    name_host(monkeypatch, "node-1")
+    monkeypatch.setattr(membership, "hardware_identity", lambda: "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     node.state.mkdir()
     shutil.copy(SAMPLES / "0.4.0/cluster.toml", node.state)
     now = node.write("")
+    assert not membership.obstacle(now)
     assert (now.node.name, now.store.kind, now.store.cluster, now.store.ttl_s) == ("node-1", "etcd", "prod", 40)
     assert (now.store.endpoints, now.store.key, now.lost.cut_s) == (("https://192.0.2.2:2379",), "/key", 6)
 
@@ -212,13 +268,33 @@ def noted(node: Node, **revisions: int) -> None:
 @pytest.mark.parametrize("revisions", [{}, {"prod": 9}, {"default": 90, "prod": 9, "test": 3}, {"never-read": 0}])
 def test_an_upgrade_needs_no_confirmation(node: Node, text: str, revisions: dict[str, int]) -> None:
     noted(node, **revisions)
+    if text:  # sqlite has no session
+        node.open_session()
     assert node.write(text).change is None
+
+
+def test_a_store_that_is_lost_at_the_upgrade_is_an_obstacle_to_each_program(node: Node) -> None:
+    noted(node, prod=9)
+    node.open_session()
+    assert "has had a session" in membership.obstacle(node.write(""))
+    write_session(node.run, None, "the keeper tells of the obstacle")
+    assert membership.obstacle(node.write(""))
+    node.move()
+    assert settings.load(node.file).change is None
+
+
+def test_a_node_that_once_tried_etcd_may_leave_sqlite_for_another_cluster(node: Node) -> None:
+    noted(node, prod=9)
+    node.join("")
+    assert node.write(ETCD.replace("prod", "new")).change is None
 
 
 @pytest.mark.parametrize("sample", sorted(SAMPLES.glob("**/etcd-cluster.json")), ids=lambda path: path.parts[-3])
 def test_a_slip_that_the_upgrade_would_apply_is_caught(node: Node, sample: Path) -> None:
     node.state.mkdir()
     shutil.copy(sample, node.state)
+    assert membership.obstacle(node.write(ETCD))  # it may be a clone, or the name may be a corrected one
+    node.open_session()
     now = node.write(ETCD)
     assert now.store.cluster == "c/1" and now.change and not now.change.obstacle
 
@@ -292,3 +368,126 @@ def test_the_check_of_the_settings_tells_what_is_written_and_warns(node: Node, c
     (warning,) = said["warnings"]
     assert said["settings"]["store"]["cluster"] == "prdo" and 'stays in the cluster "prod"' in warning["message"]
     assert warning["remedy"].endswith("enforcer store confirm")
+
+
+@pytest.mark.parametrize("rebooted", [False, True])
+@pytest.mark.parametrize("differs", ["host name", "hardware", "node name"])
+def test_a_clone_does_not_join_the_cluster_of_its_template(node: Node, monkeypatch, differs, rebooted) -> None:
+    name_host(monkeypatch, "template")
+    node.join(ETCD.replace("prod", "test"))
+    if rebooted:
+        node.reboot()
+    if differs == "host name":
+        name_host(monkeypatch, "node-5")
+    if differs == "hardware":
+        monkeypatch.setattr(membership, "hardware_identity", lambda: "another")
+    assert "another machine" in membership.obstacle(
+        node.write('[node]\nname = "n5"\n' * (differs == "node name") + ETCD)
+    )
+    node.move()
+    assert settings.load(node.file).change is None
+
+
+def test_a_node_that_was_alone_does_not_return_to_a_corrected_name_after_a_reboot(node: Node) -> None:
+    joined = node.join(ETCD.replace("prod", "prdo"), peers=())
+    assert node.write(ETCD) == joined  # its disks may be mounted
+    node.reboot()
+    assert "no other node" in membership.obstacle(node.write(ETCD))
+
+
+def test_a_peer_that_was_seen_once_is_remembered(node: Node) -> None:
+    node.join(ETCD)
+    joined = node.join(ETCD, peers=())
+    node.reboot()
+    assert node.write("") == joined and not membership.obstacle(node.write(""))
+
+
+def test_the_times_of_a_keeper_that_was_restarted_alone_are_remembered(node: Node) -> None:
+    started = node.write(ETCD)
+    daemon = Remembering(started, lambda: started)
+    keeper = node.write(ETCD.replace("40s", "60s") + CUT + 'watchdog = "/dev/watchdog1"\nhypervisor_pauses = "no"\n')
+    node.run.mkdir()
+    InForce(keeper).begin()
+    one_round(daemon)
+    assert node.write("") == keeper
+
+
+@pytest.mark.parametrize("name", ["_n1", "n+1", "nöde", "node.", "n\udcff"])
+def test_an_unusual_host_name_does_not_damage_the_memory(node: Node, monkeypatch, name: str) -> None:
+    name_host(monkeypatch, name)
+    joined = node.join(ETCD)
+    assert node.write(ETCD).change is None
+    assert node.write("") == joined and not membership.obstacle(node.write(""))
+
+
+def test_nothing_is_written_that_cannot_be_read_back(node: Node) -> None:
+    joined = node.join(ETCD)
+    with pytest.raises(OSError, match="read back"):
+        membership.confirm(replace(joined, store=replace(joined.store, ttl_s=0.0)))
+    node.reboot()
+    assert node.write("") == joined
+
+
+@pytest.mark.parametrize("by", ["daemon", "command"])
+def test_a_link_that_appears_late_is_remembered_for_the_next_boot(node: Node, tmp_path, monkeypatch, by: str) -> None:
+    link = tmp_path / "link"
+    node.join(SANLOCK, peers=())
+    node.reboot()
+    started = node.write(SANLOCK.replace("/dev/leases", str(link)))
+    assert started.change and not started.change.obstacle
+    link.symlink_to("/dev/leases")
+    if by == "daemon":
+        one_round(daemon := Remembering(started, lambda: started))
+        assert daemon.status() == {}
+        node.reboot()
+    else:
+        monkeypatch.setattr(os, "geteuid", lambda: 0)
+        monkeypatch.setattr(settings, "load", partial(settings.load, euid=os.getuid()))
+        assert main(["store", "confirm", "--config", str(node.file)]) == 0
+    link.unlink()
+    assert settings.load(node.file).change is None
+
+
+@pytest.mark.parametrize(
+    ("before", "code", "severity", "step"),
+    [(ETCD, "cluster-changed", "warning", "reload"), (COMMAND, "no-cluster", "critical", "restart")],
+)
+def test_the_finding_names_the_step_that_helps(node: Node, before, code, severity, step) -> None:
+    node.join(before)
+    now = node.write("")
+    (found,) = (each for each in own.of_status(Remembering(now, lambda: now).status()) if each.code == code)
+    assert found.severity == severity and step in found.remedy
+    for remedy in (found.remedy, now.change.remedy):  # drain fails if the old store is gone
+        assert remedy.endswith("enforcer store confirm") and "drain" not in remedy
+
+
+def test_a_detached_node_is_not_moved_before_the_gate_is_back_or_it_has_rebooted(node: Node) -> None:
+    node.join(ETCD)
+    node.write(KUBERNETES)
+    node.gate = None
+    with pytest.raises(EnforcerError, match="is not known"):
+        node.move()
+    node.reboot()
+    node.open_session()  # a keeper alone takes no lease
+    node.move()
+
+
+def test_a_lease_in_mode_audit_is_seen_without_the_daemon(node: Node) -> None:
+    node.join(ETCD)
+    node.write(KUBERNETES)
+    node.gate.guard.put(2049, Guard(state=GuardState.LIVE, flags=GuardFlag.AUDIT))
+    with pytest.raises(EnforcerError, match="holds leases"):
+        node.move()
+    node.gate.guard.put(2049, Guard(state=GuardState.FREE, flags=GuardFlag.AUDIT))
+    node.move()
+
+
+def test_a_silent_store_proves_no_absence_of_leases_until_the_reboot(node: Node) -> None:
+    node.join(ETCD)
+    node.write(KUBERNETES)
+    written = settings.load(node.file, as_written=True)
+    daemon = SimpleNamespace(ask=lambda _: {"leases": [], "trouble": "no answer"})
+    with pytest.raises(EnforcerError, match="is not known"):
+        confirm_cluster.is_needed(written, daemon)
+    node.reboot()
+    assert confirm_cluster.is_needed(written, daemon)
