@@ -110,9 +110,6 @@ def _files(status: Status) -> Iterator[Finding]:
 def _pending(setting: Status) -> Finding:
     name = text(setting, "setting")
     step = text(setting, "step")
-    if "granted_s" in setting:
-        kept = f"the session keeps its {number(setting, 'granted_s')} s"
-        return finding("ttl-pending", "", f"a ttl of {number(setting, 'wanted_s')} s is pending: {kept}")
     restart = f"systemctl restart {' '.join(texts(setting, 'programs'))}"
     remedies = {
         "restart": restart,
@@ -120,6 +117,10 @@ def _pending(setting: Status) -> Finding:
         "session": CODES["ttl-pending"].remedy,
         "reboot": "move this node's work away, then: systemctl reboot",
     }
+    if "granted_s" in setting:
+        kept = f"the session keeps its {number(setting, 'granted_s')} s"
+        said = f"a ttl of {number(setting, 'wanted_s')} s is pending: {kept}"
+        return finding("ttl-pending", "", said, remedies.get(step, ""))
     return finding("restart-pending", name, f"{name} is changed in the file, but not in force", remedies.get(step, ""))
 
 

@@ -270,6 +270,8 @@ def test_no_restart_is_named_that_would_apply_another_setting_unsafely(node: Nod
         write_session(node.where / "run", SessionFacts(1, 1, 30))
         pending = await node.pending()
         assert (pending["store.renew"][0], pending["store.ttl"][0]) == (step, step.replace("drain", "session"))
+        (ttl,) = (each for each in own.of_status(await node.status()) if each.code == "ttl-pending")
+        assert ttl.remedy.endswith("systemctl reboot" if step == "reboot" else "new-session")
 
     node.configure(ETCD)
     node.play(scenario)
