@@ -58,7 +58,6 @@ def _detach(chosen: Settings) -> int:
     from pathlib import Path
 
     from enforcer.daemon import lock
-    from enforcer.daemon.health.detached import tell_peers
     from enforcer.kernel import program
     from enforcer.ways_out.label import unlabel
     from enforcer.ways_out.leftovers import Leftovers
@@ -70,13 +69,23 @@ def _detach(chosen: Settings) -> int:
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
         if labelled := unlabel(chosen):
             print(f"enforcerd: {labelled}", flush=True)
-        if told := tell_peers(chosen):
+        if told := _tell_peers(chosen):
             print(f"enforcerd: {for_terminal(told, 2048)}", flush=True)
         leftovers = Leftovers(chosen)
         left = leftovers.give_up_keys()
         for sentence in (*map(str, left), *leftovers.give_back_devices(left)):
             print(f"enforcerd: {for_terminal(sentence, 2048)}")
     return Exit.OK
+
+
+def _tell_peers(chosen: Settings) -> str:
+    """No fault in the stores' code may keep the rest of this way out from running."""
+    try:
+        from enforcer.daemon.detached import tell_peers
+
+        return tell_peers(chosen)
+    except Exception as error:
+        return f"the other nodes were not told, and may count on this gate: {error}"
 
 
 def _run(options: Namespace) -> int:

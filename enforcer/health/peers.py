@@ -32,16 +32,14 @@ class Peer:
     state: NodeState | None = None
 
     @property
-    def rules(self) -> str:
-        """Name the rules by which it guards. Nodes that go by the same ones cannot disagree about a disk."""
-        in_force = self.state is not None and self.state.gate is not Gate.OFF and self.state.mode == "enforce"
-        return self.policy_digest if in_force else f"{self.policy_digest}, not in force"
+    def is_detached(self) -> bool:
+        return self.state is not None and self.state.gate is Gate.OFF
 
     @property
     def guards(self) -> Mapping[str, LunGuard]:
         if self.state is None:
             return {}
-        return dict.fromkeys(self.state.guards, _NO_GATE) if self.state.gate is Gate.OFF else self.state.guards
+        return dict.fromkeys(self.state.guards, _NO_GATE) if self.is_detached else self.state.guards
 
 
 def peers_of(records: Iterable[NodeRecord]) -> list[Peer]:
@@ -69,6 +67,12 @@ def _peer(records: Sequence[NodeRecord]) -> Peer:
     )
 
 
+def listed_by(records: Iterable[NodeRecord]) -> frozenset[ResourceId]:
+    """Find the parts that these nodes guard otherwise than their LUNs, and the disks that their systems live on."""
+    states = (entry for record in records for entry in record.luns if entry.startswith(disk_facts.STATE))
+    return frozenset(each for state in states for each in node_state.differing(state.removeprefix(disk_facts.STATE)))
+
+
 def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
     """Yield the findings of one node about the others, and about its own writes to their disks."""
     mine = _Guarded([me])
@@ -76,9 +80,9 @@ def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
     loose = _loose(me)
     for peer in others:
         yield from _about(peer, mine)
-        theirs = peer.guards
+        theirs = peer.guards if peer.live else {}  # a silent node may come back with another policy
         for lun in loose.keys() & theirs.keys():
-            for disk in _unasked(lun, loose[lun], theirs[lun], same_policy=peer.rules == me.rules):
+            for disk in _unasked(lun, me, loose[lun], theirs[lun], peer.policy_digest):
                 exposed.setdefault(disk, []).append(peer.node)
     if exposed:
         disks = sorted(exposed)
@@ -89,7 +93,7 @@ def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
 
 def among(nodes: Collection[Peer]) -> Iterator[Finding]:
     """Yield the findings about each node, as any of the others has them."""
-    guarded = _Guarded(nodes)
+    guarded = _Guarded(node for node in nodes if node.live)
     for peer in nodes:
         yield from _about(peer, guarded)
 
@@ -102,37 +106,42 @@ class _Guarded:
         for node in nodes:
             for lun, guard in node.guards.items():
                 if not _all_parts(guard) <= set(_UNASKED):
-                    self._ways.setdefault(lun, {}).setdefault((guard, node.rules), []).append(node.node)
+                    self._ways.setdefault(lun, {}).setdefault((guard, node.policy_digest), []).append(node.node)
 
     def written_by(self, peer: Peer) -> list[str]:
         """List the disks that a node can write to unasked."""
         found = {
             disk
             for lun, loose in _loose(peer).items()
-            for guard, rules in self._ways.get(lun, ())
-            for disk in _unasked(lun, loose, guard, same_policy=rules == peer.rules)
+            for guard, policy in self._ways.get(lun, ())
+            for disk in _unasked(lun, peer, loose, guard, policy)
         }
         return sorted(found)
 
     def seen_by(self, peer: Peer) -> list[str]:
         """List the LUNs that a node may see, and that another one guards."""
-        seen = self._ways.keys() if peer.luns is None else self._ways.keys() & peer.luns
+        # A detached node does not tell of the LUNs that it gets later.
+        seen = self._ways.keys() if peer.luns is None or peer.is_detached else self._ways.keys() & peer.luns
         return sorted(lun for lun in seen if any(nodes != [peer.node] for nodes in self._ways[lun].values()))
 
 
 def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
     node = peer.node
     if disks := guarded.written_by(peer):
-        off = peer.state is not None and peer.state.gate is Gate.OFF
-        remedy = f"on {node}: systemctl start enforcerd; or, if it has lost these disks for good, {_retire(node)}"
         said = f"{node} can write unasked to {some(disks)}: {_why(peer, disks)}"
-        yield finding("peer-unguarded", node, said, remedy if off else "", disks)
-    elif (doubt := doubt_about(peer)) and (disks := guarded.seen_by(peer)):
+        if peer.live:
+            yield finding(
+                "peer-unguarded", node, said, f"on {node}: systemctl start enforcerd" * peer.is_detached, disks
+            )
+        else:
+            yield finding("peer-unguarded", node, f"{said}. It has no session now", _start_or_retire(node), disks)
+    named = {disk.partition("/")[0] for disk in disks} if peer.is_detached else {*disks}
+    if (doubt := doubt_about(peer)) and (disks := [lun for lun in guarded.seen_by(peer) if lun not in named]):
         said = f"{node} {doubt}, and may write unasked to {some(disks)}"
         if peer.live:
             yield finding("peer-unknown", node, said, disks=disks)
         else:
-            yield finding("peer-silent", node, said, f"start it; or, if it is gone for good, {_retire(node)}", disks)
+            yield finding("peer-silent", node, said, _start_or_retire(node), disks)
 
 
 def doubt_about(peer: Peer) -> str:
@@ -141,11 +150,13 @@ def doubt_about(peer: Peer) -> str:
         return "has no session"
     if peer.state is None:
         return f"(version {peer.version}) has not told its state" if peer.version else "has not told its state"
+    if peer.is_detached:
+        return "is detached"
     return "has a gate that ends with its daemon" if peer.state.gate is Gate.UNPINNED else ""
 
 
-def _retire(node: str) -> str:
-    return f"here: enforcer node retire {quote(node)}"
+def _start_or_retire(node: str) -> str:
+    return f"start enforcerd there; or, if it has left these disks for good, here: enforcer node retire {quote(node)}"
 
 
 def _all_parts(guard: LunGuard) -> set[Guard]:
@@ -157,21 +168,25 @@ def _loose(peer: Peer) -> dict[str, LunGuard]:
     return {lun: each for lun, each in peer.guards.items() if each.parts or each.whole is not Guard.ENFORCE}
 
 
-def _unasked(lun: str, writer: LunGuard, guard: LunGuard, *, same_policy: bool) -> Iterator[str]:
-    """Yield the largest parts of a LUN that one node guards and the other does not."""
-    if same_policy and (writer.whole is guard.whole or writer.whole in _UNLISTED.get(guard.whole, ())):
-        return  # they only differ in the volumes that are active, or in how many of them they list
+def _unasked(lun: str, node: Peer, writer: LunGuard, guard: LunGuard, policy: str) -> Iterator[str]:
+    """Yield the largest parts of a LUN that ``node`` does not guard, although a node with this policy does."""
+    same_policy = policy == node.policy_digest and not node.is_detached
+    if same_policy and writer.whole in _UNLISTED.get(guard.whole, ()):
+        return  # they only differ in how many of their parts they list
+    paths = {path for path, _ in guard.parts}
+    if not node.is_detached and writer.whole not in _UNLISTED:
+        paths &= {path for path, _ in writer.parts}
     found: list[tuple[str, ...]] = []
-    for path in sorted({(), *(path for path, _ in (*writer.parts, *guard.parts))}):
-        open_to_writer = writer.of(path) in _UNASKED or (writer.whole in _UNLISTED and not same_policy)
-        if open_to_writer and guard.of(path) not in _UNASKED and not any(path[: len(x)] == x for x in found):
+    for path in sorted({(), *paths}):
+        is_open = writer.of(path) in _UNASKED or (writer.whole in _UNLISTED and not same_policy)
+        if is_open and guard.of(path) not in _UNASKED and not any(path[: len(x)] == x for x in found):
             found.append(path)
             yield str(ResourceId(lun, path))
 
 
 def _why(peer: Peer, disks: Iterable[str]) -> str:
     assert peer.state is not None
-    if peer.state.gate is Gate.OFF:
+    if peer.is_detached:
         return "its gate is detached"
     if peer.state.mode != "enforce":
         return "its daemon only records (enforcer=audit, --audit-only)"

@@ -10,6 +10,8 @@ mode      ``enforce``, or ``audit`` for a daemon that only records
 ttl       seconds that the store has granted, or null
 luns      a letter of ``Guard`` for each published name in sorted order, as runs: ``2e1o`` is ``eeo``
 more      by name, the letter of each part that differs from its LUN, and of each disk that the system lives on
+same      the same for parts that do not differ, if another node lists them in ``more``. Two nodes are compared on a
+          part only if both list it, because a volume may be active on one alone
 findings  for each code: severity, how many there are, whether all are accepted, and the first subject
 ========  ==============================================================================================================
 """
@@ -18,7 +20,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import groupby
@@ -87,8 +89,11 @@ class NodeState:
     findings: tuple[Summary, ...] = ()
 
 
-def guards_of(found: Iterable[tuple[ResourceId, Guard]]) -> dict[str, LunGuard]:
-    """Sum up the guards of all devices. If several devices lead to one resource, the weakest guard counts."""
+def guards_of(found: Iterable[tuple[ResourceId, Guard]], asked: Container[ResourceId] = ()) -> dict[str, LunGuard]:
+    """Sum up the guards of all devices. If several devices lead to one resource, the weakest guard counts.
+
+    ``asked``: the parts that other nodes list.
+    """
     by_lun: dict[str, dict[tuple[str, ...], Guard]] = {}
     for resource, guard in found:
         paths = by_lun.setdefault(resource.lun, {})
@@ -98,7 +103,7 @@ def guards_of(found: Iterable[tuple[ResourceId, Guard]]) -> dict[str, LunGuard]:
     for lun, paths in sorted(by_lun.items()):
         summed = _PLAIN[paths.get(()) or min(paths.values(), key=_WEAKEST_FIRST.index)]
         for path, guard in sorted(paths.items()):
-            if len(summed.parts) <= room and guard is not summed.of(path):
+            if path and len(summed.parts) <= room and (guard is not summed.of(path) or ResourceId(lun, path) in asked):
                 summed = LunGuard(summed.whole, (*summed.parts, (path, guard)))
         if len(summed.parts) > room:
             summed = _without_parts(summed.whole, paths.values())
@@ -108,7 +113,10 @@ def guards_of(found: Iterable[tuple[ResourceId, Guard]]) -> dict[str, LunGuard]:
 
 
 def _without_parts(whole: Guard, parts: Iterable[Guard]) -> LunGuard:
-    return _PLAIN[Guard.MIXED if whole is Guard.ENFORCE else Guard.PARTS if Guard.ENFORCE in parts else Guard.OFF]
+    guards = {whole, *parts}
+    if len(guards) == 1:
+        return _PLAIN[whole]
+    return _PLAIN[Guard.MIXED if whole is Guard.ENFORCE else Guard.PARTS if Guard.ENFORCE in guards else Guard.OFF]
 
 
 def write(state: NodeState, names: Iterable[str]) -> str:
@@ -116,7 +124,10 @@ def write(state: NodeState, names: Iterable[str]) -> str:
     listed = sorted(names)
     letters = (state.guards[name].whole.value if name in state.guards else _NO_GUARD for name in listed)
     more = {lun: state.guards[lun].whole for lun in state.guards.keys() - listed}
-    more |= {str(ResourceId(lun, path)): guard for lun, each in state.guards.items() for path, guard in each.parts}
+    same: dict[str, Guard] = {}
+    for lun, each in state.guards.items():
+        for path, guard in each.parts:
+            (same if guard is each.of(path[:-1]) else more)[str(ResourceId(lun, path))] = guard
     body: dict[str, object] = {
         "boot": state.boot_id,
         "gate": state.gate,
@@ -124,6 +135,7 @@ def write(state: NodeState, names: Iterable[str]) -> str:
         "ttl": state.ttl_s,
         "luns": "".join(f"{len([*run])}{letter}" for letter, run in groupby(letters)),
         "more": more,
+        **({"same": same} if same else {}),
     }
     for most in (_MOST_SUBJECT, 0):
         body["findings"] = {x.code: [x.severity, x.number, int(x.accepted), x.subject[:most]] for x in state.findings}
@@ -157,10 +169,18 @@ def read(text: str, names: Iterable[str]) -> NodeState | None:
             Summary(code, Severity(said[0]), int(said[1]), bool(said[2]), str(said[3]))
             for code, said in body["findings"].items()
         )
-        guards = _guards(body["luns"], body["more"], sorted(names))
+        guards = _guards(body["luns"], body["more"] | body.get("same", {}), sorted(names))
         return NodeState(str(body["boot"]), Gate(body["gate"]), str(body["mode"]), ttl_s, guards, findings)
     except (ValueError, TypeError, LookupError, AttributeError, OverflowError, RecursionError):
         return None
+
+
+def differing(text: str) -> list[ResourceId]:
+    """List the parts and disks that a written state names in ``more``."""
+    try:
+        return [*map(ResourceId.parse, json.loads(text)["more"])]
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        return []
 
 
 def _guards(runs: str, more: Mapping[str, Any], names: Sequence[str]) -> dict[str, LunGuard]:

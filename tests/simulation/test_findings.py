@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Real daemons hold their policy against the disks of the cluster."""
 
+import logging
+
 import pytest
 
 from tools.rig import many_luns
@@ -95,3 +97,22 @@ def test_a_fault_of_one_node_makes_only_that_node_write():
     written, who = played(story, nodes=3)
     assert written == ["node-2"]
     assert f"{FIRST}: node-2 can write to it unasked" in who["disagreements"]
+
+
+def test_a_fault_in_the_findings_stops_no_round_and_leaves_the_node_unknown():
+    def story(site):
+        def broken(*_):
+            raise OSError("a section of status fails")
+
+        one, two = site.nodes
+        sleep(2 * READY_S)
+        logging.disable()  # the judges take each logged exception for a fault
+        two.boot.kernel.gate.tables.stats.get = broken
+        sleep(15)
+        (two.place / "policy.d/50-san.toml").write_text(RULE.format("a", "wwn-*"))
+        two.boot.users.spawn(two.boot.verb, "policy-reload").join()
+        sleep(READY_S)
+        return ask(one, "status")["findings"], {each["policy"] for each in site.etcd.records("seen/").values()}
+
+    found, policies = played(story)
+    assert [each["code"] for each in found] == ["peer-unknown"] and len(policies) == 2

@@ -67,7 +67,7 @@ class WholeNode:
         await self._daemon
 
     async def detach(self) -> str:
-        from enforcer.daemon.health.detached import tell_peers
+        from enforcer.daemon.detached import tell_peers
 
         return await asyncio.to_thread(tell_peers, self._settings)
 

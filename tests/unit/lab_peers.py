@@ -9,8 +9,11 @@ from enforcer.model.resource import ResourceId
 GUARDED = {"wwn-a": "e", "wwn-b": "e"}
 
 
-def state_of(guards, **fields):
-    return NodeState("boot", guards=guards_of((ResourceId.parse(x), Guard(y)) for x, y in guards.items()), **fields)
+def state_of(guards, asked=(), **fields):
+    asked = [*map(ResourceId.parse, asked)]
+    return NodeState(
+        "boot", guards=guards_of(((ResourceId.parse(x), Guard(y)) for x, y in guards.items()), asked), **fields
+    )
 
 
 def record(node, guards, *, policy="p", live=True, boot="boot", tells=True, system=(), **fields):

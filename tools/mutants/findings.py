@@ -25,6 +25,14 @@ MUTANTS = (
         f"{_PEERS}::test_a_node_that_may_not_enforce_is_never_taken_for_protected",
     ),
     Mutant(
+        "part-not-answered",
+        "A node lists each part that another one lists, so that they can be compared.",
+        "enforcer/model/node_state.py",
+        " or ResourceId(lun, path) in asked",
+        "",
+        f"{_PEERS}::test_both_nodes_name_a_part_that_only_one_of_them_guards",
+    ),
+    Mutant(
         "silent-peer-believed",
         "A node without a session may run without its gate.",
         "enforcer/health/peers.py",

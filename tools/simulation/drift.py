@@ -12,7 +12,7 @@ from typing import Any
 
 from enforcer import settings
 from enforcer.cli import headline
-from enforcer.daemon.health import detached
+from enforcer.daemon import detached
 from enforcer.kernel.abi import GuardFlag, GuardState
 from tools.simulation.block import Device
 from tools.simulation.loop import VirtualLoop
@@ -45,6 +45,7 @@ def _policies(site: Site) -> list[str]:
         _RULE.format("one", part, "off") + _ENFORCE,
         _RULE.format("one", part, "audit") + _ENFORCE,
         _RULE.format("one", first, "off") + _ENFORCE,
+        _RULE.format("one", "lv:*/*1", "off") + _ENFORCE,
         _PERMIT + _RULE.format("mistyped", f"{first[:-3]}bad", "enforce"),
         _PERMIT + _RULE.format("one", part, "enforce"),
         "",
@@ -63,11 +64,17 @@ class _Admin:
         self._right = self._file.read_text()
 
     def slip(self) -> None:
-        edits: list[Callable[[], object]] = [self._edit_policy] * 4 + [self._edit_settings, self._mend] * 2
-        acts: list[Callable[[], object]] = [self.reload] * 3 + [self.restart, self.reboot, lambda: None]
-        acts += [self._only_record, self._detach, self._boot_without, self._boot_only_keeper, self._switch_off]
-        edit = self._dice.choice(edits)
-        act = self._dice.choice(acts)
+        edits = (self._edit_policy, self._edit_policy, self._edit_settings, self._mend)
+        usual = (self.reload, self.reload, self.reload, self.restart, self.reboot, self._forget, self._only_record)
+        ends = (
+            self._detach,
+            self._detach_between_sessions,
+            self._boot_without,
+            self._boot_only_keeper,
+            self._switch_off,
+        )
+        edit: Callable[[], None] = self._dice.choice(edits)
+        act: Callable[[], None] = self._dice.choice((*usual, *ends))
         world.say("plan", f"{self._node.name}: {edit.__name__}, {act.__name__}")
         edit()
         self._node.conditions.note(OTHER_CLUSTER)
@@ -103,6 +110,9 @@ class _Admin:
     def reload(self) -> None:
         _ask(self._node.boot, "policy-reload")
 
+    def _forget(self) -> None:
+        """Leave the edit unapplied."""
+
     def restart(self) -> None:
         boot = self._node.boot
         self._node.settings = settings.load(self._file)
@@ -122,6 +132,15 @@ class _Admin:
         if "keeper" in boot.running:
             tell = detached.tell(self._node.settings, boot.host.root)
             Process(f"{boot.id} detach", boot.host).spawn(lambda: VirtualLoop().run_until_complete(tell)).join()
+
+    def _detach_between_sessions(self) -> None:
+        boot = self._node.boot
+        boot.kill("keeper", _NEVER_S)
+        self._node.conditions.note("kill-keeper")
+        self._detach()
+        sleep(self._ttl_s + 2)
+        boot.start("keeper")
+        sleep(_BOOT_S)
 
     def _switch_off(self) -> None:
         if self._node.boot.host.on:
@@ -228,6 +247,11 @@ def _drift_of_disks(site: Site) -> None:
 
 @story(Setup(stack="partitions", ttl_s=12))
 def _drift_of_partitions(site: Site) -> None:
+    _drift(site)
+
+
+@story(Setup(stack="volumes", ttl_s=12))
+def _drift_of_volumes(site: Site) -> None:
     _drift(site)
 
 

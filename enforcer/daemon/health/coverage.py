@@ -10,6 +10,7 @@ from shlex import quote
 
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.node_state import Guard, LunGuard, guards_of
+from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy import spellings
 from enforcer.policy.match import Answer, match_device, names_of, rules_about_device
@@ -41,29 +42,32 @@ class Coverage:
         self._covered = Covered()
         self._made_of: tuple[object, ...] = ()
 
-    async def now(self) -> Covered:
+    async def now(self, listed: frozenset[ResourceId]) -> Covered:
+        """``listed``: the parts and system disks that other nodes name in their states."""
         devices = self._devices
         policy = self._policy.now
         seen = None if devices.seen_unknown() else devices.seen()
         made_of = (devices.catalogue.changes, devices.catalogue.judgements, policy.generation, seen or seen is None)
-        if made_of == self._made_of:
+        if (made_of, listed) == self._made_of:
             return self._covered
-        covered = await asyncio.to_thread(self._look, policy, tuple(devices.known.values()), seen)
+        covered = await asyncio.to_thread(self._look, policy, tuple(devices.known.values()), seen, listed)
         self._covered = covered
-        self._made_of = made_of
+        self._made_of = made_of, listed
         return covered
 
-    def _look(self, policy: Policy, known: Sequence[Known], seen: Mapping[str, frozenset[str]] | None) -> Covered:
+    def _look(
+        self, policy: Policy, known: Sequence[Known], seen: Collection[str] | None, listed: frozenset[ResourceId]
+    ) -> Covered:
         found = [*_luns_without_rule(policy, known)] if seen is not None else []
         if seen is not None and self._knows_all:
-            found += _rules_without_disk(policy, known, seen)
+            found += _rules_without_disk(policy, known, {*seen, *(each.lun for each in listed)})
         resources = (
             (resource, _guard(each))
             for each in known
             for resource in (*each.own.resources, *(r for r in each.device.former if r.lun.startswith(VIRTIO)))
             if not is_node_only(resource.lun)
         )
-        return Covered(guards_of(resources), found, any(_is_for_a_cluster(policy, each) for each in known))
+        return Covered(guards_of(resources, listed), found, any(_is_for_a_cluster(policy, each) for each in known))
 
 
 def _is_for_a_cluster(policy: Policy, known: Known) -> bool:

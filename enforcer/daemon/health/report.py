@@ -8,6 +8,7 @@ thousand nodes that takes a while.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -22,8 +23,10 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.findings import CODES, Finding, finding, ranked, some
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.model.node_state import Gate, NodeState, Summary
+from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 
+log = logging.getLogger(__name__)
 _LOOK_NS = 8_000_000_000  # between two looks at this node's own status, unless somebody asks
 
 
@@ -54,11 +57,22 @@ class Report:
         self._written: tuple[object, str] = (None, "")
         self._others: Sequence[NodeRecord] | None = None
         self._mine: Sequence[NodeRecord] = ()
+        self._listed: tuple[Sequence[NodeRecord], frozenset[ResourceId]] = ((), frozenset())
         self._compared: tuple[object, list[Finding]] = (None, [])
 
     async def state(self, names: disk_facts.Published) -> str:
-        """Return the state to publish beside these names."""
-        covered = await self._coverage.now()
+        """Return the state to publish beside these names, or "". A fault here must not stop the round."""
+        try:
+            return await self._state_beside(names)
+        except Exception:
+            if self._written[1] or not self._next_ns:
+                log.exception("this node's state cannot be told, so the other nodes will call it unknown")
+            self._written = None, ""
+            self._next_ns = 1  # long ago: the next round tries again
+            return ""
+
+    async def _state_beside(self, names: disk_facts.Published) -> str:
+        covered = await self._cover()
         if covered is not self._covered or boot_ns() >= self._next_ns:
             self._own(self._sections(), covered)
         made_of = (self._state, covered, names)
@@ -74,20 +88,27 @@ class Report:
 
     async def findings(self, status: Mapping[str, object]) -> list[Finding]:
         """Return all findings of this node, the most urgent first."""
-        covered = await self._coverage.now()
+        covered = await self._cover()
         return ranked([*self._own(status, covered), *await self._about_others(covered)], self._accept())
 
     async def me(self) -> peers.Peer:
         """Describe this node as it is now, which the store may not know yet."""
-        return self._as_peer(await self._coverage.now())
+        return self._as_peer(await self._cover())
 
     async def unasked(self) -> list[str]:
         """Name each disk that a node can write to unasked although another one guards it, for ``who``."""
         writers: dict[str, list[str]] = {}
-        for each in await self._about_others(await self._coverage.now()):
+        for each in await self._about_others(await self._cover()):
             for disk in each.disks if each.code in ("peer-unguarded", "unguarded-here") else ():
                 writers.setdefault(disk, []).append(each.subject)
         return [f"{disk}: {some(nodes)} can write to it unasked" for disk, nodes in sorted(writers.items())]
+
+    async def _cover(self) -> Covered:
+        others = self._others or ()
+        if others is not self._listed[0]:
+            is_same = others == self._listed[0]
+            self._listed = others, self._listed[1] if is_same else await asyncio.to_thread(peers.listed_by, others)
+        return await self._coverage.now(self._listed[1])
 
     def _own(self, status: Mapping[str, object], covered: Covered) -> list[Finding]:
         """Find what needs no other node, and keep it for the next round to publish."""

@@ -4,16 +4,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 
 from enforcer.cluster.store import LeaseStore, TellsAbsences, look
 from enforcer.daemon.control import Answer, Verb
 from enforcer.daemon.health.report import Report
 from enforcer.health import peers
 from enforcer.model.errors import EnforcerError
-from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, rank, ranked, worst
+from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, finding, rank, ranked, worst
 from enforcer.model.lease import NodeRecord
 
+_WITH_DISKS = 50
 _OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here", "peer-unguarded")
 _NOT_APPLIED = ("no-cluster", "cluster-changed", "files-differ", "ttl-pending", "restart-pending")
 
@@ -33,7 +35,7 @@ class HealthVerbs:
     async def status(self, request: Mapping[str, object]) -> Answer:
         told = await self._status(request)
         found = await self._report.findings(told)
-        return {**told, "health": _health(found), "findings": [each.as_json() for each in found]}
+        return {**told, "health": _health(found), "findings": _as_json(found)}
 
     async def reload(self, request: Mapping[str, object]) -> Answer:
         """Add the findings that a policy can cause, and those of settings that it has not applied."""
@@ -67,12 +69,19 @@ def _view(me: peers.Peer, mine: Sequence[Finding], records: Sequence[NodeRecord]
     return {
         "health": _health([each for _, each in pairs]),
         "nodes": [_row(peer, found[peer.node]) for peer in nodes],
-        "findings": [{"node": node, **each.as_json()} for node, each in pairs],
+        "findings": [{"node": x[0], **told} for x, told in zip(pairs, _as_json(x[1] for x in pairs), strict=True)],
     }
+
+
+def _as_json(found: Iterable[Finding]) -> list[Answer]:
+    """Only the first few list their disks, or a thousand nodes would make an answer of megabytes."""
+    return [(each if at < _WITH_DISKS else replace(each, disks=())).as_json() for at, each in enumerate(found)]
 
 
 def _published(peer: peers.Peer) -> Iterator[Finding]:
     """Yield the findings that a node has told. Those of a silent node are out of date."""
+    if peer.is_detached:
+        yield finding("gate-off", "", "its gate is detached", "on that node: systemctl start enforcerd")
     for each in peer.state.findings if peer.state is not None and peer.live else ():
         clause = CODES[each.code].clause if each.code in CODES else "it has a finding of a later version"
         subjects = each.subject + (f" and {each.number - 1} more" if each.subject and each.number > 1 else "")

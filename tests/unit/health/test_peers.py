@@ -30,18 +30,33 @@ def found(*records, at=0):
         (record("two", GUARDED | {"wwn-b": "a"}, policy="q"), ("wwn-b",)),
         (record("two", GUARDED | {"wwn-b": "o", "wwn-b/p1": "o"}, policy="q"), ("wwn-b",)),
         (record("two", GUARDED | {"wwn-b": "o"}), ("wwn-b",)),  # one rule may fit other disks there
-        (record("two", GUARDED | {"wwn-b/p1": "e", "wwn-b/p2": "o"}, policy="q"), ("wwn-b/p2",)),
         (record("two", GUARDED | {"wwn-b": "o"}, system=["wwn-b"]), ("wwn-b",)),
         (record("two", GUARDED, gate=Gate.OFF), ("wwn-a", "wwn-b")),
         (record("two", GUARDED, gate=Gate.OFF, live=False), ("wwn-a", "wwn-b")),
     ],
-    ids=["audit", "off", "off by the same policy", "a partition", "its system disk", "detached", "detached and silent"],
+    ids=["audit", "off", "off by the same policy", "its system disk", "detached", "detached and silent"],
 )
 def test_both_nodes_name_the_peer_and_the_disk(peer, disks):
     records = (record("one", GUARDED), peer)
     assert found(*records) == [("peer-unguarded", "two", disks)]
     assert found(*records, at=1) == [("unguarded-here", "two", disks)]
     assert [(x.subject, x.disks) for x in peers.among(peers.peers_of(records))] == [("two", disks)]
+
+
+def settled(mine, theirs, policy):
+    """The records of two nodes, after each has heard which parts the other lists."""
+    asked = [*map(str, peers.listed_by([record("one", mine), record("two", theirs)]))]
+    records = (record("one", mine, asked=asked), record("two", theirs, asked=asked, policy=policy))
+    assert sorted(map(str, peers.listed_by(records))) == sorted(asked), "an answer is no new question"
+    return records
+
+
+@pytest.mark.parametrize("policy", ["p", "q"])
+@pytest.mark.parametrize("whole", ["e", "o"])
+def test_both_nodes_name_a_part_that_only_one_of_them_guards(whole, policy):
+    records = settled({"wwn-b": whole, "wwn-b/p1": "e"}, {"wwn-b": whole, "wwn-b/p1": "o"}, policy)
+    assert found(*records) == [("peer-unguarded", "two", ("wwn-b/p1",))]
+    assert found(*records, at=1) == [("unguarded-here", "two", ("wwn-b/p1",))]
 
 
 @pytest.mark.parametrize(
@@ -51,13 +66,13 @@ def test_both_nodes_name_the_peer_and_the_disk(peer, disks):
         (GUARDED | {"wwn-b": "o"}, GUARDED | {"wwn-b": "o"}, "q"),
         (GUARDED | {"wwn-b/p2": "o"}, GUARDED | {"wwn-b/p2": "o"}, "q"),
         (GUARDED, GUARDED | {"wwn-its-own": "o"}, "q"),
-        (GUARDED, GUARDED | {"wwn-b/lv-1": "o"}, "p"),
+        (GUARDED, GUARDED | {"wwn-b/lv-1": "o"}, "q"),
         (GUARDED | {"wwn-b": "o", "wwn-b/lv-1": "e"}, GUARDED | {"wwn-b": "o"}, "p"),
     ],
     ids=["other policy", "off on all", "part off on all", "local disk", "volume only there", "volume only here"],
 )
 def test_nodes_that_agree_have_no_finding(mine, theirs, policy):
-    records = (record("one", mine), record("two", theirs, policy=policy))
+    records = settled(mine, theirs, policy)
     assert not found(*records) and not found(*records, at=1) and not [*peers.among(peers.peers_of(records))]
 
 
@@ -69,9 +84,10 @@ def test_nodes_that_agree_have_no_finding(mine, theirs, policy):
         ([record("two", GUARDED, live=False), NodeRecord(Holder("two", "later", "s"), "", (), True)], "peer-unknown"),
         ([NodeRecord(Holder("two", "first", "s"), "", (), True)], "peer-unknown"),
         ([record("two", GUARDED, gate=Gate.UNPINNED)], "peer-unknown"),
+        ([record("two", {"wwn-c": "e"}, gate=Gate.OFF)], "peer-unknown"),
         ([record("two", GUARDED, live=False)], "peer-silent"),
     ],
-    ids=["older", "kept through a reboot", "two boots", "only a keeper", "unpinned", "silent"],
+    ids=["older", "kept through a reboot", "two boots", "only a keeper", "unpinned", "detached", "silent"],
 )
 def test_a_node_that_may_not_enforce_is_never_taken_for_protected(records, code):
     assert found(record("one", GUARDED), *records) == [(code, "two", ("wwn-a", "wwn-b"))]
@@ -79,6 +95,10 @@ def test_a_node_that_may_not_enforce_is_never_taken_for_protected(records, code)
 
 def test_an_unknown_node_that_sees_other_disks_is_no_finding():
     assert not found(record("one", GUARDED), record("two", {"wwn-c": "e"}, tells=False, live=False))
+
+
+def test_the_last_policy_of_a_silent_node_blames_nobody():
+    assert not found(record("one", {"wwn-a": "o"}), record("two", GUARDED, live=False))
 
 
 def test_more_parts_than_a_state_lists_still_show_a_peer_that_differs():
@@ -122,7 +142,7 @@ def test_a_state_is_read_as_it_was_written(guards, names):
     assert all(state.guards[resource.lun].of(resource.path) is guard for resource, guard in guards.items())
 
 
-@given(st.sampled_from(["boot", "gate", "mode", "ttl", "luns", "more", "findings", "later"]), JSON)
+@given(st.sampled_from(["boot", "gate", "mode", "ttl", "luns", "more", "same", "findings", "later"]), JSON)
 def test_a_damaged_state_raises_nothing(key, value):
     body = json.loads(node_state.write(state_of(GUARDED), GUARDED)) | {key: value}
     state = node_state.read(json.dumps(body), GUARDED)

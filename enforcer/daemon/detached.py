@@ -22,7 +22,7 @@ from enforcer.model import disk_facts, node_state
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import NodeRecord
 from enforcer.model.places import DETACHED
-from enforcer.settings import Settings, StoreKind
+from enforcer.settings import Settings, StoreKind, membership
 
 if TYPE_CHECKING:
     from enforcer.cluster.sanlock.store import SanlockStore
@@ -31,8 +31,10 @@ _LIMIT_S = 10.0  # a way out must not hang
 
 
 def tell_peers(settings: Settings) -> str:
-    """Return a sentence for the administrator, or "". The caller holds the daemon's lock. Raises nothing."""
+    """Return a sentence for the administrator, or "". The caller holds the daemon's lock."""
     run_dir = Path(settings.paths.run_dir)
+    if not settings.file:  # the defaults stand in for a file with a mistake
+        settings = membership.in_force(settings)
     if settings.store.kind is StoreKind.SQLITE or not (run_dir / "session-id").exists():
         return ""  # sqlite has no peers, and without that file nothing was published in this boot
     try:
