@@ -3,17 +3,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 
+from enforcer.health import answers
 from enforcer.model.findings import Finding, Severity
 
 _MOST = 5  # of one code
+_IN_THE_GRID = ("gate-off", "daemon-audit", "daemon-older", "keeper-down", "no-session", "no-quorum", "peers-unknown")
 _STYLES = {Severity.CRITICAL: "bold red", Severity.WARNING: "bold yellow", Severity.INFO: ""}
 
 
 def line(found: Finding) -> str:
     return f"{found.message} [{found.code}{', accepted' if found.accepted else ''}]"
+
+
+def of_status(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
+    """Yield the last lines of ``enforcer status``. An older daemon has no codes, and could accept none."""
+    found = answers.findings(status)
+    if "findings" in status:
+        return lines(found)
+    return ((f"! {each.message}", _STYLES[each.severity]) for each in found if each.code not in _IN_THE_GRID)
 
 
 def lines(found: Iterable[Finding]) -> Iterator[tuple[str, str]]:

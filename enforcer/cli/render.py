@@ -16,7 +16,6 @@ from enforcer.audit.view import parse_time
 from enforcer.cli import advice, finding_lines
 from enforcer.cli.narrow import NarrowTable
 from enforcer.cli.words import Explanation, waiting_caller
-from enforcer.health import answers
 from enforcer.model.escape import PATH_LIMIT, for_terminal
 from enforcer.model.plural import counted
 
@@ -91,7 +90,7 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         counts = (f"{name} {_plain(value)}" for name, value in mapping(data, "counters").items())
         grid.add_row("counters", cell(", ".join(counts)))
     _add_waiting(grid, data)
-    return [grid, *(cell(said, style, 4096) for said, style in finding_lines.lines(answers.findings(data)))]
+    return [grid, *(cell(said, style, 4096) for said, style in finding_lines.of_status(data))]
 
 
 def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:

@@ -93,7 +93,8 @@ def _of_status(status: Mapping[str, object]) -> Iterator[Sample]:
             yield Sample(metric, value)
     yield Sample("waiting_callers", number(mapping(status, "counters"), "waiting"))
     found = answers.findings(status)
-    yield from _of_findings(found)
+    if "findings" in status:  # an older daemon does not know its peers, so a 0 would promise too much
+        yield from _of_findings(found)
     yield Sample("conflicts", sum(each.code == "two-writers" for each in found))
     if "kept" in status:  # an older daemon does not say
         causes = Counter(text(lease, "cause") for lease in mappings(status, "kept"))

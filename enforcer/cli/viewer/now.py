@@ -50,6 +50,7 @@ class Now:
     refusals: list[Record] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unread: list[str] = field(default_factory=list)  # what may hide a later refusal
+    findings: list[str] = field(default_factory=list)  # they tell all that ``warnings`` do
 
 
 class Looks:
@@ -71,12 +72,15 @@ class Looks:
         nodes = dict[str, bool]()
         for each in mappings(who, "nodes"):
             nodes[text(each, "node")] = nodes.get(text(each, "node")) or each.get("live") is True
-        found = [each for each in answers.findings(status) if worst([each])]
-        warnings = [*map(finding_lines.line, found), *filter(None, [text(who, "trouble")]), *self._unread]
+        found = [each for each in answers.findings(status) if worst([each])] if "findings" in status else []
+        troubles = [*filter(None, [text(who, "trouble")]), *self._unread]
+        warnings = [*texts(status, "warnings"), *troubles]
         oldest = self._refusals[0].when if len(self._refusals) == REFUSALS else None
         unread = [for_terminal(SAID + each.what, 1024) for each in self._reading.unread(oldest)[:REFUSALS]]
         waiting, refusals = [*_waiting(status)], [*self._refusals]
-        return Now(text(status, "node"), _state(status), nodes, _rows(who), waiting, refusals, warnings, unread)
+        now = Now(text(status, "node"), _state(status), nodes, _rows(who), waiting, refusals, warnings, unread)
+        now.findings = [*map(finding_lines.line, found), *troubles] if found else []
+        return now
 
 
 def _state(status: Mapping[str, object]) -> str:

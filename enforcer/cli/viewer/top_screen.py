@@ -133,7 +133,10 @@ def _above(now: Now) -> list[Words]:
     gone = sorted(node for node, lives in now.nodes.items() if not lives)
     leases = counted(sum(len(row.holders) for row in now.rows), "lease")
     alive = f"{len(now.nodes) - len(gone)} of {counted(len(now.nodes), 'node')} alive"
-    warnings = [*(*now.warnings, *now.unread)[:_LISTED], *([f"gone: {', '.join(gone)}"] if gone else [])]
+    warnings = [
+        *(*(now.findings or now.warnings), *now.unread)[:_LISTED],
+        *([f"gone: {', '.join(gone)}"] if gone else []),
+    ]
     first = f"{now.node}: {now.state}; {leases}, {alive}" if now.node else now.state
     return [Words(first, "heading"), *(Words(f"!! {each}", "bad") for each in warnings), Words("")]
 

@@ -26,7 +26,7 @@ def metrics(socket, file):
 
 
 def test_metrics_tell_the_state_and_have_all_that_alerts_and_dashboard_ask_for(daemon, tmp_path):
-    daemon.replies = REPLIES
+    daemon.replies = REPLIES | {"status": REPLIES["status"] | {"findings": []}}
     found = metrics(daemon.path, tmp_path / "e.prom")
     assert found["enforcer_cluster_leases", "stranded"] == found["enforcer_verdicts_total", "refuse"] == 1
     assert found["enforcer_waiting_callers",] == found["enforcer_verdict_duration_seconds_count", "total"] == 1
