@@ -39,8 +39,8 @@ from enforcer.cluster.etcd.records import (
 )
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS, Deadlines
-from enforcer.model.errors import StoreUnavailable
 from enforcer.model.disk_facts import STATE
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Claim, HeldLease, Holder, NodeRecord
 from enforcer.model.lease_names import is_name
 
