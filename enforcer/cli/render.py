@@ -156,10 +156,23 @@ def who_tables(data: Mapping[str, object]) -> list[RenderableType]:
     cluster = mapping(data, "cluster")
     if text(cluster, "view") not in ("", "none"):
         drawn += [Text(""), cell(text(cluster, "detail"), "" if text(cluster, "quorum") == "held" else "bold red")]
-    offered = {x.plain.strip() for x in drawn if isinstance(x, Text) and advice.offers_confirm(x.plain)}
-    told = (said for said in texts(data, "disagreements") if said.rpartition(": ")[2] not in offered)
-    drawn += [cell(f"! {said}", "bold red") for said in told]
+    drawn += [cell(f"! {said}", "bold red") for said in _not_offered(data)]
     return drawn
+
+
+def _not_offered(data: Mapping[str, object]) -> list[str]:
+    """List the disagreements, except those about a stranded holder: :func:`fencing` has shown their command."""
+    stranded = (lease for lease in mappings(data, "leases") if text(lease, "liveness") == "stranded")
+    boots = {text(mapping(lease, "holder"), "boot_id") for lease in stranded} - {""}
+    said = texts(data, "disagreements")
+    if "disagreements_about" not in data:
+        return [each for each in said if _boot_in_old_daemons_line(each) not in boots]
+    shown = {text(each, "message") for each in mappings(data, "disagreements_about") if text(each, "boot_id") in boots}
+    return [each for each in said if each not in shown]
+
+
+def _boot_in_old_daemons_line(said: str) -> str:
+    return said.rpartition(" --boot-id ")[2]
 
 
 def fencing(lease: Mapping[str, object]) -> list[Table | Text]:

@@ -95,13 +95,14 @@ class Report:
         """Describe this node as it is now, which the store may not know yet."""
         return self._as_peer(await self._cover())
 
-    async def unasked(self) -> list[str]:
+    async def unasked(self) -> list[tuple[str, str]]:
         """Name each disk that a node can write to unasked although another one guards it, for ``who``."""
         writers: dict[str, list[str]] = {}
         for each in await self._about_others(await self._cover()):
             for disk in each.disks if each.code in ("peer-unguarded", "unguarded-here") else ():
                 writers.setdefault(disk, []).append(each.subject)
-        return [f"{disk}: {some(nodes)} can write to it unasked" for disk, nodes in sorted(writers.items())]
+        said = ((disk, f"{disk}: {some(nodes)} can write to it unasked") for disk, nodes in sorted(writers.items()))
+        return [(disk.partition("/")[0], sentence) for disk, sentence in said]
 
     async def _cover(self) -> Covered:
         others = self._others or ()

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
@@ -11,14 +11,15 @@ from enforcer.daemon.control import Answer
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs as FenceVerbs  # its place in 0.2.0
 from enforcer.daemon.queries.own_devices import OwnDevices, by_lun
 from enforcer.daemon.reporting import report
+from enforcer.daemon.reporting.report import Disagreement
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import Holder
+from enforcer.model.lease import HeldLease, Holder, NodeRecord
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.portions import in_portions
 
-Unasked = Callable[[], Awaitable[list[str]]]  # names the disks that one node guards and another does not
+Unasked = Callable[[], Awaitable[list[tuple[str, str]]]]  # LUNs that one node guards and another does not, in words
 
 
 class Status:
@@ -58,22 +59,16 @@ class Who:
             now = await (look_nearby if _request.get("nearby") is True else look)(self._store)
             stored, nodes = await now.leases(), await now.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
-            said = report.disagreements(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)
-            said += report.conflicts(self._conflicts.known)
-            said += await self._unasked() if self._unasked else ()
-            said += own.devices.others.disagreements
-            said += [*report.kept(stored, own.leases.kept), *own.leases.paths.warnings()]
-            on_luns = by_lun(stored)
-            async for known in in_portions(own.devices.known.values()):
-                said += compare(own.layers(known, on_luns))
+            said = await self._disagreements(stored, nodes)
         except EnforcerError as error:
             stored, nodes, trouble = (), (), str(error)
-            said = [f"the store did not answer: {error}"]
+            said = [Disagreement(f"the store did not answer: {error}")]
         return {
             "leases": [report.lease(h) async for h in in_portions(stored)],
             "nodes": [report.node(n) async for n in in_portions(nodes)],
             "devices": [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))],
-            "disagreements": said,
+            "disagreements": [each.message for each in said],
+            "disagreements_about": [each._asdict() for each in said],
             "conflicts": [
                 {"resource": str(use.resource), "node": use.node, "holders": list(use.holders)}
                 for use in self._conflicts.known
@@ -84,6 +79,20 @@ class Who:
             "tells_keys": True,  # by the verb ``reservations``, which an older daemon lacks
             "cluster": await _cluster(self._view),
         }
+
+    async def _disagreements(self, stored: Sequence[HeldLease], nodes: Sequence[NodeRecord]) -> list[Disagreement]:
+        own = self._own
+        found = [*report.disagreeing(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
+        by_luns = [(use.resource.lun, said) for use in self._conflicts.known for said in report.conflicts([use])]
+        by_luns += await self._unasked() if self._unasked else ()
+        by_luns += own.devices.others.unlike
+        by_luns += [(held.lease.resource.lun, said) for held in stored for said in report.kept([held], own.leases.kept)]
+        found += [Disagreement(said, (lun,)) for lun, said in by_luns]
+        found += [Disagreement(said, luns, path) for path, luns, said in own.leases.paths.astray_luns()]
+        on_luns = by_lun(stored)
+        async for known in in_portions(own.devices.known.values()):
+            found += [Disagreement(said, device=known.device.name) for said in compare(own.layers(known, on_luns))]
+        return found
 
 
 async def _cluster(view: ClusterView) -> Answer:

@@ -5,9 +5,10 @@ they disagree. A question here may be slow or fail; verdicts never wait for it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from pathlib import Path
+from typing import NamedTuple
 
 from enforcer.cluster import terms
 from enforcer.cluster.board import DoubleUse
@@ -89,6 +90,15 @@ def lost(run_dir: Path, worst_s: float | None) -> dict[str, object]:
     }
 
 
+class Disagreement(NamedTuple):
+    """A line of ``who``, and what it is about."""
+
+    message: str
+    luns: tuple[str, ...] = ()
+    device: str = ""  # the kernel's name
+    boot_id: str = ""  # of a holder that is gone, if the line offers to confirm it as fenced
+
+
 def conflicts(known: Iterable[DoubleUse]) -> list[str]:
     """What nodes use although it is leased to others, as they say themselves."""
     return [
@@ -125,27 +135,33 @@ def disagreements(
     boot_id: str = "",
 ) -> list[str]:
     """Where store, daemon and nodes tell different stories; ``layers.compare`` knows about each device."""
-    said: list[str] = []
+    return [each.message for each in disagreeing(stored, nodes, held, me, boot_id)]
+
+
+def disagreeing(
+    stored: Iterable[HeldLease], nodes: Iterable[NodeRecord], held: Iterable[tuple[Lease, Hold]], me: str, boot_id: str
+) -> Iterator[Disagreement]:
+    """Yield the same as :func:`disagreements`, each with what it is about."""
     mine_stored = (h.lease for h in stored if h.lease.holder.node == me and boot_id in ("", h.lease.holder.boot_id))
     tokens = {lease.resource: lease.token for lease in mine_stored if name_of(lease.resource) is None}
     mine = {kept.resource: kept.token for kept, _ in held}
     for resource, token in tokens.items():
         if mine.get(resource) != token:
             ours = f"has token {mine[resource]}" if resource in mine else "does not hold it"
-            said.append(f"{resource}: the store says held here with token {token}, enforcerd {ours}")
-    said += [
-        f"{resource}: enforcerd holds it with token {token}, the store does not"
-        for resource, token in mine.items()
-        if resource not in tokens
-    ]
+            said = f"{resource}: the store says held here with token {token}, enforcerd {ours}"
+            yield Disagreement(said, (resource.lun,))
+    for resource, token in mine.items():
+        if resource not in tokens:
+            said = f"{resource}: enforcerd holds it with token {token}, the store does not"
+            yield Disagreement(said, (resource.lun,))
     for h in stored:
         if h.liveness in (Liveness.STRANDED, Liveness.PREEMPTIBLE):
-            boot = h.lease.holder.boot_id
-            said.append(
-                f"{h.lease.resource}: stranded, {h.lease.holder.node} is gone but not proven silent: "
-                f"enforcer fence confirm {h.lease.holder.node} --boot-id {boot}"
+            holder = h.lease.holder
+            said = (
+                f"{h.lease.resource}: stranded, {holder.node} is gone but not proven silent: "
+                f"enforcer fence confirm {holder.node} --boot-id {holder.boot_id}"
             )
+            yield Disagreement(said, (h.lease.resource.lun,), boot_id=holder.boot_id)
     digests = {n.policy_digest for n in nodes if n.live and n.policy_digest}
     if len(digests) > 1:
-        said.append("the nodes do not have the same policy")
-    return said
+        yield Disagreement("the nodes do not have the same policy")

@@ -208,6 +208,7 @@ def _others(
         frozenset(each.lease.resource.lun for each in held),
         {lun: said for lun, said, two in odd if two},
         tuple(said for _, said, _ in odd),
+        tuple((lun, said) for lun, said, _ in odd),
     )
     return others, _seen(neighbours)
 

@@ -54,6 +54,7 @@ class OtherNames:
     leased: frozenset[str] = frozenset()  # LUN names under which others hold leases
     two_disks: Mapping[str, str] = field(default_factory=dict)  # LUN name -> the sentence that says so
     disagreements: tuple[str, ...] = ()  # for people
+    unlike: tuple[tuple[str, str], ...] = ()  # the same, each after its LUN
 
     def also_taken(self, device: Device, held: Container[ResourceId]) -> frozenset[ResourceId]:
         """What a use of the device takes besides its resources. ``held``: what this node holds."""

@@ -106,6 +106,12 @@ class PathChecks:
             (x.disk.name, f"{x.disk.name}: {said}: {inquiry.rescan_command([x])}") for x, said in self._wrong.items()
         ]
 
+    def astray_luns(self) -> list[tuple[str, tuple[str, ...], str]]:
+        """List the same again, each after its path and the LUNs that this node knows that path as."""
+        known = (self._devices.known.get(path.dev) for path in self._wrong)
+        luns = (tuple(r.lun for r in each.device.resources) if each else () for each in known)
+        return [(name, own, said) for (name, said), own in zip(self.astray(), luns, strict=True)]
+
     async def run(self) -> None:
         """For ever: ask the paths that have returned."""
         while True:

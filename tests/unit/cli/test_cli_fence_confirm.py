@@ -111,3 +111,19 @@ def test_a_name_with_quotes_is_one_word_and_hangs_nothing(name: str) -> None:
     command = f"enforcer fence confirm {shlex.quote(name)} --boot-id {shlex.quote(name)}"
     assert advice.lines(f"{command}; or wait")[1:] == [command, "or wait"]
     assert not advice.offers_confirm(f"enforcer fence confirm {name}")
+
+
+def test_who_goes_by_what_a_disagreement_is_about_and_not_by_its_words(daemon: Daemon, capsys) -> None:
+    about = [
+        {"message": "ONE", "luns": ["wwn-0x5000c500aa"], "boot_id": WHO["leases"][0]["holder"]["boot_id"]},
+        {"message": "TWO", "luns": ["wwn-0x5000c500aa"]},
+        {"message": "THREE", "device": "sdb1"},
+        {"message": "sdb1: FOUR of wwn-0x5000c500aaff", "luns": ["wwn-0x5000c500aaff"]},
+    ]
+    said = [each["message"] for each in about]
+    daemon.replies = {"who": {**WHO, "disagreements": said, "disagreements_about": about}, "layers": {}}
+    main(["who", "--socket", str(daemon.path)])
+    shown = printed(capsys)
+    assert [each for each in said if f"! {each}" in shown] == said[1:]
+    main(["who", "sdb1", "--json", "--socket", str(daemon.path)])
+    assert json.loads(printed(capsys))["disagreements"] == said[:3]
