@@ -23,7 +23,13 @@ def of_status(status: Mapping[str, object]) -> Iterator[tuple[str, str]]:
     found = answers.findings(status)
     if "findings" in status:
         return lines(found)
-    return ((f"! {each.message}", _STYLES[each.severity]) for each in found if each.code not in _IN_THE_GRID)
+    return ((_without_code(each), _STYLES[each.severity]) for each in found if each.code not in _IN_THE_GRID)
+
+
+def _without_code(found: Finding) -> str:
+    return (
+        f"! {found.message}; {found.remedy}" if found.code in ("reservation-left", "stranded") else f"! {found.message}"
+    )
 
 
 def lines(found: Iterable[Finding]) -> Iterator[tuple[str, str]]:

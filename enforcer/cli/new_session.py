@@ -19,7 +19,6 @@ from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.verbs.drain import held
-from enforcer.cluster.keeper_state import last_ttl_s, read_state, write_state
 from enforcer.install.pair.services import run_command
 from enforcer.lost.files import read_deadline
 from enforcer.lost.single_instance import is_locked
@@ -36,6 +35,8 @@ _SPARE_S = 30.0  # beyond the ttl, which a new leader of etcd begins anew
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
+    from enforcer.cluster.keeper_state import last_ttl_s
+
     client = Client(options.socket)
     run_dir = Path(options.socket).parent
     chosen = settings.load(options.config)
@@ -104,6 +105,8 @@ def _check_no_reboot(status: Mapping[str, object], chosen: settings.Settings, ru
 
 def _stoppable_watchdog(chosen: settings.Settings, run_dir: Path) -> Path | None:
     """The directory in sysfs of the keeper's watchdog, if it has one. Raises EnforcerError if it may not stop."""
+    from enforcer.cluster.keeper_state import read_state
+
     told = read_deadline(run_dir)
     if told is None or not told.watchdog_s:
         return None
@@ -124,10 +127,14 @@ def _attribute(file: Path) -> str:
 
 
 def _wanted_s(chosen: settings.Settings, run_dir: Path) -> int:
+    from enforcer.cluster.keeper_state import read_state
+
     return max(int(chosen.store.deadlines().ttl_s), read_state(run_dir).least_ttl_s)
 
 
 def _let_run_out(client: Client, run_dir: Path, within_s: float) -> None:
+    from enforcer.cluster.keeper_state import read_state, write_state
+
     if is_locked(run_dir / "keeper.lock"):
         raise EnforcerError("a keeper runs that systemd has not started", hint="end it, and try again")
     # Without this file the daemon grants nothing. A grant that was under way shows in the next looks, long before the

@@ -74,9 +74,9 @@ class OwnSession:
         if not runs:
             trouble = "enforcer-keeper is not running"
         return {
+            **({} if runs else {"keeper_down": True}),
             "keeper": {
                 "alive": runs and (deadline is None or session is not None or (by_disk and boot_ns() < deadline)),
-                "running": runs,
                 "deadline_in_s": round((deadline - boot_ns()) / 1e9, 1) if deadline else None,
                 "renewed_s_ago": round((boot_ns() - told.renewed_ns) / 1e9, 1) if told and deadline else None,
                 "detail": trouble,

@@ -56,7 +56,7 @@ def _with_new_fields(old: Mapping[str, object]) -> dict[str, object]:
         "unleased": _entries(each for each in warnings if not each.startswith(_OLD_CONFLICT)),
         "paths_astray": _entries(texts(old, "wrong_paths")),
         "unreserved": _entries(texts(old, "reservation_warnings")),
-        "keeper": {**keeper, "running": "is not running" not in text(keeper, "detail")},
+        "keeper_down": "is not running" in text(keeper, "detail"),
         "lost": {**lost, "revoker": reason if "enforcer-revoker" in reason else ""},
     }
 

@@ -70,7 +70,7 @@ def _session(status: Status) -> Iterator[Finding]:
     if revoker := text(lost, "revoker", SENTENCE):
         yield finding("revoker-down", "", f"the settings ask for a cut, but {revoker}")
     yield from (finding("cut-off", disk, f"CUT OFF: {disk}") for disk in texts(lost, "cut"))
-    if keeper.get("running") is False:
+    if status.get("keeper_down"):
         yield finding("keeper-down")
     elif store.get("no_session") or (store.get("reachable") is True and keeper.get("alive") is not True):
         yield finding("no-session")

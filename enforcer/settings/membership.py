@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import json
 import os
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -173,6 +172,8 @@ def _write(directory: Path, memory: _Memory) -> None:
 
 
 def _text(memory: _Memory) -> str:
+    import json
+
     values = memory.settings.as_dict()
     if not is_name(memory.settings.node.name):  # only the kernel gives such a name, and it will again
         values["node"]["name"] = ""
@@ -232,6 +233,8 @@ def _recall_from_older_version(written: Settings) -> _Memory | None:
     That version has noted each name that it ever used, and not which came last. Raises _UnknownCluster for several,
     and for a lost [store].
     """
+    import json
+
     if written.store.kind is StoreKind.SQLITE and _had_session(written.paths):
         raise _UnknownCluster("it has had a session in another store since it booted")
     if written.store.kind is not StoreKind.ETCD:

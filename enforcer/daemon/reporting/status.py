@@ -111,7 +111,9 @@ def of_reservations(reservations: Reservations, watch: Watch) -> Section:
     found += [
         (lun, f"{lun}: no reservation is used: {why}") for lun, why in sorted(reservations.trouble.items()) if why
     ]
-    return {"reservation_warnings": [said for _, said in found], "unreserved": _with_subjects(found)}
+    return {"reservation_warnings": [said for _, said in found]} | (
+        {"unreserved": _with_subjects(found)} if found else {}
+    )
 
 
 def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:

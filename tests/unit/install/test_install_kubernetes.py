@@ -90,6 +90,8 @@ def test_it_moves_a_node_out_of_another_cluster_once_that_has_no_lease(node: Joi
     write_named(node.root / "run_dir", (Named("job", token=7),))
     assert "holds leases" in refusal(node)
     write_named(node.root / "run_dir", ())
+    assert "the gate is detached" in refusal(node)
+    (node.root / "run_dir" / membership.FILE).unlink()  # as a reboot does
     assert "enforcer store confirm" in node.set_up() and node.chosen().store.kind == "kubernetes"
 
 
