@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import select
 import shlex
 import signal
 import subprocess
@@ -80,7 +81,9 @@ def typed(daemon: Daemon, answer: bytes, *flags: str, terminal: str = "in out") 
         shown = b""
         try:
             while True:
-                shown += os.read(ours, 4096)
+                # Python misses a signal that comes just before its read. A person presses the key again.
+                if answer or select.select([ours], [], [], 5)[0]:
+                    shown += os.read(ours, 4096)
                 if shown.endswith(b"[yes/no] "):
                     os.write(ours, answer) if answer else child.send_signal(signal.SIGINT)
         except OSError:  # the other end is closed
