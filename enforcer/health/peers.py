@@ -135,7 +135,9 @@ def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
             )
         else:
             yield finding("peer-unguarded", node, f"{said}. It has no session now", _start_or_retire(node), disks)
-    named = {disk.partition("/")[0] for disk in disks} if peer.is_detached else {*disks}
+    named = {*disks}
+    if named and peer.is_detached:
+        return
     if (doubt := doubt_about(peer)) and (disks := [lun for lun in guarded.seen_by(peer) if lun not in named]):
         said = f"{node} {doubt}, and may write unasked to {some(disks)}"
         if peer.live:

@@ -53,7 +53,7 @@ class Catalogue:
     def __init__(self) -> None:
         self.known: dict[DevNum, Known] = {}  # written by remember() and drop() alone
         self.changes = 0  # of devices
-        self.judgements = 0  # changes of how a device is guarded
+        self.judgements = 0  # changes of how an unchanged device is guarded
         self.last_look: dict[DevNum, int] = {}  # the number of the look that says what is known of a device
         self.unsettled: set[DevNum] = set()  # may lie elsewhere now, and no event tells
         self.on_change: Callable[[], None] = lambda: None  # is called when ``changes`` or ``unsettled`` may have grown
@@ -71,7 +71,6 @@ class Catalogue:
         """Take note of a device, so that it is found by its LUN."""
         device, before = known.device, self.known.get(known.device.dev)
         self.known[device.dev] = known
-        self.judgements += before is not None and before.guarding != known.guarding
         if before is None or (before.device, before.also) != (device, known.also):
             self.changes += 1
             self.on_change()
@@ -84,6 +83,8 @@ class Catalogue:
             self._inside.put(device.dev, (whole for r in (*device.resources, *device.former) for whole in r.wholes()))
             if before is not None and _place(before.device) != _place(device):
                 self.unsettled.update(self._above.of(device.dev))
+        elif before.guarding != known.guarding:
+            self.judgements += 1
         self._count(before, -1)
         self._count(known, 1)
         (self._perhaps_lost.add if known.may_be_lost else self._perhaps_lost.discard)(device.dev)

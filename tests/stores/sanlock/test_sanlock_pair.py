@@ -125,6 +125,7 @@ def test_a_node_of_another_cluster_is_told_that_it_moves(one: Node, monkeypatch)
     paths = "[paths]\n" + "".join(f'{name} = "{one.root}/{name}"\n' for name in ("run_dir", "state_dir", "bpffs"))
     one.file.write_text(one.file.read_text() + paths)
     membership.remember(settings.parse(f'{paths}[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]\n'))
+    (one.root / "run_dir" / membership.FILE).unlink()  # as a reboot does
     assert "run    enforcer store confirm" in one.set_up(1, "--yes").out
     assert settings.load(one.file).store.kind == "sanlock"
 
