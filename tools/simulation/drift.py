@@ -10,7 +10,6 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from enforcer import settings
 from enforcer.cli import headline
 from enforcer.daemon import detached
 from enforcer.kernel.abi import GuardFlag, GuardState
@@ -115,7 +114,7 @@ class _Admin:
 
     def restart(self) -> None:
         boot = self._node.boot
-        self._node.settings = settings.load(self._file)
+        boot.read_settings()
         for program in ("keeper", "daemon"):
             boot.kill(program, _NEVER_S)
             boot.start(program)
@@ -149,8 +148,8 @@ class _Admin:
 
     def _boot_without(self) -> None:
         self._switch_off()
-        self._node.settings = settings.load(self._file)
         self._node.boot = Boot(self._node)
+        self._node.boot.read_settings()
 
     def _boot_only_keeper(self) -> None:
         """The daemon does not start, as with a mistake in its policy."""

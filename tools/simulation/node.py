@@ -135,6 +135,14 @@ class Boot:
         if self.node.setup.takeover == "cut":
             Process(f"{self.id} revoker", self.host).spawn(self._revoke)
 
+    def read_settings(self) -> None:
+        """Load the settings for the next start of a program. That depends on the machine that reads them."""
+
+        def load() -> None:
+            self.node.settings = settings.load(self.node.place / "enforcer.toml")
+
+        self.users.spawn(load).join()
+
     def start(self, program: str) -> None:
         if self.host.on:
             self.node.starts[program] += 1

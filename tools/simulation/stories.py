@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-from enforcer import settings
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import OTHER_CLUSTER
 from tools.simulation.play import READY_S, begin, play
@@ -208,7 +207,7 @@ def _cluster_is_lost_from_the_settings(site: Site) -> None:
     node = site.nodes[0]
     file = node.place / "enforcer.toml"
     file.write_text(file.read_text().replace('cluster = "sim"\n', ""))
-    node.settings = settings.load(file)
+    node.boot.read_settings()
     node.conditions.note(OTHER_CLUSTER)
     play(site, [Step("kill-keeper"), Step("kill-daemon")])
     sleep(40)
