@@ -94,7 +94,7 @@ def _mount_waits_for_a_slow_release(site: Site) -> None:
     sleep(READY_S)
     first = Use(site, Step("mount", for_s=2))
     sleep(1)
-    with site.nodes[0].conditions.under(Fault("slow-disks", 3)):
+    with site.nodes[0].conditions.under(Fault("slow-disks", 5)):
         assert first.worked()
         assert _took_s(lambda: _mounts(site, 1)) > 2
 
