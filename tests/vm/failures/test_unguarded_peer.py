@@ -47,11 +47,14 @@ def test_both_nodes_name_a_peer_in_mode_audit_with_a_rule_that_is_off_and_withou
 
     def load(policy: str) -> dict[str, dict]:
         two.put("/run/policy.d/10-san.toml", policy)
-        return {each["code"]: each for each in cluster.ask(two, "policy-reload")["findings"]}
+        answer = cluster.ask(two, "policy-reload")
+        assert "findings" in answer, answer
+        return {each["code"]: each for each in answer["findings"]}
 
     story.works(one, f"mount {one.device(cluster.ext4)} {ways.MOUNT_POINT}")
     healthy()
-    off = f'[[rule]]\nid = "slip"\nmode = "off"\nmatch.device = "{lun}"\n\n[[rule]]'
+    uses = '["mount", "swap", "write-open", "dm-load", "loop"]'
+    off = f'[[rule]]\nid = "slip"\nmode = "off"\non = {uses}\nmatch.device = "{lun}"\n\n[[rule]]'
     slips = {"mode audit": ('"enforce"', '"audit"'), "rule is off": ("[[rule]]", off, 1)}
     for why, slip in slips.items():
         here = load(cluster.policy.replace(*slip))["unguarded-here"]
