@@ -61,10 +61,10 @@ class Coverage:
         found = [*_luns_without_rule(policy, known)] if seen is not None else []
         if seen is not None and self._knows_all:
             found += _rules_without_disk(policy, known, {*seen, *(each.lun for each in listed)})
-        resources = (
+        resources = (  # a node with virtio-blk knows a disk only by that name
             (resource, _guard(each))
             for each in known
-            for resource in (*each.own.resources, *(r for r in each.device.former if r.lun.startswith(VIRTIO)))
+            for resource in (*each.own.resources, *(r for r in each.also if r.lun.startswith(VIRTIO)))
             if not is_node_only(resource.lun)
         )
         return Covered(guards_of(resources, listed), found, any(_is_for_a_cluster(policy, each) for each in known))

@@ -60,6 +60,7 @@ def test_both_nodes_name_a_peer_in_mode_audit_with_a_rule_that_is_off_and_withou
         here = load(cluster.policy.replace(*slip))["unguarded-here"]
         assert lun in here["disks"] and "node-1 guards" in here["message"] and why in here["message"]
         named(why)
+    assert here["disks"] == [lun], "a disk is named once, whatever other names it has"
     code, said = printed(cluster, one, "status")
     assert code == 0 and said.startswith("NOT PROTECTED: another node") and f"node-2 can write unasked to {lun}" in said
     assert f"{lun}: node-2 can write to it unasked" in printed(cluster, one, f"who {one.device(cluster.ext4)}")[1]
