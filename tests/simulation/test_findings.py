@@ -116,3 +116,15 @@ def test_a_fault_in_the_findings_stops_no_round_and_leaves_the_node_unknown():
 
     found, policies = played(story)
     assert [each["code"] for each in found] == ["peer-unknown"] and len(policies) == 2
+
+
+def test_a_reload_on_all_nodes_at_once_blames_no_peer_for_its_old_policy():
+    def story(site):
+        for mode in ("audit", "enforce"):
+            sleep(2 * READY_S)
+            for node in site.nodes:
+                (node.place / "policy.d/50-san.toml").write_text(RULE.format("a", "wwn-*").replace("enforce", mode))
+            found = [ask(node, "policy-reload")["findings"] for node in site.nodes]
+        return found
+
+    assert played(story) == [[], []]

@@ -16,7 +16,8 @@ from enforcer.model.findings import BETWEEN_NODES, CODES, Finding, finding, rank
 from enforcer.model.lease import NodeRecord
 
 _WITH_DISKS = 50
-_OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here", "peer-unguarded")
+# Not peer-unguarded: the peer may have reloaded at the same moment, and not have published yet.
+_OF_POLICY = ("lun-without-rule", "rule-without-disk", "unguarded-here")
 _NOT_APPLIED = ("no-cluster", "cluster-changed", "files-differ", "ttl-pending", "restart-pending")
 
 
