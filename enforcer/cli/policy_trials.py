@@ -12,16 +12,17 @@ from enforcer.audit.line import decoder
 from enforcer.audit.loose import number, text
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import status
-from enforcer.cli import node_down, this_node
+from enforcer.cli import new_rules, node_down, promote_all, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.objections import Cause, objections
 from enforcer.cli.output import Output
+from enforcer.cli.sharing import Sharing
 from enforcer.cli.survey import Survey
 from enforcer.cli.viewer import answers, choice, views
 from enforcer.cli.viewer.page import Block, Words, counted
 from enforcer.history.replay import JudgedLine, Replaying
 from enforcer.history.scan import Scope, choose, count_missing
-from enforcer.model.errors import EnforcerError, Exit, NotRunning, PermissionRefused
+from enforcer.model.errors import EnforcerError, Exit, NotRunning, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.options import meant
 from enforcer.policy import generate, parse
@@ -34,6 +35,8 @@ def _load(places: list[Path] | None) -> Policy:
 
 
 def _generate(options: Namespace, output: Output) -> int:
+    if getattr(options, "new", False):
+        return _generate_new(options, output)
     survey = Survey(this_node.look(options.socket))
     policy = generate.text(survey.groups, survey.left_out, survey.doubts)
     if options.json:
@@ -45,6 +48,29 @@ def _generate(options: Namespace, output: Output) -> int:
         choice.remark(f"warning: {warning}")
     if not survey.groups:
         choice.remark("no disk was found that could be shared, so this policy has no rule")
+    return Exit.OK
+
+
+def _generate_new(options: Namespace, output: Output) -> int:
+    installed = _load(None)
+    node = this_node.look(options.socket)
+    survey = Survey(node)
+    groups, local = new_rules.missing(survey.groups, installed, Sharing(node))
+    rules = generate.more_rules(groups, (rule.id for rule in installed.rules))
+    warnings = [*survey.doubts, *(warning for each in groups for warning in each.warnings)]
+    if installed.rules and any(each.mode is RuleMode.OFF for each in groups):
+        first = installed.rules[0]
+        warnings.append(f'move each new rule with mode = "off" before the first rule, at {first.file}:{first.line}')
+    left_out = [*survey.left_out, *local]
+    if options.json:
+        output.json({"schema": 1, "policy": rules, "rules": len(groups), "left_out": left_out, "warnings": warnings})
+        return Exit.OK
+    for said in (*(f"warning: {each}" for each in warnings), *(f"no rule: {each}" for each in left_out)):
+        choice.remark(said)
+    if rules:
+        output.line(rules.removesuffix("\n"))
+    else:
+        choice.remark("no rule is missing")
     return Exit.OK
 
 
@@ -68,6 +94,13 @@ def _replay(options: Namespace, output: Output) -> int:
 
 
 def _promote(options: Namespace, output: Output) -> int:
+    if getattr(options, "all", False):
+        policy = _load(options.dir)
+        _check_can_enforce(policy)
+        return promote_all.run(options, output, policy)
+    for key in ("file", "cluster", "since", "until"):
+        if getattr(options, key, None):
+            raise UsageError(f"--{key} goes only with --all", hint="the log is judged by: enforcer audit ready RULE")
     policy = _load(options.dir)
     against = objections(policy, this_node.look(options.socket), options.rule)
     rule = _promotable(policy, options.rule, for_sbd=any(each.cause is Cause.SETTINGS for each in against.found))
@@ -110,15 +143,19 @@ def _promotable(policy: Policy, name: str, *, for_sbd: bool) -> Rule:
     if rule is None:
         hint = "a default is changed in [defaults]" if name in answers.DEFAULTS else "enforcer policy show lists them"
         raise EnforcerError(f"there is no rule {name}{meant(name, (each.id for each in policy.rules))}", hint=hint)
-    if policy.all_audit:
-        hint = 'remove that line, and give mode = "audit" to the rules that are to go on recording'
-        raise EnforcerError(f'{policy.all_audit}: with mode = "audit" in [defaults], no rule enforces', hint=hint)
+    _check_can_enforce(policy)
     if rule.mode is RuleMode.OFF:
         hint = "leave it off, or SBD cannot fence" if for_sbd else 'try it with mode = "audit" first'
         raise EnforcerError(f"{rule.file}:{rule.line}: {name} is off", hint=hint)
     if rule.mode is RuleMode.AUDIT and Path(rule.file).is_relative_to(parse.DIRECTORIES[0]):
         raise EnforcerError(f"an upgrade would replace {rule.file}", hint=f"copy it to {parse.DIRECTORIES[1]} first")
     return rule
+
+
+def _check_can_enforce(policy: Policy) -> None:
+    if policy.all_audit:
+        hint = 'remove that line, and give mode = "audit" to the rules that are to go on recording'
+        raise EnforcerError(f'{policy.all_audit}: with mode = "audit" in [defaults], no rule enforces', hint=hint)
 
 
 def _simulate(options: Namespace, output: Output) -> int:

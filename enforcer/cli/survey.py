@@ -306,7 +306,7 @@ class Survey:
         for device in self._readable():
             try:
                 # A label inside a logical volume is a guest's, and is not read.
-                mask = _alias(device, "vg:") or in_time.ask(device.dev, partial(_group_in_label, disks, device))
+                mask = _alias(device, "vg:") or in_time.ask(device.dev, partial(group_in_label, disks, device))
             except (OSError, EnforcerError) as error:
                 self.left_out.append(
                     f"a volume group on {device.name}, if any: its label is unreadable: {_reason(error)}"
@@ -339,7 +339,7 @@ def _lies_in(device: Device, whole: Device) -> bool:
     return bool(device.resources) and all(inside)
 
 
-def _group_in_label(disks: DiskAccess, device: Device) -> str:
+def group_in_label(disks: DiskAccess, device: Device) -> str:
     """The mask "vg:NAME" for a physical volume, else "". Raises OSError and Damaged."""
     from enforcer.storage.paths import readable
     from enforcer.storage.vetoes.look import HEAD_BYTES

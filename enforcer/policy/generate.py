@@ -18,10 +18,11 @@ multi_attached = "audit"           # LUNs that several nodes see and no rule nam
 unknown        = "permit"          # devices whose LUN cannot be identified
 """
 _HEAD = f"""\
-# A first policy, by "enforcer policy generate". It refuses nothing. Give all nodes the same file.
-# After some days, for each rule: "enforcer audit ready RULE", then "enforcer policy promote RULE".
+# A first policy, by "enforcer policy generate". It refuses nothing.
+# After some days, on each node: "enforcer policy promote --all".
 
 {LENIENT_DEFAULTS}"""
+_NEW_HEAD = '\n# Rules, by "enforcer policy generate --new".'  # the file before it may lack its last line end
 _NOTES = 12  # lines before one rule
 
 
@@ -38,7 +39,23 @@ class Group:
 
 def text(groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str] = ()) -> str:
     """A policy file. ``left_out``: a sentence for each thing that got no rule. ``doubts``: general warnings."""
-    lines, taken = [_HEAD], set[str]()
+    rules = _rules(groups, set())
+    lines = [_HEAD, *rules]
+    if not rules:
+        lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
+    lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))
+    lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
+    return "\n".join(lines).rstrip("\n") + "\n"
+
+
+def more_rules(groups: Iterable[Group], taken: Iterable[str]) -> str:
+    """Rules to append to a policy whose ids are ``taken``. Empty without a group."""
+    rules = _rules(groups, set(taken))
+    return "\n".join([_NEW_HEAD, *rules]) if rules else ""
+
+
+def _rules(groups: Iterable[Group], taken: set[str]) -> list[str]:
+    lines: list[str] = []
     for group in groups:
         notes = list(dict.fromkeys(group.notes))
         lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(group.warnings))
@@ -46,11 +63,7 @@ def text(groups: Iterable[Group], left_out: Iterable[str], doubts: Iterable[str]
         masks = json.dumps(sorted(group.masks))
         lines += ["[[rule]]", f'id    = "{_free_id(group.name, taken)}"', f'mode  = "{group.mode}"']
         lines += [f"on    = {json.dumps(RULE_USES)}", f"match = {{ device = {masks} }}", ""]
-    if not taken:
-        lines.append("# No disk was found that could be shared. Attach the shared disks, and generate this file again.")
-    lines += _comments(f"WARNING: {each}" for each in dict.fromkeys(doubts))
-    lines += _comments(f"No rule: {each}" for each in dict.fromkeys(left_out))
-    return "\n".join(lines).rstrip("\n") + "\n"
+    return lines
 
 
 def _comments(notes: Iterable[str]) -> Iterator[str]:

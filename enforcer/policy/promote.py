@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Changes the mode of one rule from audit to enforce in its file, and nothing else: not a comment, not a line end."""
+"""Changes the mode of rules from audit to enforce in their file, and nothing else: not a comment, not a line end."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
@@ -33,8 +35,30 @@ def promoted(content: bytes, rule: Rule) -> bytes:
     raise EnforcerError(f"{rule.file}:{rule.line}: the mode is not found there", hint='write mode = "enforce" by hand')
 
 
+def all_promoted(content: bytes, rules: Sequence[Rule]) -> bytes:
+    """The same for many rules of one file. It reads the file only twice if each mode has a line of its own."""
+    if not rules:
+        return content
+    document = parse_bytes(content, rules[0].file)
+    tables: Any = document.data.get("rule", [])
+    wanted = {rule.id for rule in rules}
+    lines = content.split(b"\n")
+    for index, table in enumerate(tables):
+        if table.get("id") in wanted:
+            table["mode"] = "enforce"
+            at = document.line(("rule", index, "mode")) - 1
+            lines[at] = _AUDIT.sub(b"enforce", lines[at], count=1)
+    changed = b"\n".join(lines)
+    return changed if parse_bytes(changed, document.file).data == document.data else reduce(promoted, rules, content)
+
+
 def promote(rule: Rule) -> None:
-    """Replace the file in one step, with its owner and permissions. Raises EnforcerError, OSError."""
-    file = Path(rule.file).resolve()
-    content, status = promoted(file.read_bytes(), rule), file.stat()
+    """Change the rule's file. Raises EnforcerError, OSError."""
+    replace_file(rule.file, promoted(Path(rule.file).read_bytes(), rule))
+
+
+def replace_file(name: str, content: bytes) -> None:
+    """Replace a file in one step, with its owner and permissions. Raises OSError."""
+    file = Path(name).resolve()
+    status = file.stat()
     atomic_file.write(file, content, mode=status.st_mode & 0o7777, owner=(status.st_uid, status.st_gid), durable=True)

@@ -1,0 +1,147 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer policy promote --all``: reads the audit log, writes what ``promotion`` plans, and puts it in force."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.audit import reader
+from enforcer.audit.line import Line, decoder
+from enforcer.audit.loose import mappings, number, text
+from enforcer.audit.reading import Reading
+from enforcer.cli import this_node
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.cli.promotion import Plan, Promotion
+from enforcer.cli.sharing import Sharing
+from enforcer.cli.viewer import choice
+from enforcer.history.readiness import Trials
+from enforcer.history.scan import Scope, choose
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused
+from enforcer.model.escape import for_terminal
+from enforcer.model.findings import some
+from enforcer.policy import parse
+from enforcer.policy.promote import replace_file
+from enforcer.policy.rules import Policy
+
+_AGAIN = "enforcer policy promote --all"
+_WAIT_S = 60
+
+
+def run(options: Namespace, output: Output, policy: Policy) -> int:
+    """Exit.OK if no rule is skipped, and the result is in force. Raises EnforcerError."""
+    contents = {file: Path(file).read_bytes() for file in policy.files}
+    who = {} if options.dir else _who(options.socket)
+    trials, complete, warnings = _read_log(options)
+    sharing = Sharing(this_node.look(options.socket))
+    plan = Promotion(policy, contents, sharing, trials, complete=complete).plan()
+    if plan.promoted and who and text(sharing.node.status, "policy_digest") not in ("", policy.digest):
+        warnings.append("enforcerd did not run the policy of these files, so a new rule has not been tried")
+    warnings += plan.warnings
+    for warning in warnings:
+        choice.remark(f"warning: {warning}")
+    _write(plan.contents, contents)
+    if not options.json:
+        for line in _lines(plan):
+            output.line(for_terminal(line, 2048))
+    digest = parse.load(options.dir or settings.load(fencing=False).paths.policy_dirs).digest
+    generation, error = (0, None) if options.dir else _reload(options.socket, digest)
+    differing = _nodes_with_another(who, digest)
+    if options.json:
+        done = {key: value for key, value in asdict(plan).items() if key != "contents"}
+        state = {"digest": digest, "generation": generation, "in_force": bool(generation), "differing": differing}
+        ok = not (plan.skipped or error)
+        output.json({"schema": 1, "ok": ok, **done, "files": list(plan.contents), **state, "warnings": warnings})
+    elif options.dir:
+        output.line("It is not in force before the policy is reloaded: enforcer policy reload")
+    elif generation:
+        output.line(f"Policy generation {generation}, digest {digest[:16]}, is in force here.")
+        if differing:
+            output.line(for_terminal(f"The policy of {some(differing)} differs. There too: {_AGAIN}", 2048))
+    if error:
+        raise error
+    return Exit.FAILURE if plan.skipped else Exit.OK
+
+
+def _who(socket: Path) -> Mapping[str, object]:
+    """Ask for the other nodes. Without the store, a rule that enforces would refuse every new use."""
+    who = Client(socket, timeout=_WAIT_S).ask("who")
+    if trouble := text(who, "trouble"):
+        raise EnforcerError(
+            f"nothing is promoted while the lease store does not answer: {trouble}", hint="enforcer doctor"
+        )
+    return who
+
+
+def _read_log(options: Namespace) -> tuple[Trials, bool, list[str]]:
+    """Returns the records, whether none is missing, and warnings."""
+    if not options.file:
+        log_dir = settings.load(fencing=False).paths.log_dir
+        options = Namespace(**{**vars(options), "file": [Path(log_dir, reader.LOG.name)]})
+    wanted = choice.wanted_by(options)
+    trials = Trials()
+    scope = Scope()
+    with choice.logs_of(options, wanted.since) as logs:
+        logs.reading = Reading(decoder(Line, ("latency_us",)))
+        for lines in choose(logs.batches(wanted), wanted, scope):
+            trials.take(lines)
+        unread = logs.unread(*choice.span(options))
+    warnings = [*choice.named(unread), *logs.notes]
+    if not scope.records:
+        warnings.append("no record of the audit log was read, so only the present state of the disks counts")
+    elif wanted.since is None:
+        begun = logs.reading.beginnings().items()
+        warnings += [f"the log of {node} begins with record {seq:,}; older ones are not here" for node, seq in begun]
+    return trials, not unread, warnings
+
+
+def _write(new: Mapping[str, bytes], old: Mapping[str, bytes]) -> None:
+    if edited := [file for file, content in old.items() if Path(file).read_bytes() != content]:
+        raise EnforcerError(f"{edited[0]} has changed meanwhile, so nothing is promoted", hint=f"try again: {_AGAIN}")
+    for done, (file, content) in enumerate(new.items()):
+        try:
+            replace_file(file, content)
+        except OSError as error:
+            said = f"{file} cannot be changed: {error.strerror}"
+            said += f"; changed so far, but not reloaded: {', '.join(list(new)[:done])}" if done else ""
+            if isinstance(error, PermissionError):
+                raise PermissionRefused(said, hint=f"run it as root: {_AGAIN}") from None
+            raise EnforcerError(said, hint=f"mend that, and go on: {_AGAIN}") from None
+
+
+def _reload(socket: Path, digest: str) -> tuple[int, EnforcerError | None]:
+    """Returns the generation in force, or 0 and why not. An earlier run may have changed files without a reload."""
+    try:
+        told = Client(socket, timeout=_WAIT_S).ask("policy-reload")
+    except EnforcerError as error:
+        return 0, error
+    if text(told, "digest") != digest:
+        return 0, EnforcerError("enforcerd runs another policy, or only records", hint="enforcer status")
+    return number(told, "generation"), None
+
+
+def _nodes_with_another(who: Mapping[str, object], digest: str) -> list[str]:
+    others = (each for each in mappings(who, "nodes") if each.get("live") and text(each, "node") != text(who, "node"))
+    return sorted({text(each, "node") for each in others if text(each, "policy_digest") != digest})
+
+
+def _lines(plan: Plan) -> Iterator[str]:
+    yield from (f"{rule}: promoted" for rule in plan.promoted)
+    yield from (f"{rule}: stays off" for rule in plan.off)
+    yield from (
+        f"{rule}: removed, because its disks look local and no other node reports them" for rule in plan.removed
+    )
+    yield from (f"{lun}: added, because it is shared and had no rule" for lun in plan.added)
+    for each in plan.skipped:
+        yield f"{each.rule}: skipped: {each.message}"
+        yield f"  hint: {each.remedy}"
+    if plan.joined and plan.contents:
+        yield f"The generated rules are now one, {plan.joined}, which is the same on all nodes that see these disks."
+    if plan.defaults_ended:
+        yield "The generated [defaults] has ended."
+    if not (plan.contents or plan.skipped):
+        yield "No rule is left in mode audit."

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells the shared LUNs of this node from those that look local, and finds the disks that a rule fits or none does."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from enforcer.cli import written_by_all
+from enforcer.cli.survey import group_in_label
+from enforcer.cli.this_node import ThisNode
+from enforcer.model.errors import EnforcerError
+from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
+from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.policy.rules import RULE_USES, Policy, RuleMode
+
+if TYPE_CHECKING:
+    from enforcer.storage.disk_access import DiskAccess
+
+_LOOKS_LOCAL = frozenset({"local", "sas"})  # a server's own disks are SAS too
+_WITHIN_S = 5.0  # for one label
+
+
+class Sharing:
+    """``shared``: LUNs that another node reports, or that come over a network. ``local``: the other LUNs here.
+
+    A LUN that is not attached, or has lost its paths, is in neither unless another node reports it.
+    """
+
+    def __init__(self, node: ThisNode, disks: DiskAccess | None = None) -> None:
+        self.node = node
+        self.devices = [each for each in node.devices if not each.system]
+        self._given = {hardware: given for each in node.devices for given, hardware in each.twins}
+        self.seen = {self.name(lun) for lun in node.seen or ()}
+        transports: dict[str, set[str]] = {}
+        for device in node.devices:
+            if len(luns := self.luns(device)) == 1:
+                transports.setdefault(min(luns), set()).update(device.all_transports - {UNKNOWN_TRANSPORT})
+                self.seen |= luns if node.judged.get(str(device.dev)) else set()  # perhaps by another name
+        self.shared = self.seen | {lun for lun, ways in transports.items() if ways - _LOOKS_LOCAL}
+        self.local = {lun for lun, ways in transports.items() if ways} - self.shared
+        self.below_drbd = {below for each in node.devices for _, below in each.backing}
+        self._groups = _groups_in_labels(node, disks)
+
+    def name(self, lun: str) -> str:
+        """The name that all nodes have for a LUN."""
+        return self._given.get(lun, lun)
+
+    def luns(self, device: Device) -> set[str]:
+        """The LUNs that a rule must name for a device."""
+        backing = {below for _, below in device.backing}
+        return {self.name(each.lun) for each in device.resources if each.lun not in backing}
+
+    def guarding(self, policy: Policy, device: Device) -> Guarding:
+        """Say how the daemon would guard a device."""
+        seen_by = frozenset({"another node"} if self.luns(device) & self.seen else ())
+        return guards(policy, device, Facts(seen_by, alone=self.node.alone))
+
+    def by_rule(self, policy: Policy) -> dict[str, list[Device]]:
+        """List the devices that each rule fits and no earlier one exempts. A group counts also if it is not active."""
+        found: dict[str, list[Device]] = {}
+        for device in self.devices:
+            named = replace(device, aliases=(*device.aliases, *filter(None, [self._groups.get(device.dev)])))
+            for rule in rules_about_device(policy, named):
+                if fits := match_device(rule, named):
+                    found.setdefault(rule.id, []).append(device)
+                is_narrow = rule.match.fstype or rule.match.target or not rule.match.subject.empty
+                if fits is Answer.YES and rule.mode is RuleMode.OFF and rule.on >= set(RULE_USES) and not is_narrow:
+                    break
+        return found
+
+    def luns_of_groups(self, names: Iterable[str]) -> set[str]:
+        """Find the LUNs of volume groups, each given as "vg:NAME"."""
+        wanted = set(names)
+        members = (x for x in self.node.devices if wanted.intersection((*x.aliases, self._groups.get(x.dev, ""))))
+        return {lun for each in members for lun in self.luns(each)} if wanted else set()
+
+    def without_rule(self, policy: Policy) -> set[str]:
+        """Find the LUNs that could be leased, and that no rule fits as a whole."""
+        own = {lun for each in self.node.devices if each.system for lun in self.luns(each)}
+        found: dict[str, bool] = {}
+        for device in (each for each in self.devices if not (each.problem or each.unidentified)):
+            if len(luns := self.luns(device)) == 1 and ResourceId(lun := min(luns)) in device.resources:
+                found[lun] = found.get(lun, False) or has_rule(policy, device)
+        return {lun for lun, is_named in found.items() if not is_named} - own
+
+
+def has_rule(policy: Policy, device: Device) -> bool:
+    """Tell whether a rule surely fits a device, in any mode."""
+    return any(match_device(rule, device) is Answer.YES for rule in rules_about_device(policy, device))
+
+
+def _groups_in_labels(node: ThisNode, disks: DiskAccess | None) -> dict[DevNum, str]:
+    """Map physical volumes to "vg:NAME". A label in a logical volume is a guest's, and DRBD is not opened."""
+    from enforcer.storage.disk_access import DiskAccess
+    from enforcer.storage.in_time import InTime
+
+    disks = disks or DiskAccess(root=node.root)
+    in_time = InTime(_WITHIN_S)
+    copies = {dev for each in node.devices if each.backing for dev in (each.dev, *each.below)}
+    found = {}
+    for device in written_by_all.readable(node.devices):
+        if device.dev not in copies and not any(name.startswith("vg:") for name in device.aliases):
+            try:
+                found[device.dev] = in_time.ask(device.dev, partial(group_in_label, disks, device))
+            except (OSError, EnforcerError):
+                continue  # a generated rule for its group is then skipped as one without a disk
+    return found

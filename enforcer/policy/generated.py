@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds what ``policy generate`` has written in policy files, and rewrites it for a node that enforces.
+
+Generated rules differ between nodes: their ids come from mount points, and a node groups only the LUNs whose stack it
+runs. One rule for all shared LUNs depends on neither. It also fits each volume, array or pool that spans several of
+them, which the default would refuse if each LUN had its own rule.
+"""
+
+from __future__ import annotations
+
+import glob
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from enforcer.model.escape import for_terminal
+from enforcer.policy import spellings
+from enforcer.policy.document import MAX_BYTES, parse_bytes
+from enforcer.policy.generate import LENIENT_DEFAULTS
+from enforcer.policy.rules import RULE_USES
+
+JOINED = "shared-disks"  # the id of the one rule
+# Released versions begin their files so too. Only what follows this comment counts as generated.
+_MARK = re.compile(r'\ufeff?# (?:A first policy|Rules), by "enforcer policy generate')
+_ADVICE = "# After some days, "
+_JOINED_HEAD = '# Rules, by "enforcer policy generate", joined by "enforcer policy promote --all".'
+_TABLE_COMMENT, _TABLE_HEADER, *_TABLE_KEYS = LENIENT_DEFAULTS.splitlines()
+
+
+@dataclass(frozen=True, slots=True)
+class GeneratedRule:
+    """A rule that says no more than ``policy generate`` writes. It leases whole LUNs and volume groups."""
+
+    id: str
+    luns: tuple[str, ...]
+    groups: tuple[str, ...]  # "vg:NAME"
+    lines: range  # from 0
+
+
+class PolicyFile:
+    """The text of one valid policy file, and changes to it that keep every comment."""
+
+    def __init__(self, name: str, content: bytes) -> None:
+        self._document = parse_bytes(content, name)
+        self._lines = content.decode().split("\n")
+        self._changed: dict[int, list[str]] = {}
+        self._mark = next((at for at, line in enumerate(self._lines) if _MARK.match(line)), None)
+        self.is_generated = self._mark is not None
+        self.rules = {each.id: each for each in self._generated_rules()}
+        self._defaults = self._generated_defaults()
+        self.has_defaults = bool(self._defaults)
+
+    def content(self) -> bytes:
+        """The file with all changes."""
+        return "\n".join(new for at, old in enumerate(self._lines) for new in self._changed.get(at, [old])).encode()
+
+    def end_defaults(self) -> None:
+        """Remove the generated lines of [defaults]. Keys that somebody has added or changed stay."""
+        self._changed |= {at: [] for at in self._defaults}
+
+    def retire(self, rule: GeneratedRule, why: str) -> None:
+        """Replace a rule by a comment that names its disks."""
+        names = ", ".join(dict.fromkeys((rule.id, *rule.groups, *rule.luns)))
+        self._replace(rule, [f"# {for_terminal(names, MAX_BYTES)}: {why}"])
+
+    def put_joined(self, name: str, luns: Collection[str], behind: GeneratedRule | None) -> None:
+        """Write the one rule behind a rule that has been retired, in the place of its earlier self, or at the end."""
+        masks = [f"    {json.dumps(glob.escape(lun))}," for lun in sorted(luns)]
+        keys = [f'id    = "{name}"', 'mode  = "enforce"', f"on    = {json.dumps(RULE_USES)}"]
+        table = ["[[rule]]", *keys, "match = { device = [", *masks, "] }"]
+        if behind is None:
+            self._changed[len(self._lines) - 1] = [self._lines[-1], *table, ""]
+        elif behind.id == name:
+            self._replace(behind, table)
+        else:
+            self._changed[behind.lines[-1]] += ["", *table]
+        if self._mark is not None and "".join(self._lines[self._mark + 1 : self._mark + 2]).startswith(_ADVICE):
+            self._changed |= {self._mark: [_JOINED_HEAD], self._mark + 1: []}
+
+    def _replace(self, rule: GeneratedRule, lines: list[str]) -> None:
+        comments = (self._lines[at].partition("#")[2] for at in rule.lines)
+        self._changed |= {at: [] for at in rule.lines}
+        self._changed[rule.lines[-1]] = [*(f"#{each}" for each in comments if each), *lines]
+
+    def _generated_rules(self) -> Iterator[GeneratedRule]:
+        tables: Any = self._document.data.get("rule", []) if self._mark is not None else []
+        for index, table in enumerate(tables):
+            first = self._document.line(("rule", index)) - 1
+            names = _names(table)
+            if names and first > (self._mark or 0) and self._lines[first].startswith("[[rule]]"):
+                groups = tuple(name for name in names if name.startswith("vg:"))
+                luns = tuple(name for name in names if name not in groups)
+                yield GeneratedRule(table["id"], luns, groups, range(first, self._end(index, first)))
+
+    def _end(self, index: int, first: int) -> int:
+        """Find the end of a rule's table. The comments before the next table belong to that one."""
+        headers = (self._document.lines.get(path, 0) - 1 for path in (("rule", index + 1), ("defaults",)))
+        end = min((at for at in headers if at > first), default=len(self._lines))
+        while self._lines[end - 1].strip()[:1] in ("", "#"):
+            end -= 1
+        return end
+
+    def _generated_defaults(self) -> list[int]:
+        table: Any = self._document.data.get("defaults", {})
+        header = self._document.line(("defaults",)) - 1
+        lines = (self._document.line(("defaults", key)) - 1 for key in table)
+        keys = [at for at in lines if self._lines[at].rstrip() in _TABLE_KEYS]
+        if not keys:
+            return []
+        comment = [at for at in range(header) if self._lines[at].rstrip() == _TABLE_COMMENT]
+        is_empty = len(keys) == len(table) and self._lines[header].rstrip() == _TABLE_HEADER
+        return [*comment, *keys, *([header] if is_empty else [])]
+
+
+def _names(table: Mapping[str, Any]) -> list[str]:
+    """List the LUNs and groups of a rule. Empty if it says anything else, or is off."""
+    if table.keys() != {"id", "mode", "on", "match"} or table["match"].keys() != {"device"}:
+        return []
+    masks = table["match"]["device"]
+    if table["mode"] == "off" or table["on"] != list(RULE_USES) or not isinstance(masks, list):
+        return []
+    names = [re.sub(r"\[([*?[])\]", r"\1", mask) for mask in masks]
+    is_whole = all(name.startswith((*spellings.LUNS, "vg:")) and not re.search(r"/|-part\d+$", name) for name in names)
+    return names if is_whole and [*map(glob.escape, names)] == masks else []
