@@ -142,7 +142,7 @@ def _tables(top: Fields, key: str) -> list[Fields]:
 
 def _device(fields: Fields) -> Device:
     name = fields.string("name")
-    resources = tuple(sorted(ResourceId.parse(text) for text in fields.strings("resources")))
+    resources = tuple(sorted(ResourceId.parse(text) for text in fields.any_strings("resources")))
     dev = DevNum(0, 0)
     try:
         dev = DevNum.parse(fields.string("dev", "8:0"))
@@ -152,7 +152,7 @@ def _device(fields: Fields) -> Device:
         dev=dev,
         name=name,
         resources=resources,
-        aliases=tuple(dict.fromkeys([*map(str, resources), *fields.strings("aliases"), name])),
+        aliases=tuple(dict.fromkeys([*map(str, resources), *fields.any_strings("aliases"), name])),
         system=fields.string("system"),
         problem=fields.string("problem"),
         carrier=bool(fields.boolean("carrier")),
@@ -194,7 +194,7 @@ def _case(fields: Fields, devices: dict[str, Device], policy: Policy | None) -> 
             dev=device.dev if device else None,
             device=device,
         ),
-        facts=Facts(frozenset(fields.strings("seen_by")), fields.string("unresolved")),
+        facts=Facts(frozenset(fields.any_strings("seen_by")), fields.string("unresolved")),
         expected=Expected(
             action=expect.choice(verdicts[0] if verdicts else "verdict", PolicyVerdict, PolicyVerdict.PERMIT),
             mode=expect.choice("mode", RuleMode, RuleMode.ENFORCE) if expect.has("mode") else None,

@@ -140,6 +140,10 @@ class Fields:
             return default
         return value
 
+    def says(self, key: str, nothing: object) -> bool:
+        """True if the file has the key, and with another value than ``nothing``, which is as good as no key."""
+        return self.has(key) and self.data[key] != nothing
+
     def strings(self, key: str, default: tuple[str, ...] = (), *, one: bool = True) -> tuple[str, ...]:
         """A list of strings that is not empty; with ``one`` a single string stands for a list of it."""
         if not self.has(key):
@@ -160,6 +164,10 @@ class Fields:
             else:
                 self._wrong_type((key, index), item, "a list of strings")
         return tuple(good)
+
+    def any_strings(self, key: str) -> tuple[str, ...]:
+        """A string or a list of strings, which may be empty. Not for conditions: without any, all would match."""
+        return self.strings(key) if self.says(key, []) else ()
 
     def boolean(self, key: str) -> bool | None:
         """A boolean, or None if the file says nothing."""

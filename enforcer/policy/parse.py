@@ -392,7 +392,7 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
         if value and rule.on and not rule.on & {UseKind.MOUNT, UseKind.UMOUNT}:
             what = f'"{key}" is a condition on mounts, but "on" has no mount'
             fields.problem(("match", key), what, f'Add "mount" to on, or remove {key}')
-    if fields.has("prepare") and rule.on and UseKind.MOUNT not in rule.on:
+    if fields.says("prepare", []) and rule.on and UseKind.MOUNT not in rule.on:
         what = '"prepare" is for mounts, but "on" has no mount'
         fields.problem("prepare", what, 'Add "mount" to on, or remove prepare')
     mounts = UseKind.MOUNT in rule.on or not rule.on
@@ -405,7 +405,7 @@ def _check_sense(rule: Rule, fields: Fields) -> None:
         fields.problem("copy", '"copy" has no effect: the rule leases no device', about_disks)
     if not rule.pool_lease and leases_nothing:
         fields.problem("pool_lease", '"pool_lease" has no effect: the rule leases no device', about_disks)
-    if fields.has("undo_after_use") and not fields.has("prepare"):
+    if rule.undo_after_use and not fields.says("prepare", []):
         fields.problem("undo_after_use", '"undo_after_use" without "prepare" takes nothing back', "Remove it")
     if match.source and rule.on - {UseKind.MOUNT, UseKind.UMOUNT}:
         what = '"source" is a condition on mounts, but "on" has other uses too'

@@ -75,6 +75,11 @@ _NEVER = (
     *("sgdisk", "sfdisk", "fdisk", "parted"),
     *("fsck*", "e2fsck", "xfs_repair", "btrfsck", "pvcreate", "vgcreate", "lvcreate", "lvremove", "vgremove"),
 )
+_ONLY_FOR: dict[str, tuple[StepKind, object]] = {  # each with the value that says nothing
+    "portal": (StepKind.ISCSI, ""),
+    "undo": (StepKind.RUN, []),
+    "done": (StepKind.RUN, []),
+}
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh", "busybox")
 
 
@@ -88,8 +93,6 @@ def read(fields: Fields, key: str = "prepare") -> tuple[Step, ...]:
     if not isinstance(value, list):
         fields.problem(key, f'"{key}" must be a list of steps', 'Write [{ unit = "x.service" }]')
         return ()
-    if not value:
-        fields.problem(key, f'"{key}" is empty', "Name at least one step, or leave the key out")
     if len(value) > MOST_STEPS:
         fields.problem(key, f'"{key}" has more than {MOST_STEPS} steps', "Put them into one unit or program")
         return ()
@@ -110,8 +113,8 @@ def _step(fields: Fields) -> Step | None:
         fields.problem(said[1] if said else (), what, f"Name one of {', '.join(KINDS)}")
         return None
     (kind,) = said
-    for key, only in (("portal", StepKind.ISCSI), ("undo", StepKind.RUN), ("done", StepKind.RUN)):
-        if fields.has(key) and kind is not only:
+    for key, (only, nothing) in _ONLY_FOR.items():
+        if fields.says(key, nothing) and kind is not only:
             fields.problem(key, f'"{key}" belongs to "{only}", not to "{kind}"', "Remove it")
     within_s = fields.duration("timeout", WITHIN_S, least=0.1, most=MOST_WITHIN_S)
     if kind is StepKind.RUN:
@@ -141,7 +144,7 @@ def _portal(fields: Fields) -> str:
 
 def program(fields: Fields, key: str, names: Collection[str] = NAMES) -> tuple[str, ...]:
     """A program of the site with its arguments, which may hold these names in braces."""
-    words = fields.strings(key)
+    words = fields.strings(key) if key == StepKind.RUN else fields.any_strings(key)
     if not words:
         return ()
     path = words[0]

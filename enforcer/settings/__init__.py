@@ -19,7 +19,7 @@ from enforcer.settings import membership, unused
 from enforcer.settings.checks import LEAST_WATCHDOG_S, check
 from enforcer.settings.disks import Disks, GivenName, Known, Mark, read_disks
 from enforcer.settings.fencing import FenceAgent, Fencing, node_tables, read_nodes
-from enforcer.settings.readers import READERS
+from enforcer.settings.readers import read_values
 from enforcer.settings.sections import (
     SECTIONS,
     SETTINGS,
@@ -146,9 +146,7 @@ def _read(data: bytes, file: str, *, private: bool, fencing: bool) -> tuple[Sett
         keys = {setting.key: setting for setting in SETTINGS if setting.section == section}
         nodes = node_tables(top.data.get(section), list(keys)) if owner is Fencing else []
         table = top.table(section, [*keys, *nodes])
-        given = {
-            setting.attribute: READERS[setting.kind](table, setting) for key, setting in keys.items() if table.has(key)
-        }
+        given = read_values(table, keys.values())
         if nodes:
             given["nodes"] = read_nodes(table, nodes, private=private)
         values[section] = owner(**given)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from enforcer.lost.options import Pauses
 from enforcer.policy.fields import Fields
@@ -78,7 +78,7 @@ def _read_codes(table: Fields, setting: Setting) -> tuple[str, ...]:
 
     from enforcer.model.findings import CODES, NEVER_ACCEPTED
 
-    values = () if table.data[setting.key] == [] else table.strings(setting.key, one=False)
+    values = table.strings(setting.key, one=False)
     for index, code in enumerate(value.partition(":")[0] for value in values):
         if code == NEVER_ACCEPTED:
             table.problem((setting.key, index), f'"{code}" cannot be accepted: it destroys data', "Remove it")
@@ -149,3 +149,16 @@ READERS: dict[str, Callable[[Fields, Setting], object]] = {
     "conflict": _read_conflict,
     "view": _read_view,
 }
+
+
+def read_values(table: Fields, settings: Iterable[Setting]) -> dict[str, object]:
+    """Read what the table says of these settings, by attribute.
+
+    An empty default that is written out counts as left out. Any other empty value is a mistake: a template may have
+    lost its variable, and ``cluster = ""`` must not lead into the default cluster.
+    """
+    return {
+        each.attribute: READERS[each.kind](table, each)
+        for each in settings
+        if table.has(each.key) and not (each.default in ("", []) and table.data[each.key] == each.default)
+    }

@@ -47,8 +47,15 @@ def test_a_cut_starts_it(tmp_path: Path, text: str) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    [None, settings.listing(), '[lost]\ncut   = "0s"', '[lost]\n # cut = "3s"', '[node]\nname = "cut"'],
-    ids=["no file", "as installed", "zero", "comment", "value"],
+    [
+        None,
+        settings.listing(),
+        '[lost]\ncut   = "0s"',
+        "lost.'cut' = '0s'",
+        '[lost]\n # cut = "3s"',
+        '[node]\nname = "cut"',
+    ],
+    ids=["no file", "as installed", "zero", "quoted zero", "comment", "value"],
 )
 def test_other_settings_do_not(tmp_path: Path, text: str | None) -> None:
     assert not starts_revoker(tmp_path, text)

@@ -130,7 +130,7 @@ BAD: list[tuple[str, int, str, str]] = [
     (RULE + 'message = "a\\nb"', 4, "newline", "one line"),
     (RULE + "multi_attached = 'yes'", 4, "true or false", "Write"),
     (RULE + "verdict = 'allow'", 4, '"allow"', 'mode = "off"'),
-    (RULE + "prepare = []", 4, "empty", "leave the key out"),
+    (RULE + "prepare = [{ run = [] }]", 4, "empty", "at least one"),
     (RULE + "prepare = 'x.service'", 4, "must be a list of steps", "[{ unit"),
     (RULE + "prepare = [{}]", 4, "does nothing", "unit"),
     (RULE + "prepare = [{ unit = 'a', drbd = 'r0' }]", 4, "does one thing", "Name one"),

@@ -68,8 +68,7 @@ def test_listing_changes_nothing() -> None:
     text = listing()
     assert all(setting.help in text for setting in SETTINGS)
     commented = "\n".join(line.removeprefix("# ") if " = " in line else line for line in text.splitlines())
-    without_empty = "\n".join(line for line in commented.splitlines() if not line.endswith(('= ""', "= []")))
-    assert {**parse(without_empty).as_dict(), "disks": {}} == {
+    assert {**parse(commented).as_dict(), "disks": {}} == {
         **parse("").as_dict(),
         "disks": {},
     }  # that has an example
