@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -58,6 +59,16 @@ def test_pip_installs_the_same_programs_and_setup_puts_the_rest_in_place(sources
     run(root / "usr/sbin/enforcer", "policy", "check", root / "usr/lib/enforcer/policy.d")
     run(root / "usr/sbin/enforcer", "config", "check", root / "etc/enforcer/enforcer.toml")
     run(root / "usr/sbin/fence_enforcer", "-o", "metadata")
+    run(venv / "bin/python", "-I", "-c", "import tomlkit")
+
+
+def test_the_settings_are_edited_as_well_with_the_oldest_tomlkit_that_the_packages_take(tmp_path: Path) -> None:
+    needed = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]["dependencies"]
+    (oldest,) = (each.removeprefix("tomlkit>=") for each in needed if each.startswith("tomlkit"))
+    assert f"python3-tomlkit (>= {oldest})" in (CHECKOUT / "tools/packaging/debian/control").read_text()
+    run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", tmp_path, f"tomlkit=={oldest}")
+    tests = "tests/unit/install/test_install_settings_file.py"
+    run(sys.executable, "-m", "pytest", tests, cwd=CHECKOUT, PYTHONPATH=str(tmp_path))
 
 
 def test_mypy_takes_the_types_of_the_client_from_an_installed_wheel(sources, tmp_path: Path) -> None:

@@ -91,7 +91,7 @@ def test_the_programs_run_with_the_carried_libraries(root: Path) -> None:
     assert (root / "usr/sbin/enforcer").read_text().startswith(f"#!/{HOME}/bin/python3 -I\n")
     assert f"=/{HOME}/bin/python3\n" in (root / "usr/lib/enforcer/start").read_text()
     assert run(python, "-I", root / "usr/sbin/enforcer", "policy", "check", root / "usr/lib/enforcer/policy.d")
-    modules = "enforcer.daemon.main, rich.markdown, elftools.elf.elffile, markdown_it, mdurl, pygments, yaml"
+    modules = "enforcer.daemon.main, rich.markdown, elftools.elf.elffile, markdown_it, mdurl, pygments, tomlkit, yaml"
     for file in run(python, "-I", "-c", f"import {modules}\nfor m in {modules}: print(m.__file__)").split():
         assert Path(file).resolve().is_relative_to(root / MODULES)
     assert (root / MODULES / "enforcer/kernel/enforcer.bpf.o").exists()

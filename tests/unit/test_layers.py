@@ -117,9 +117,10 @@ LAZY = {
     ("cli", "umount"),
     ("audit", "elftools"),
     ("audit", "msgspec"),
+    ("install", "tomlkit"),
     ("install", "yaml"),
 }  # where it is needed: a broken part must not break the rest
-THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"yaml"}}
+THIRD_PARTY = {"cli": {"rich"}, "audit": {"elftools", "msgspec"}, "install": {"tomlkit", "yaml"}}
 KEEPER_MIB, REVOKER_MIB = 30, 22
 KEEPER = "enforcer.keeper.main, enforcer.keeper.duties"
 REVOKER = "enforcer.revoker.main"

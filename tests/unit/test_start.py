@@ -155,7 +155,7 @@ def test_the_daemon_loads_the_store_that_is_set_and_no_other(kind: str, tmp_path
     modules = done.stdout.split()
     names = {each: {f"enforcer.cluster.{each}.store", f"enforcer.cluster.{each}_store"} for each in STORES}
     assert {each for each in STORES if names[each] & {*modules}} == {kind}, done.stderr
-    others = {"enforcer.cluster.manager.pacemaker", "xml", "rich", "elftools", "importlib.resources"}
+    others = {"enforcer.cluster.manager.pacemaker", "xml", "rich", "elftools", "importlib.resources", "tomlkit"}
     assert others & {*modules} == set()
     assert ("enforcer.cluster.etcd.client" in modules) == (kind in ("etcd", "sanlock"))  # which share their records
 
@@ -187,7 +187,7 @@ def test_what_is_locked_into_memory_is_small_when_it_serves(code: str, mib: int,
     rss_kib, *modules = python(code + HELD).stdout.split()
     bare_kib = python("import sys" + HELD).stdout.split()[0]  # it differs between builds of Python
     assert int(rss_kib) - int(bare_kib) < mib * 1024
-    never = {"_hashlib", "_ssl", "enforcer.policy.rules", "enforcer.storage", "sqlite3"}
+    never = {"_hashlib", "_ssl", "enforcer.policy.rules", "enforcer.storage", "sqlite3", "tomlkit"}
     assert (without | never) & {*modules} == set()
 
 

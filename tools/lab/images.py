@@ -37,7 +37,7 @@ NOT_IN_CHECKOUT = (
     *(".git", "build", "dist", "docs", "tests"),
     *("tools/chaos", "tools/model", "tools/mutants", "tools/simulation", "tools/test"),
 )
-VENV_PACKAGES = ("rich", "elftools", "markdown_it", "mdurl", "pygments")  # all that the programs import from it
+VENV_PACKAGES = ("rich", "elftools", "markdown_it", "mdurl", "pygments", "tomlkit")  # what the programs import from it
 
 _open: list[IO[bytes]] = []  # what this process uses: nobody removes it meanwhile
 

@@ -17,7 +17,8 @@ from tools.lab.disk import Made, SharedDisk
 from tools.lab.lab import Lab
 from tools.packaging import deb, tree
 
-DEPENDS = ("libbpf1", "python3-pyelftools", "python3-rich", "python3-venv")  # installed by the host, which is quicker
+# Installed by the host, which is quicker.
+DEPENDS = ("libbpf1", "python3-pyelftools", "python3-rich", "python3-tomlkit", "python3-venv")
 OWN, FOREIGN = 0x5000C50015EA71AC, 0x5000C50015EA71AD
 UNITS = "enforcer-revoker enforcer-keeper enforcerd enforcer-drain"
 FSTAB = f"/dev/disk/by-id/wwn-{OWN:#x} /srv/db ext4 _netdev,x-systemd.requires=enforcer-prepare@srv-db.service 0 2\n"

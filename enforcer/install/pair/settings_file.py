@@ -1,22 +1,32 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The settings of a pair, written into the node's file. Comments and all other settings stay."""
+"""New settings, written into the node's file. Comments, order and all other settings stay.
+
+tomlkit edits the text. Its releases differ, so each result is read back with the daemons' own parser.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import shlex
+import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from enforcer import settings
-from enforcer.linux import atomic_file
-from enforcer.model.errors import BadConfiguration
-from enforcer.policy.document import parse_bytes
+from enforcer.linux import atomic_file, distribution
+from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
+from enforcer.policy.document import Document, parse_bytes
 from enforcer.settings import SETTINGS, Settings, SettingsErrors
+
+if TYPE_CHECKING:
+    from tomlkit import TOMLDocument
 
 IO_TIMEOUT_S = 2  # a lost node is preempted after 6 of them
 Values = Mapping[tuple[str, str], object]  # by section and key
+_BOM = "\ufeff"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +55,7 @@ def of_pair(device: str, host_id: int, masks: Sequence[str]) -> Values:
 def edit(file: Path, now: Settings, wanted: Values) -> Edit:
     """Put the values into the text of ``file``, which says ``now``. Only defaults are replaced.
 
-    Raises BadConfiguration, OSError.
+    Raises BadConfiguration, PrerequisiteMissing, OSError.
     """
     values, defaults = now.as_dict(), {(each.section, each.key): each.default for each in SETTINGS}
     new = {place: value for place, value in wanted.items() if values[place[0]][place[1]] != value}
@@ -55,33 +65,113 @@ def edit(file: Path, now: Settings, wanted: Values) -> Edit:
             if key == "kind":
                 hint = "nodes with different stores do not see each other's leases; drain all, then remove [store]"
             raise BadConfiguration(f"{file} already has [{section}] {_line(key, found)}", hint=hint)
-    made = with_values(file, file.read_text() if os.path.lexists(file) else settings.listing(), new)
+    made = with_values(file, file.read_bytes().decode() if os.path.lexists(file) else settings.listing(), new)
     try:
         settings.parse(made.text, str(file), private=True)
     except SettingsErrors as error:
-        what = f"{file} would not be in order with the settings of a pair: {error.problems[0].message}"
+        what = f"{file} would not be in order with the new settings: {error.problems[0].message}"
         raise BadConfiguration(what, hint=f"mend that, or write them yourself: {'; '.join(made.lines)}") from None
     return made
 
 
 def with_values(file: Path, text: str, new: Values) -> Edit:
-    """Put the values into ``text``, whatever it says of them."""
-    for (section, key), value in reversed([*new.items()]):
-        text = _with(text, section, key, value)
-    return Edit(file, text, tuple(f"[{section}] {_line(key, value)}" for (section, key), value in new.items()))
+    """Put the values into ``text``, whatever it says of them. A value that is there already keeps its spelling.
+
+    Raises BadConfiguration, PrerequisiteMissing.
+    """
+    document = _read(file, text)
+    if document.problems:
+        raise SettingsErrors(document.problems)
+    expected: dict[str, Any] = document.data
+    changes = {}
+    for (section, key), value in new.items():
+        table = expected.setdefault(section, {})
+        if not isinstance(table, dict):
+            document.problem((section,), f'"{section}" must be a table', f"Write [{section}], and its keys below it")
+            raise SettingsErrors(document.problems)
+        plain = json.loads(json.dumps(value))  # a tuple becomes a list, and a member of an enumeration its word
+        if type(table.get(key)) is not type(plain) or table[key] != plain:
+            table[key] = plain
+            changes[section, key] = plain
+    if not changes:
+        return Edit(file, text, ())
+    lines = tuple(f"[{section}] {_line(key, value)}" for (section, key), value in changes.items())
+    edited = _edited(text, changes)
+    if edited is None or _read(file, edited).data != expected:
+        raise BadConfiguration(f"{file} cannot be edited safely", hint=f"write this yourself: {'; '.join(lines)}")
+    return Edit(file, edited, lines)
 
 
-def _with(text: str, section: str, key: str, value: object) -> str:
-    """The text with one more value: in the place of the key's line, or first in its section."""
-    found, lines = parse_bytes(text.encode(), "").lines, text.removesuffix("\n").split("\n")
-    if (section, key) in found:
-        lines[found[section, key] - 1] = _line(key, value)
-    elif (section,) in found:
-        lines.insert(found[section,], _line(key, value))
+def _read(file: Path, text: str) -> Document:
+    return parse_bytes(text.encode("utf-8", "surrogatepass"), str(file))
+
+
+def _edited(text: str, changes: Values) -> str | None:
+    """The new text, with the old one's BOM and line ends. None if tomlkit refuses. Raises PrerequisiteMissing."""
+    try:
+        import tomlkit
+        from tomlkit.exceptions import TOMLKitError
+    except ImportError:
+        in_venv = sys.prefix != sys.base_prefix
+        by_pip = shlex.join([sys.executable, "-m", "pip", "install", "tomlkit"])
+        hint = by_pip if in_venv else distribution.install("python3-tomlkit")
+        raise PrerequisiteMissing("the Python package tomlkit is missing, which edits settings", hint=hint) from None
+
+    bom = _BOM if text.startswith(_BOM) else ""
+    end = "\r\n" if text.count("\r\n") == text.count("\n") > 0 else "\n"
+    text = text.removeprefix(bom).replace(end, "\n")
+    if text and not text.endswith("\n"):
+        text += "\n"
+    try:
+        for (section, key), value in changes.items():
+            document = tomlkit.parse(text)  # anew, because tomlkit loses count of the commas in a changed inline table
+            if section not in document:
+                document[section] = tomlkit.table()
+            _put(_part(document, section, key), key, tomlkit.value(_toml(value)))
+            text = document.as_string()
+    except TOMLKitError:
+        return None
+    return bom + text.replace("\n", end)
+
+
+def _part(document: TOMLDocument, section: str, key: str) -> Any:
+    """Find the part of a section that the key belongs in. Dotted keys and tables below it split a section into several.
+
+    tomlkit's own view of all parts would write a second header, up to its release 0.13 at least.
+    """
+    from tomlkit.items import Table
+
+    def rank(name: Any, part: Any) -> tuple[bool, bool]:
+        only_implied = isinstance(part, Table) and part.is_super_table() and not name.is_dotted()
+        return key in part, not only_implied
+
+    parts = [(name, part) for name, part in document.body if name is not None and name.key == section]
+    return max(reversed(parts), key=lambda each: rank(*each))[1]
+
+
+def _put(table: Any, key: str, value: Any) -> None:
+    from tomlkit.items import InlineTable
+
+    old = table.get(key)
+    if isinstance(old, list) and isinstance(value, list) and [*old] == [*value][: len(old)]:
+        for item in [*value][len(old) :]:  # a new list would lack the comments between the brackets
+            old.append(item)
+    elif key in table or isinstance(table, InlineTable):
+        table[key] = value
     else:
-        lines += ["", f"[{section}]", _line(key, value)]
-    return "\n".join(lines) + "\n"
+        # tomlkit counts the comments above the next header to this table, and would put the key below them.
+        body = table.value.body
+        last = max((at for at, (name, _) in enumerate(body) if name is not None), default=-1)
+        comments = body[last + 1 :]
+        del body[last + 1 :]
+        table[key] = value
+        body.extend(comments)
 
 
 def _line(key: str, value: object) -> str:
-    return f"{key} = {json.dumps(value)}"  # JSON's strings, numbers and lists are TOML as well
+    return f"{key} = {_toml(value)}"
+
+
+def _toml(value: object) -> str:
+    """JSON's strings, numbers and lists are TOML as well, but for its surrogate pairs and a bare DEL."""
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")

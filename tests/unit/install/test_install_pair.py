@@ -98,7 +98,7 @@ def test_the_settings_keep_their_comments_and_their_mode(tmp_path: Path, before:
     [
         ('[store]\nkind = "etcd"\nendpoints = ["http://192.0.2.1:2379"]', r'already has \[store\] kind = "etcd"'),
         ('[store]\nkind = "sanlock"\ndevice = "/dev/disk/by-id/x"\nhost_id = 1', r"already has \[store\] host_id = 1"),
-        ('store = { cluster = "c" }', "would not be in order"),
+        (f'store.cluster = "{"c" * 49}"', "would not be in order"),
     ],
 )
 def test_a_setting_that_somebody_chose_is_not_replaced(tmp_path: Path, before: str, said: str) -> None:
