@@ -48,6 +48,15 @@ def test_a_wrong_expectation_is_seen(tmp_path: Path) -> None:
     assert result.differences == ('verdict is "permit", expected "lease"', 'rule is "", expected "y"')
 
 
+def test_an_empty_list_of_facts_means_none(tmp_path: Path) -> None:
+    file = tmp_path / "c.toml"
+    text = '[[device]]\nname = "sdb"\n%s\n[[case]]\nintent.device = "sdb"\nexpect.verdict = "permit"\n%s'
+    file.write_text(text % ("\n", ""))
+    without = load_cases([file])
+    file.write_text(text % ("resources = []\naliases = []", "seen_by = []"))
+    assert load_cases([file]) == without
+
+
 def test_mistakes_in_case_files_are_located(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
     file.write_text('[[case]]\nname = "x"\nintent = { device = "sdz" }\nexpekt = 1\n')
