@@ -25,6 +25,7 @@ from enforcer.model.errors import EnforcerError, Exit, PermissionRefused
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import some
 from enforcer.policy import parse
+from enforcer.policy.generated import PolicyFile
 from enforcer.policy.promote import replace_file
 from enforcer.policy.rules import Policy
 
@@ -36,7 +37,7 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     """Exit.OK if no rule is skipped, and the result is in force. Raises EnforcerError."""
     contents = {file: Path(file).read_bytes() for file in policy.files}
     who = {} if options.dir else _who(options.socket)
-    trials, complete, warnings = _read_log(options)
+    trials, complete, warnings = _read_log(options, _generated_luns(contents))
     sharing = Sharing(this_node.look(options.socket))
     plan = Promotion(policy, contents, sharing, trials, complete=complete).plan()
     if plan.promoted and who and text(sharing.node.status, "policy_digest") not in ("", policy.digest):
@@ -77,7 +78,23 @@ def _who(socket: Path) -> Mapping[str, object]:
     return who
 
 
-def _read_log(options: Namespace) -> tuple[Trials, bool, list[str]]:
+def _generated_luns(contents: Mapping[str, bytes]) -> set[str]:
+    files = (PolicyFile(name, content) for name, content in contents.items())
+    return {lun for file in files for rule in file.rules.values() for lun in rule.luns}
+
+
+def _spans_rules(line: Line, generated: set[str]) -> bool:
+    """Tell whether the default has judged a device only because its LUNs have a generated rule each.
+
+    A standby generates such rules for a volume group. Once they enforce, or are joined, they lease that device.
+    """
+    if line.default != "multi_attached" or line.device is None:
+        return False
+    luns = {resource.partition("/")[0] for resource in line.device.resources}
+    return len(luns) > 1 and luns <= generated
+
+
+def _read_log(options: Namespace, generated: set[str]) -> tuple[Trials, bool, list[str]]:
     """Returns the records, whether none is missing, and warnings."""
     if not options.file:
         log_dir = settings.load(fencing=False).paths.log_dir
@@ -88,7 +105,7 @@ def _read_log(options: Namespace) -> tuple[Trials, bool, list[str]]:
     with choice.logs_of(options, wanted.since) as logs:
         logs.reading = Reading(decoder(Line, ("latency_us",)))
         for lines in choose(logs.batches(wanted), wanted, scope):
-            trials.take(lines)
+            trials.take([line for line in lines if not _spans_rules(line, generated)])
         unread = logs.unread(*choice.span(options))
     warnings = [*choice.named(unread), *logs.notes]
     if not scope.records:

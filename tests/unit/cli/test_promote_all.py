@@ -8,6 +8,7 @@ import glob
 import json
 import tomllib
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -16,6 +17,8 @@ from lab_day import enforcer, fits, log_of, records
 from lab_machine import A, C, D, node_of_two, three_luns
 from test_written_by_all import ASM, SBD, Node, rule
 
+from enforcer.cli import policy_trials
+from enforcer.cli.survey import Survey
 from enforcer.linux import atomic_file
 from enforcer.policy import generate, parse
 from enforcer.policy.engine import Facts, guards
@@ -33,6 +36,7 @@ class Site(Node):
 
     def __init__(self, root, monkeypatch, daemon):
         super().__init__(root, monkeypatch)
+        monkeypatch.setattr(policy_trials, "Survey", partial(Survey, configuration=bytes))
         self.daemon = daemon
         self.socket = daemon.path
         self.file = root / "policy.d/10-site.toml"
@@ -152,6 +156,18 @@ def test_a_rule_that_would_have_refused_is_named_and_keeps_the_defaults(node):
 def test_a_refusal_under_another_name_of_the_rule_counts_for_its_disk(node):
     node.set_up().logged(refusal(f"{C}/p1", rule="renamed"))
     assert node.skipped() == {C: "would-refuse"}
+
+
+def test_a_volume_that_a_standby_has_run_across_two_generated_rules_holds_nothing_up(node):
+    node.set_up().dm(1, "vg-pg", lv_uuid("p"), "sdc1", "sdd1")
+    device = {"name": "dm-1", "resources": [f"{C}/p1/lv-p", f"{D}/p1/lv-p"]}
+    node.logged(refusal(C, rule="", default="multi_attached", device=device))
+    assert node.promote()["ok"] and "dm-1" in node.enforced()
+
+
+def test_a_disk_of_the_system_that_another_node_sees_keeps_the_defaults(node):
+    node.system = "sdc1"
+    assert node.set_up().skipped() == {"[defaults]": "no-rule"}
 
 
 def test_a_disk_that_all_nodes_write_is_skipped_until_it_is_off(node):
