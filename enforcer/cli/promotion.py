@@ -227,7 +227,9 @@ class Promotion:
                 exposed += [device] if after.rule and set() < self._sharing.luns(device) <= self._sharing.local else []
         if refused:
             said = f"{some([each.name for each in refused])} would be refused, because no rule fits"
-            remedy = f"enforcer policy which {refused[0].name} says why; to add the missing rules: {self._add_rules()}"
+            remedy = 'write a rule for it, in mode "off" if it needs no lease'
+            if self._sharing.without_rule(final) & self._sharing.luns(refused[0]):
+                remedy = f"add the missing rules: {self._add_rules()}"
             yield Skipped(_DEFAULTS, Reason.NO_RULE, said, remedy)
         if exposed:
             said = f"{some([each.name for each in exposed])} looks local, and would come under a rule that enforces"

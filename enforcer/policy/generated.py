@@ -54,7 +54,8 @@ class PolicyFile:
 
     def content(self) -> bytes:
         """The file with all changes."""
-        return "\n".join(new for at, old in enumerate(self._lines) for new in self._changed.get(at, [old])).encode()
+        lines = (new for at, old in enumerate(self._lines) for new in self._changed.get(at, [old]))
+        return "\n".join(lines).removesuffix("\r").encode()  # half a line end is left if the last line has gone
 
     def end_defaults(self) -> None:
         """Remove the generated lines of [defaults]. Keys that somebody has added or changed stay."""
