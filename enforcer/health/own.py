@@ -132,6 +132,10 @@ def _leases(status: Status) -> Iterator[Finding]:
     for kept in mappings(status, "kept"):
         resource = text(kept, "resource")
         yield finding("lease-kept", resource, f"{resource} is kept without a use: {text(kept, 'why', SENTENCE)}")
+    for lease in mappings(status, "no_takeover"):
+        resource = text(lease, "resource")
+        said = f"{resource} lacks automatic takeover by a {text(lease, 'next')} until its next mount"
+        yield finding("no-takeover", resource, said)
     for left in mappings(status, "reservations_left"):
         lun = text(left, "lun")
         yield finding("reservation-left", lun, f"{lun}: {text(left, 'why', SENTENCE)}", text(left, "remedy", SENTENCE))

@@ -195,6 +195,11 @@ CODES: dict[str, Code] = {
     "restart-pending": _warning(
         Verdict.BUT, "a changed setting is not in force yet", "to see what applies it, on that node: enforcer status"
     ),
+    "no-takeover": _warning(
+        Verdict.BUT,
+        "a disk lacks automatic takeover until its next mount",
+        "when it suits you, unmount it and mount it again; to see its use: enforcer who",
+    ),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
     "rule-without-disk": _warning(
         Verdict.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"

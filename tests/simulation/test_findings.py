@@ -9,7 +9,9 @@ from tools.rig import many_luns
 from tools.simulation import runs
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep
+from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
+from tools.simulation.uses import Use
 
 FIRST, SECOND = many_luns.name(0), many_luns.name(1)
 ON = '"mount", "swap", "write-open", "dm-load", "loop"'
@@ -79,6 +81,33 @@ def test_a_reload_accepts_a_finding_and_the_other_nodes_hear_of_it():
 def test_a_node_that_is_alone_with_guarded_disks_says_so_unless_they_are_local():
     assert [each["code"] for each in after_reload(RULE.format("a", "wwn-*"), nodes=1)[1]] == ["alone"]
     assert not after_reload(RULE.format("a", "wwn-*") + "multi_attached = false\n", nodes=1)[1]
+
+
+@pytest.mark.parametrize(("takeover", "way"), [("cut", "cut"), ("reserve", "reservation"), ("none", "")])
+def test_a_disk_that_was_leased_in_mode_audit_is_named_until_its_next_mount(takeover, way):
+    def story(site):
+        def lacking():
+            return [each["message"] for each in ask(node, "status")["findings"] if each["code"] == "no-takeover"]
+
+        node = site.nodes[0]
+        policy = node.place / "policy.d/50-san.toml"
+        policy.write_text(RULE.format("a", "wwn-*").replace("enforce", "audit"))
+        first = Use(site, Step("mount", for_s=30))  # before the installation
+        sleep(20)
+        assert site.etcd.records("res/")
+        in_mode_audit = lacking()
+        policy.write_text(RULE.format("a", "wwn-*"))
+        ask(node, "policy-reload")
+        promoted = lacking()
+        assert first.worked()
+        sleep(3)
+        second = Use(site, Step("mount", for_s=10))
+        sleep(5)
+        assert second.began
+        return in_mode_audit, promoted, lacking()
+
+    named = [f"{FIRST} lacks automatic takeover by a {way} until its next mount"] if way else []
+    assert played(story, takeover=takeover, install_s=1) == ([], named, [])
 
 
 def test_a_fault_of_one_node_makes_only_that_node_write():

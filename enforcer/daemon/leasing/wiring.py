@@ -92,6 +92,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch),
+            partial(status.of_takeover, leases, promises, reservations),
             session.status,
         ),
         on_kernel_event=(leftovers.hear,),

@@ -19,7 +19,9 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
+from enforcer.workflow.leasing.unpromised import unpromised
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.reservations.lease_reservations import Reservations
@@ -114,6 +116,12 @@ def of_reservations(reservations: Reservations, watch: Watch) -> Section:
     return {"reservation_warnings": [said for _, said in found]} | (
         {"unreserved": _with_subjects(found)} if found else {}
     )
+
+
+def of_takeover(leases: Leases, promises: Promises, reservations: Reservations) -> Section:
+    """The leases that lack the guarantee which their next one would have."""
+    found = sorted(unpromised(leases.held(), promises, reservations).items())
+    return {"no_takeover": [{"resource": str(each), "next": str(then)} for each, then in found]} if found else {}
 
 
 def of_counters(requests: PendingRequests, reactions: _Counts, audit: AuditLog, tables: Tables) -> Section:

@@ -99,6 +99,16 @@ class Promises:
         """The promise of :meth:`offer` alone, as a store wants it."""
         return self.offer(resources).guarantee
 
+    def by_time(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
+        """Select the sets of LUNs whose next lease would promise a cut or a reset. It logs nothing."""
+        tiers = read_tiers(self._run_dir) if grants else None
+        if offer(tiers, Ready("")).guarantee is Guarantee.NONE:
+            return {}
+        revoker = revoker_trouble(self._run_dir)
+        enforced = (luns for luns in grants if not any(map(self._devices.watched, luns)))
+        offers = {luns: offer(tiers, Ready(revoker, self._uncuttable(luns))).guarantee for luns in enforced}
+        return {luns: guarantee for luns, guarantee in offers.items() if guarantee is not Guarantee.NONE}
+
     def tell(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId] | None = None) -> None:
         """All that is held now, before anything is permitted under it. Raises OSError, ValueError.
 

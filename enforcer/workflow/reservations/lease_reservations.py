@@ -118,6 +118,13 @@ class Reservations:
         luns = {r.lun for r in resources}
         return bool(luns) and all(not self.trouble[x] if x in self.trouble else self.writes(x) for x in luns)
 
+    def would_try(self, lun: str) -> bool:
+        """True if the next lease of this LUN is to be reserved, and nothing is known to prevent that."""
+        return self.wanted and self._is_named(lun) and not self.trouble.get(lun)
+
+    def _is_named(self, lun: str) -> bool:
+        return any(map(self._luns.named, self._names(lun))) and not self._devices.watched(lun)
+
     async def look(self, resources: Iterable[ResourceId], *, in_use: bool = False) -> Denied | None:
         """Learn, before the store is asked, whether these LUNs can be reserved. Refuses one that has evicted this node.
 
@@ -125,7 +132,7 @@ class Reservations:
         """
         wanted = list(resources)
         for lun in sorted({r.lun for r in wanted}) if self.wanted else ():
-            named = any(map(self._luns.named, self._names(lun))) and not self._devices.watched(lun)
+            named = self._is_named(lun)
             if not named and not self._luns.may_be_ours(lun):
                 self.trouble.pop(lun, None)
                 continue
