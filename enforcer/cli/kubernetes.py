@@ -8,26 +8,24 @@ import contextlib
 import os
 import re
 import shlex
-import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import confirm_cluster, this_node
+from enforcer.cli import confirm_cluster, starting, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.redaction import LEFT_OUT, Redaction
 from enforcer.install import units
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
-from enforcer.install.pair.services import OURS, START_OURS, Command, Runner, Services, run_command
+from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
 from enforcer.linux import mountinfo
 from enforcer.model.errors import (
     EnforcerError,
     Exit,
     PermissionRefused,
-    PrerequisiteMissing,
     StoreUnavailable,
     UsageError,
 )
@@ -46,10 +44,6 @@ _ONLY_RECORDS = (
     "then remove [defaults] from its file, and run enforcer policy reload"
 )
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
-_AT_WORK = {  # after "systemctl enable --now enforcerd"; this store has no cut, so it needs no revoker
-    "is-enabled": ("enforcerd", "enforcer-drain"),
-    "is-active": ("enforcerd", "enforcer-drain", "enforcer-keeper"),
-}
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
 
 
@@ -122,7 +116,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
         for command in commands:
             Services(node.runner).run(command)
             tell("ran", shlex.join(command))
-        _wait_until_joined(client)
+        starting.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_S)
     else:
         tell("note", _NO_SYSTEMD)
     if options.json:
@@ -159,8 +153,7 @@ def _this_node() -> Node:
         raise PermissionRefused("only root may read the kubelet's key and write settings", hint="run it with sudo")
     if not units.has_systemd():
         return Node(Path("/"), None)
-    if bound := units.requiring("enforcerd"):
-        raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
+    starting.check_unbound()
     return Node(Path("/"), run_command)
 
 
@@ -206,33 +199,7 @@ def _source(mount: mountinfo.Entry) -> str:
 
 def _commands(runner: Runner, *, changed: bool, client: Client) -> tuple[Command, ...]:
     """The commands after which the daemons run with these files. An earlier run may have stopped half way."""
-    for name in OURS:
-        state = runner(("systemctl", "show", "--value", "-p", "LoadState", name))[1]
-        if state != "loaded":
-            hint = f"systemctl unmask {name}" if state == "masked" else "run enforcer setup without options first"
-            raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
-    if changed or text(mapping(_status(client), "store"), "kind") != StoreKind.KUBERNETES:
+    starting.check_units(runner)
+    if changed or text(mapping(starting.status(client), "store"), "kind") != StoreKind.KUBERNETES:
         return ("systemctl", "daemon-reload"), *START_OURS
-    idle = any(runner(("systemctl", "-q", verb, name))[0] for verb, names in _AT_WORK.items() for name in names)
-    return START_OURS[-1:] if idle else ()
-
-
-def _status(client: Client) -> dict[str, object]:
-    try:
-        return dict(client.ask("status"))
-    except EnforcerError:
-        return {}
-
-
-def _wait_until_joined(client: Client) -> None:
-    end = time.monotonic() + JOIN_S
-    while True:
-        status = _status(client)
-        store = mapping(status, "store")
-        grants = text(store, "kind") == StoreKind.KUBERNETES and store.get("reachable") and not store.get("joining")
-        if grants and mapping(status, "keeper").get("alive"):
-            return
-        if time.monotonic() > end:
-            what = f"all files are written, but this node has not joined after {JOIN_S:.0f} s"
-            raise EnforcerError(what, hint="enforcer status; journalctl -u enforcer-keeper")
-        time.sleep(0.5)
+    return START_OURS[-1:] if starting.is_idle(runner) else ()

@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import C, three_luns
 
 from enforcer import settings
-from enforcer.cli import kubernetes, node_checks
+from enforcer.cli import kubernetes, node_checks, starting
 from enforcer.install.kubernetes import certificate, files, kubeconfig, kubelet
 from enforcer.linux import atomic_file
 from enforcer.lost.named import Named, write_named
@@ -353,7 +353,7 @@ def test_a_strangers_kubelet_is_ignored(node: JoinedNode, how: dict) -> None:
 def test_the_daemons_are_restarted_only_while_they_do_not_run_with_these_files(node: JoinedNode, monkeypatch) -> None:
     ran, state = [], ["not-found"]
     running = {"store": {"kind": "kubernetes", "reachable": True}, "keeper": {"alive": True}}
-    monkeypatch.setattr(kubernetes, "_status", lambda client: running)
+    monkeypatch.setattr(starting, "status", lambda client: running)
     node.more["runner"] = lambda command: ran.append(command[1]) or (0, state[0])
     assert "run enforcer setup without options" in refusal(node)
     state[0] = "loaded"
