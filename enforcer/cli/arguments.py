@@ -336,6 +336,17 @@ def _setup(parser: Parser) -> None:
     parser.add_argument("--audit", action="store_true", help="with --kubernetes: begin in mode audit, refuse nothing")
     parser.add_argument("--yes", action="store_true", help="with --boot-option or --pair: do not ask")
     parser.add_argument("--json", action="store_true", help="one object")
+    etcd = parser.add_argument_group("leases in etcd")
+    etcd.add_argument("--etcd", nargs="+", action="extend", metavar="URL", help="only join a cluster at these members")
+    etcd.add_argument("--cluster", metavar="NAME", help="its name, the same on all nodes")
+    etcd.add_argument("--new", action="store_true", help="found it; for the first node")
+    etcd.add_argument("--ca", type=path, metavar="FILE", help="for https: the authority of the members' certificates")
+    etcd.add_argument("--cert", type=path, metavar="FILE", help="this node's certificate, if etcd wants one")
+    etcd.add_argument("--key", type=path, metavar="FILE", help="the private key of that certificate")
+    etcd.add_argument("--server-name", metavar="NAME", help="the name in the members' certificates, if not their hosts")
+    etcd.add_argument("--username", metavar="USER", help="a user of etcd, if it wants a login")
+    etcd.add_argument("--password-file", type=path, metavar="FILE", help="a private file with that user's password")
+    etcd.add_argument("--dry-run", action="store_true", help="check all, and show what would change")
 
 
 def _doctor(parser: Parser) -> None:
@@ -439,8 +450,8 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "report": ("write one file for a bug report, without passwords or keys", "enforcer report", _report),
     "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
     "setup": (
-        "after pip install: put units, policy and manual pages in place; or set up a pair, or a node of Kubernetes",
-        "enforcer setup",
+        "set this node up with etcd, as one of a pair, or in Kubernetes; or, after pip install, put the units in place",
+        "enforcer setup --etcd https://192.0.2.1:2379 --ca /etc/enforcer/etcd-ca.pem --cluster san-1",
         _setup,
     ),
     "witness": (

@@ -103,9 +103,9 @@ class Secured:
         self.ask("/auth/enable", {})
         self.login()
 
-    def grant(self, prefix: str) -> None:
+    def grant(self, prefix: str, right: str = "READWRITE") -> None:
         key, end = b64(prefix), b64(prefix[:-1] + chr(ord(prefix[-1]) + 1))
-        permission = {"permType": "READWRITE", "key": key, "range_end": end}
+        permission = {"permType": right, "key": key, "range_end": end}
         self.ask("/auth/role/grant", {"name": "enforcer", "perm": permission})
 
     def revoke(self, prefix: str) -> None:

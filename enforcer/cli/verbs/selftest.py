@@ -49,8 +49,8 @@ class _Daemon:
         return False
 
 
-def run(options: Namespace, output: Output) -> int:
-    """Try every way into use, and print a row for each. Fails if the gate has a hole."""
+def _tried(socket: Path) -> tuple[list[Row], list[str]]:
+    """Try every way into use. Returns a row for each, and the kernel programs that are not attached."""
     from enforcer.kernel import program
     from enforcer.kernel.selftest import full
 
@@ -58,13 +58,24 @@ def run(options: Namespace, output: Output) -> int:
         raise PermissionRefused(
             "the self-test mounts a scratch device, so it needs root", hint="sudo enforcer selftest"
         )
-    client = Client(options.socket, timeout=30)
+    client = Client(socket, timeout=30)
     status = client.ask("status")
     daemon = _Daemon(client, text(status, "boot_id"))
     for number in (signal.SIGTERM, signal.SIGHUP):  # as Ctrl-C, after which nothing is left behind
         signal.signal(number, signal.default_int_handler)
     rows = full.run(daemon)
-    detached = program.lacking(daemon.pins) if mapping(status, "kernel").get("pinned") else []
+    return rows, program.lacking(daemon.pins) if mapping(status, "kernel").get("pinned") else []
+
+
+def holes(socket: Path) -> list[str]:
+    """Run the self-test, and name the ways and programs that fail it. Raises EnforcerError."""
+    rows, detached = _tried(socket)
+    return [*(row.way for row in rows if not row.ok), *detached]
+
+
+def run(options: Namespace, output: Output) -> int:
+    """Try every way into use, and print a row for each. Fails if the gate has a hole."""
+    rows, detached = _tried(options.socket)
     ok, kernel = not detached and all(row.ok for row in rows), os.uname().release
     if options.json:
         ways = [{**asdict(row), "ok": row.ok} for row in rows]

@@ -18,8 +18,11 @@ from enforcer.install.node import Root
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 
+_OF_ETCD = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
 _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
-_NEXT = f"""Nothing was started. Edit /etc/enforcer/enforcer.toml, write a policy, and then:
+_NEXT = f"""Nothing was started. With etcd, go on with:
+  enforcer setup --etcd URL... --cluster NAME
+Otherwise edit /etc/enforcer/enforcer.toml, write a policy, and then:
   enforcer doctor --strict
   systemctl enable --now enforcerd
 After an upgrade:
@@ -29,7 +32,12 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    if getattr(options, "kubernetes", False):  # a caller of 0.2.0 passes none of these options
+    if getattr(options, "etcd", None):  # a caller of 0.2.0 passes none of these options
+        from enforcer.cli import etcd
+
+        return etcd.run(options, output)
+    _refuse_options_of_etcd(options)
+    if getattr(options, "kubernetes", False):
         from enforcer.cli import kubernetes
 
         return kubernetes.run(options, output)
@@ -43,6 +51,10 @@ def run(options: Namespace, output: Output) -> int:
         return boot_option.run(options, output)
     if getattr(options, "yes", False):
         raise UsageError("--yes needs --boot-option or --pair", hint="leave it out: nothing else is asked")
+    return _put_files(options, output)
+
+
+def _put_files(options: Namespace, output: Output) -> int:
     if options.prefix and not options.root:
         raise UsageError("--prefix needs --root", hint="leave it out: this node runs the Python that runs this command")
     prefix, root = options.prefix or Path(sys.prefix), Root(Path(os.path.realpath(options.root or "/")))
@@ -78,9 +90,15 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
+def _refuse_options_of_etcd(options: Namespace) -> None:
+    for name in _OF_ETCD:
+        if getattr(options, name, None) not in (None, False):
+            raise UsageError(f"--{name.replace('_', '-')} needs --etcd", hint="add --etcd URL..., or leave it out")
+
+
 def _refuse_audit(options: Namespace) -> None:
     if getattr(options, "audit", False):
-        hint = "no other set-up writes a rule; enforcer policy generate prints rules in mode audit"
+        hint = "--etcd always begins in mode audit; enforcer policy generate prints rules in mode audit"
         raise UsageError("--audit needs --kubernetes", hint=hint)
 
 

@@ -124,17 +124,33 @@ class SameCluster:
         except EnforcerError:
             raise doubt from None
 
-    async def _checked_read(self, ops: list[Json], budget_s: float) -> Json:
+    async def check(self, budget_s: float) -> None:
+        """Raises StoreStopped if a node would get no lease from this store. It remembers nothing, and stops nothing."""
         known = self.known
+        _, seen = await self._sight(known, [], budget_s)
+        past = compare(known, seen)
+        if past in (Past.SET_BACK, Past.FOREIGN):
+            raise self._doubt(past, seen.id, learnt(known, seen, past))
+        if seen.epoch.stopped:
+            raise StoreStopped(f"the lease store is stopped: {seen.epoch.stopped}", hint=REBUILD)
+
+    async def _sight(self, known: KnownCluster, ops: list[Json], budget_s: float) -> tuple[Json, Sighting]:
+        """Read ``ops``, and with them all that tells the store's past."""
         checks = [get(self._key), *([get(known.grant_key)] if known.grant_key else [])]
         answer = await self.inner.call(TXN, {"compare": [], "success": [*ops, *checks]}, budget_s=budget_s)
         record, *grant = take_last_pages(answer, checks)
         epoch, (found, revision) = read_epoch(record.pairs), _header(answer)
         granted_at = max((pair.mod_revision for page in grant for pair in page.pairs), default=0)
-        past = await self._learn(known, Sighting(found or known.id, revision, epoch, granted_at))
+        return answer, Sighting(found or known.id, revision, epoch, granted_at)
+
+    async def _checked_read(self, ops: list[Json], budget_s: float) -> Json:
+        known = self.known
+        answer, seen = await self._sight(known, ops, budget_s)
+        epoch = seen.epoch
+        past = await self._learn(known, seen)
         self.seen, self.believed = epoch, past in (Past.SAME, Past.NEWER)
         if not self.believed:
-            doubt = self._doubt(past, found)
+            doubt = self._doubt(past, seen.id)
             await self._stop(epoch, str(doubt), foreign=past is Past.FOREIGN)
             raise doubt
         if self.grants and epoch.stopped:
@@ -166,8 +182,8 @@ class SameCluster:
         own, anybody = (await Etcd(self.inner).read(asked, budget_s=STOP_S)).ranges
         return bool(anybody) and not own
 
-    def _doubt(self, past: Past, found: str) -> StoreStopped:
-        known = self.known
+    def _doubt(self, past: Past, found: str, known: KnownCluster | None = None) -> StoreStopped:
+        known = known or self.known
         remedy = (
             f"{REBUILD}; on nodes of an older version also rm {quote(str(self._path))} and restart keeper and daemon"
         )

@@ -75,13 +75,19 @@ def _own_namespace() -> None:
     libc("mount", None, b"/", None, _ALL_SLAVE, None)
 
 
-@contextmanager
-def _scratch() -> Iterator[tuple[Subject, int]]:
-    """The device, and a descriptor of the memory that it lies on."""
+def find_mke2fs() -> str:
+    """Return the path of the one program that the self-test needs. Raises PrerequisiteMissing."""
     mke2fs = shutil.which("mke2fs", path=_PROGRAMS)
     if mke2fs is None:
         hint = distribution.install("e2fsprogs")
         raise PrerequisiteMissing("the self-test needs mke2fs for its scratch device", hint=hint)
+    return mke2fs
+
+
+@contextmanager
+def _scratch() -> Iterator[tuple[Subject, int]]:
+    """The device, and a descriptor of the memory that it lies on."""
+    mke2fs = find_mke2fs()
     with ExitStack() as stack:
         memory = stack.enter_context(closed(memfd_create(SCRATCH)))
         os.ftruncate(memory, _BYTES)

@@ -1,0 +1,290 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer setup --etcd``: makes this node keep its leases in etcd, while its disks stay in use.
+
+All checks come first, and give a plan. Only then is anything changed.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from argparse import Namespace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli import confirm_cluster, etcd_checks, starting, this_node
+from enforcer.cli.client import Client
+from enforcer.cli.output import Output
+from enforcer.cli.survey import Survey
+from enforcer.cli.verbs import selftest
+from enforcer.cluster.etcd.visit import Members
+from enforcer.health import answers
+from enforcer.install import etcd_files, units
+from enforcer.install.kubernetes import files
+from enforcer.install.kubernetes.files import Planned
+from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
+from enforcer.lost.named import read_named
+from enforcer.model.errors import REPORT_IT, EnforcerError, Exit, PermissionRefused, PrerequisiteMissing, UsageError
+from enforcer.model.escape import for_terminal
+from enforcer.model.findings import some
+from enforcer.model.resource import Device
+from enforcer.policy import generate, parse
+from enforcer.policy.rules import Policy
+from enforcer.settings import Settings, StoreKind
+from enforcer.settings.changes import Step, change_of
+from enforcer.settings.sections import CONFIRM
+
+_OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig")
+_FILES = ("ca", "cert", "key", "password_file")
+_PASSING = ("tmp", "var/tmp", "dev", "proc")  # a file there is gone after this command, or after a reboot
+_JOIN_S = 180.0
+_RELOAD: Command = ("systemctl", "reload", "enforcer-keeper", "enforcerd")
+_OF_USES = ("two-writers", "unleased-use", "no-takeover")  # the findings about disks that were in use already
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """The files below ``root``, and the ways to systemctl and to the kernel. ``holes(socket)`` runs the self-test."""
+
+    root: Path = Path("/")
+    runner: Runner = run_command
+    check_kernel: Callable[..., None] = etcd_checks.kernel
+    holes: Callable[[Path], list[str]] = selftest.holes
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """``files`` are new or changed. ``members`` is None for a new cluster. ``moves``: the node leaves another one."""
+
+    chosen: Settings
+    members: Members | None
+    files: Sequence[Planned]
+    kept: Sequence[Path]
+    moves: bool
+    commands: Sequence[Command]
+    notes: Sequence[str]
+
+    @property
+    def changes(self) -> bool:
+        return bool(self.files or self.moves or self.commands)
+
+
+class _Report:
+    """Prints each step at once, or keeps it for the JSON."""
+
+    def __init__(self, output: Output | None) -> None:
+        self._output = output
+        self.done: list[dict[str, object]] = []
+
+    def tell(self, did: str, what: object, lines: Sequence[str] = ()) -> None:
+        self.done.append({"did": did, "what": str(what), **({"lines": list(lines)} if lines else {})})
+        if self._output:
+            for line in (f"{did:<8}{what}", *(f"{'':<10}{each}" for each in lines)):
+                self._output.line(for_terminal(line, 4096), at_once=True)
+
+
+def run(options: Namespace, output: Output, node: Node | None = None) -> int:
+    """Returns the exit code. Raises EnforcerError, OSError."""
+    _check_options(options)
+    node = node or _this_node()
+    client = Client(options.socket)
+    plan = _plan(options, node, client)
+    report = _Report(None if options.json else output)
+    cluster = plan.chosen.store.cluster
+    report.tell("checked", "this machine can enforce")
+    report.tell("checked", f"etcd has a quorum, and this node may write the keys of {cluster}")
+    for path in plan.kept:
+        report.tell("kept", path)
+    if options.dry_run:
+        _show(plan, report)
+    else:
+        _carry_out(plan, node, report)
+        starting.wait_until_joined(client, StoreKind.ETCD, _JOIN_S)
+        if holes := node.holes(options.socket):
+            hint = f"do not rely on this node; see enforcer selftest, and if the hole stays, {REPORT_IT}"
+            raise EnforcerError(f"this node is set up, but the gate has a hole: {some(holes)}", hint=hint)
+        report.tell("checked", "the self-test finds no hole in the gate")
+        _tell_uses(client, report)
+    if options.json:
+        output.json({"schema": 1, "changed": plan.changes, "dry_run": options.dry_run, "done": report.done})
+    else:
+        output.line(for_terminal(_outcome(plan, dry_run=options.dry_run), 1024))
+    return Exit.OK
+
+
+def _check_options(options: Namespace) -> None:
+    for name in _OF_OTHERS:
+        if getattr(options, name) not in (None, False):
+            raise UsageError(f"--etcd does not go with --{name.replace('_', '-')}", hint="leave that out")
+    if not options.cluster:
+        raise UsageError("--etcd needs --cluster", hint="add --cluster NAME, with the same name on all nodes")
+    if ":" in (options.username or "") or "@" in "".join(options.etcd):  # as etcdctl and curl take them
+        hint = "put it into a file, and add --username USER --password-file FILE"
+        raise UsageError("this command line takes no password, and no user in a URL", hint=hint)
+
+
+def _this_node() -> Node:
+    if os.geteuid():
+        raise PermissionRefused("only root may set up a node", hint="run it with sudo")
+    if not units.has_systemd():
+        hint = "write [store] yourself (docs/etcd.md), and start enforcer-keeper and enforcerd"
+        raise PrerequisiteMissing("systemd does not run, so nothing could be started", hint=hint)
+    return Node()
+
+
+def _store_keys(options: Namespace, root: Path) -> dict[str, object]:
+    """Turn the options into keys of [store]. Files stay where they are, and links stay links, so renewals count."""
+    urls = [url for word in options.etcd for url in word.split(",")]
+    keys: dict[str, object] = {"kind": "etcd", "cluster": options.cluster, "endpoints": list(dict.fromkeys(urls))}
+    for key in ("ca", "cert", "key", "server_name", "username", "password_file"):
+        if (value := getattr(options, key)) is not None:
+            keys[key] = _lasting_file(key, value, root) if key in _FILES else value
+    if odd := next((word for word in (*urls, *keys.values()) if isinstance(word, str) and not word.isprintable()), ""):
+        raise UsageError(f"{odd!a} has a character that no setting may have", hint="type it again")
+    return keys
+
+
+def _lasting_file(key: str, typed: Path, root: Path) -> str:
+    path = Path(os.path.abspath(typed))  # noqa: PTH100, resolve() would follow links
+    option = f"--{key.replace('_', '-')}"
+    if not os.path.isfile(path):  # noqa: PTH113, is_file() raises for a long name, and the error would show it
+        shown = "" if key == "password_file" else f": {path}"  # it may be the password itself
+        raise UsageError(f"{option} names no file{shown}", hint="give the path of a file on this node")
+    if any(path.is_relative_to(root / place) for place in _PASSING):
+        raise UsageError(
+            f"the daemons read {path} at each boot, and it may be gone then", hint="move it to /etc/enforcer"
+        )
+    return str(path)
+
+
+def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
+    """Check all, the quick things first. Raises EnforcerError, OSError."""
+    wanted = etcd_files.plan_settings(node.root, _store_keys(options, node.root))
+    chosen = wanted.chosen
+    policy, kept = etcd_files.site_policy(chosen)
+    starting.check_units(node.runner)
+    found = etcd_checks.store(chosen)
+    notes = [*etcd_checks.endpoints(chosen, found), *etcd_checks.machine(node.root)]
+    devices = this_node.devices(node.root, chosen)
+    if found.members is not None:
+        etcd_checks.name_is_free(chosen, found.members, node.root)
+    elif not options.new:
+        raise etcd_checks.no_such_cluster(chosen, found)
+    if wanted.stated.get("cluster") != chosen.store.cluster:
+        etcd_checks.luns_are_free(chosen, found, devices)
+    moves = confirm_cluster.is_needed(chosen, client)
+    status = starting.status(client)
+    new = []
+    if not kept:
+        policy, first, warnings = _first_policy(chosen, found.members, devices, node.root)
+        new.append(first)  # before the settings: without it, the shipped policy refuses the LUNs that others see
+        notes += warnings
+    elif not status:
+        notes += etcd_checks.kept_policy(policy)
+    if wanted.file.is_there():
+        kept.append(wanted.file.path)
+    else:
+        new.append(wanted.file)
+    notes += etcd_checks.fstab(policy, devices, node.root)
+    is_first_tls = bool(chosen.store.ca) and not wanted.stated.get("ca")  # a running keeper then lacks OpenSSL
+    commands = _commands(node.runner, status, changed=bool(new), restarts=moves or is_first_tls)
+    if START_OURS[0] in commands:
+        _check_restart(chosen, status, node)
+    node.check_kernel(loaded=bool(status))
+    return _Plan(chosen, found.members, new, kept, moves, commands, notes)
+
+
+def _first_policy(
+    chosen: Settings, members: Members | None, devices: tuple[Device, ...], root: Path
+) -> tuple[Policy, Planned, list[str]]:
+    """Generate a policy as ``policy generate`` does, and return it with its file and its warnings."""
+    seen: dict[str, frozenset[str]] = {}
+    for name, luns in members.luns.items() if members else ():
+        if name != chosen.node.name:
+            seen |= {lun: seen.get(lun, frozenset()) | {name} for lun in luns}
+    survey = Survey(this_node.ThisNode(devices, seen, root=root))
+    content = generate.text(survey.groups, survey.left_out, survey.doubts).encode()
+    file = etcd_files.first_policy_file(chosen)
+    policy = parse.parse(content, str(file))
+    lines = tuple(f"rule {rule.id}, mode {rule.mode}: {' '.join(rule.match.device)}" for rule in policy.rules)
+    none = [] if policy.rules else ["no disk was found that could be shared, so the policy has no rule"]
+    return policy, Planned(file, content, lines=lines), [*survey.warnings, *none]
+
+
+def _commands(runner: Runner, status: Mapping[str, object], *, changed: bool, restarts: bool) -> tuple[Command, ...]:
+    """List the commands after which the daemons run with these files. An earlier run may have stopped half way."""
+    pending = {text(each, "setting") for each in mappings(status, "pending")}
+    on_etcd = text(mapping(status, "store"), "kind") == StoreKind.ETCD
+    if restarts or not on_etcd or pending & {"store.cluster", "store.endpoints"}:
+        return START_OURS
+    commands = [START_OURS[-1]] if starting.is_idle(runner) else []
+    if changed or any(name.startswith("store") for name in texts(mapping(status, "files"), "not_reloaded")):
+        commands.append(_RELOAD)
+    return tuple(commands)
+
+
+def _check_restart(chosen: Settings, status: Mapping[str, object], node: Node) -> None:
+    """Check that a restart of the running daemons ends no use. It applies the whole file, and not only our keys."""
+    kind = text(mapping(status, "store"), "kind")
+    if kind == StoreKind.ETCD:
+        names = (text(each, "setting") for each in mappings(status, "pending"))
+        for name in (name for name in names if not name.startswith("store.")):
+            if change_of(name).step in (Step.DRAIN, Step.REBOOT):
+                what = f"the daemons need a restart, and that would also apply the changed {name}"
+                raise EnforcerError(what, hint="apply that first; to see how: enforcer status")
+    elif kind == StoreKind.SQLITE and any(named.token for named in read_named(Path(chosen.paths.run_dir))):
+        raise EnforcerError("a named lease is held here, and etcd would not know it", hint="enforcer lease list")
+    if node.root == Path("/"):
+        starting.check_unbound()
+
+
+def _show(plan: _Plan, report: _Report) -> None:
+    for file in plan.files:
+        report.tell("write", file.path, file.lines)
+    for command in (*[CONFIRM] * plan.moves, *map(shlex.join, plan.commands)):
+        report.tell("run", command)
+    for note in plan.notes:
+        report.tell("note", note)
+
+
+def _carry_out(plan: _Plan, node: Node, report: _Report) -> None:
+    mask = os.umask(0o022)
+    try:
+        files.write(plan.files)
+    finally:
+        os.umask(mask)
+    for file in plan.files:
+        report.tell("wrote", file.path, file.lines)
+    for note in plan.notes:
+        report.tell("note", note)
+    if plan.moves:
+        notes = confirm_cluster.confirm(plan.chosen, node.runner)
+        report.tell("ran", CONFIRM, notes)
+    for command in plan.commands:
+        Services(node.runner).run(command)
+        report.tell("ran", shlex.join(command))
+
+
+def _tell_uses(client: Client, report: _Report) -> None:
+    """Name the leases of this node, and the disks in use that have none or that need attention."""
+    who = client.ask("who")
+    for lease in mappings(who, "leases"):
+        if text(mapping(lease, "holder"), "boot_id") == text(who, "boot_id"):
+            report.tell("holds", text(lease, "resource"))
+    for found in answers.findings(starting.status(client)):
+        if found.code in _OF_USES:
+            report.tell("note", f"{found.message}; {found.remedy}")
+
+
+def _outcome(plan: _Plan, *, dry_run: bool) -> str:
+    name = plan.chosen.node.name
+    cluster = plan.chosen.store.cluster
+    if not plan.changes:
+        return f"{name} is in the cluster {cluster}, and there was nothing to change."
+    if dry_run:
+        return f"{name} would {'join' if plan.members else 'found'} the cluster {cluster}. Nothing was changed."
+    if plan.members is None:
+        return f"{name} has founded the cluster {cluster}. On the other nodes, run this without --new."
+    return f"{name} has joined the cluster {cluster}."

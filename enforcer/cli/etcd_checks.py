@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The checks of ``enforcer setup --etcd``. Each raises EnforcerError, or returns notes. None changes anything."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from enforcer.cli import find_device, node_checks
+from enforcer.cluster import identity
+from enforcer.cluster.etcd.visit import Members, Visit, visit
+from enforcer.cluster.machine import Machine
+from enforcer.install import tables
+from enforcer.linux.distribution import text_of
+from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
+from enforcer.model.findings import some
+from enforcer.model.lease import Holder
+from enforcer.model.resource import Device
+from enforcer.policy.engine import guards
+from enforcer.policy.rules import Policy, RuleMode
+from enforcer.settings import Settings
+
+_DOCTOR = "enforcer doctor"
+
+
+def kernel(*, loaded: bool) -> None:
+    """Check that this machine can enforce, and can run the self-test. ``loaded``: a daemon has loaded the gate."""
+    from enforcer.kernel import prerequisites, trial
+    from enforcer.kernel.selftest import full
+
+    if "enforcer=off" in text_of(Path("/proc/cmdline")).split():
+        raise PrerequisiteMissing("this machine was booted with enforcer=off", hint="boot it without that option")
+    found = prerequisites.check()
+    for item in (*found, *([] if loaded else trial.check(found))):
+        if not item.ok:
+            what = f"this machine cannot enforce: {item.sentence}"
+            raise PrerequisiteMissing(what, hint=f"{item.remedy}; to see all that it lacks: {_DOCTOR}")
+    full.find_mke2fs()
+
+
+def machine(root: Path) -> list[str]:
+    """Return the warnings of ``enforcer doctor`` about the machine itself."""
+    found = (node_checks.machine_identity(root), *node_checks.callers_memory(root))
+    return [f"{each.name}: {each.sentence}; {each.remedy}" for each in found if each.remedy]
+
+
+def store(chosen: Settings) -> Visit:
+    """Look at etcd."""
+    try:
+        return asyncio.run(visit(chosen.store, identity.node_name(chosen.node.name), Path(chosen.paths.state_dir)))
+    except StoreUnavailable as error:
+        if error.hint in ("", _DOCTOR):  # that would try the old settings
+            error.hint = "check the URLs, and that most members of etcd run: etcdctl endpoint health --cluster"
+        raise
+
+
+def endpoints(chosen: Settings, found: Visit) -> Iterator[str]:
+    """Yield the notes on the way to etcd. A member that is away must not keep a node from being set up."""
+    for endpoint, why in found.silent.items():
+        yield f"{endpoint} is of no use now, so check that URL: {why}"
+    if not chosen.store.ca:
+        yield "without https, whoever reaches etcd can give leases away"
+
+
+def name_is_free(chosen: Settings, members: Members, root: Path) -> None:
+    """Check that no other machine has a session under this node's name."""
+    name = chosen.node.name
+    me = Machine(Holder(name, identity.boot_id(), ""), Path(chosen.paths.state_dir), root).holder
+    other = members.live.get(name, me.boot_id)
+    if other != me.boot_id and not me.follows(other):
+        what = f"another machine is called {name} in the cluster {chosen.store.cluster} (boot id {other})"
+        hint = "give this one another host name, or set name in [node]; if it has just rebooted, wait a minute"
+        raise BadConfiguration(what, hint=hint)
+
+
+def no_such_cluster(chosen: Settings, found: Visit) -> EnforcerError:
+    """Make the refusal for a name that may be mistyped."""
+    there = f", but it has {some(sorted(found.others), 8)}" if found.others else ""
+    hint = "correct --cluster; only on the first node of a new cluster, add --new"
+    return BadConfiguration(f"etcd has no cluster {chosen.store.cluster}{there}", hint=hint)
+
+
+def luns_are_free(chosen: Settings, found: Visit, devices: Sequence[Device]) -> None:
+    """Check that no running node of another cluster sees a LUN of this one. They would not see each other's leases."""
+    luns = {resource.lun for device in devices for resource in device.resources}
+    luns -= {resource.lun for device in devices if device.system for resource in device.resources}
+    for cluster, members in found.others.items():
+        for node in sorted(members.live):
+            if both := sorted(luns & members.luns.get(node, frozenset())):
+                what = f"{node} of the cluster {cluster} sees {some(both)} too, and two clusters share no leases"
+                hint = f"give --cluster {cluster}; if you do want two, first set cluster in [store] of {chosen.file}"
+                raise BadConfiguration(what, hint=hint)
+
+
+def kept_policy(policy: Policy) -> Iterator[str]:
+    """Yield a note if the policy that is kept does more than to record, once the daemon starts."""
+    if policy.all_audit:
+        return
+    if not policy.rules:
+        yield "the policy has no rule, so its [defaults] decide on shared LUNs; for rules: enforcer policy generate"
+    elif enforcing := [rule.id for rule in policy.rules if rule.mode is RuleMode.ENFORCE]:
+        yield f"these rules enforce from the start: {some(enforcing, 8)}"
+
+
+def fstab(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
+    """Yield a note for each line that mounts a guarded disk at boot, and does not wait for the store."""
+    for line in tables.read(root / "etc/fstab"):
+        if line.ours or not line.device or "noauto" in line.options:
+            continue
+        with contextlib.suppress(EnforcerError):  # it is not attached
+            if guards(policy, find_device.find(line.device, devices, root, wildcards=False)).guarded:
+                danger = f"{line.place} does not wait for etcd, so an enforcing rule may refuse {line.target} at boot"
+                yield f"{danger}; if the disk is shared, add the option {tables.OPTION}"

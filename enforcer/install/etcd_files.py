@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The settings that make a node keep its leases in etcd, and the place of its first policy."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.install import layout
+from enforcer.install.kubernetes.files import Planned
+from enforcer.install.pair import settings_file
+from enforcer.model.errors import BadConfiguration
+from enforcer.policy import parse
+from enforcer.policy.document import Problem, parse_bytes, read_bytes
+from enforcer.policy.rules import Defaults, Policy
+from enforcer.settings import Settings, SettingsErrors, Store, StoreKind
+
+_FIRST_POLICY = "10-site.toml"
+_SHIPPED_POLICY = "90-default.toml"
+
+
+@dataclass(frozen=True, slots=True)
+class NewSettings:
+    """The settings with etcd, and their file. ``stated``: the keys of [store] that the file has so far."""
+
+    chosen: Settings
+    file: Planned
+    stated: Mapping[str, object]
+
+
+def plan_settings(root: Path, wanted: Mapping[str, object]) -> NewSettings:
+    """Put these keys into [store]. They replace the way to etcd, but never another store or cluster.
+
+    The old file need not be in order, because these keys may be all that it lacks. Raises EnforcerError, OSError.
+    """
+    file = root / layout.SETTINGS.lstrip("/")
+    problems: list[Problem] = []
+    old = read_bytes(str(file), problems) if os.path.lexists(file) else settings.listing().encode()
+    document = parse_bytes(old or b"", str(file))
+    if old is None or document.problems:
+        raise SettingsErrors(problems or document.problems)
+    stated = table if isinstance(table := document.data.get("store"), dict) else {}
+    if (kind := stated.get("kind", StoreKind.SQLITE)) not in (StoreKind.SQLITE, StoreKind.ETCD):
+        hint = "nodes with different stores do not see each other's leases; drain all, then remove [store]"
+        raise BadConfiguration(f"{file}:{document.line(('store', 'kind'))} has chosen the store {kind!r}", hint=hint)
+    cluster = stated.get("cluster", Store().cluster)
+    if cluster != wanted["cluster"] and (kind == StoreKind.ETCD or cluster != Store().cluster):
+        line = document.line(("store", "cluster" if "cluster" in stated else "kind"))
+        hint = "correct --cluster; or, to move this node, run enforcer drain, set cluster there, and run this again"
+        raise BadConfiguration(f"{file}:{line} has chosen the cluster {cluster!r}", hint=hint)
+    new = {("store", key): value for key, value in wanted.items() if not _agrees(stated.get(key), value)}
+    edit = settings_file.with_values(file, old.decode(), new)
+    try:
+        chosen = settings.parse(edit.text, str(file), private=file.exists() and not file.stat().st_mode & 0o077)
+    except SettingsErrors as error:
+        first = error.problems[0]
+        what = f"{file} would not be in order with these options: {first.message}"
+        raise BadConfiguration(what, hint=f"{first.remedy}; enforcer setup --help lists the options") from None
+    return NewSettings(chosen, Planned(file, edit.text.encode() if new else old, lines=edit.lines), stated)
+
+
+def _agrees(stated: object, wanted: object) -> bool:
+    """Each node has an order of its own for the endpoints, so that of the file means nothing."""
+    if isinstance(stated, list) and isinstance(wanted, list):
+        return set(map(str, stated)) == set(wanted)
+    return stated == wanted
+
+
+def site_policy(chosen: Settings) -> tuple[Policy, list[Path]]:
+    """Load the policy, and list the files that the site has written. Raises EnforcerError."""
+    directories = chosen.paths.policy_dirs
+    policy = parse.load(directories)
+    files = [Path(file) for file in policy.files]
+    others = [file for file in files if file != Path(directories[0], _SHIPPED_POLICY)]
+    if others or (not policy.rules and policy.defaults == Defaults()):  # else the shipped file itself is edited
+        files = others
+    first = first_policy_file(chosen)
+    return policy, files or ([first] if os.path.lexists(first) else [])  # an empty file is not among those of a policy
+
+
+def first_policy_file(chosen: Settings) -> Path:
+    """Name the file of a generated policy."""
+    return Path(chosen.paths.policy_dirs[-1], _FIRST_POLICY)
