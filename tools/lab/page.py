@@ -3,7 +3,8 @@
 
 In a ``console`` block, a command follows the prompt ``# `` (on every node) or ``root@NODE:~# `` (on that node). The
 lines below it are its whole output, and a line ``...`` stands for any number of lines. A command must succeed, unless
-the next one is ``echo $?``. A ``toml`` block is a part of a file that the reader edits.
+the next one is ``echo $?``. A backslash at the end continues a command.
+A ``toml`` block is a part of a file that the reader edits.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
 MORE = "..."
@@ -106,7 +107,9 @@ def _commands(body: list[str], first: int, name: str) -> list[Command]:
     """Split a console block at its prompts. Raises PageError."""
     found: list[Command] = []
     for number, line in enumerate(body, first):
-        if prompt := _PROMPT.fullmatch(line):
+        if found and found[-1].text.endswith("\\"):
+            found[-1] = replace(found[-1], text=found[-1].text.removesuffix("\\") + line.lstrip())
+        elif prompt := _PROMPT.fullmatch(line):
             found.append(Command(number, prompt[1] or "", prompt[2]))
         elif found and not line.startswith(("$ ", "root@")):
             found[-1].shown.append(line)

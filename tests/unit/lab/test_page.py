@@ -38,8 +38,16 @@ def test_steps_come_in_their_order_with_line_node_and_output() -> None:
     ]
 
 
-def test_getting_started_holds_nothing_that_would_stay_unchecked() -> None:
-    assert page.steps((CHECKOUT / "docs/getting-started.md").read_text(), "docs/getting-started.md")
+def test_a_backslash_continues_a_command() -> None:
+    assert page.steps("```console\n# ls \\\n    -l\ntotal 0\n```", "p.md") == [Command(2, "", "ls -l", ["total 0"])]
+
+
+def test_getting_started_takes_four_commands_and_no_edit_until_a_node_enforces() -> None:
+    steps = page.steps((CHECKOUT / "docs/getting-started.md").read_text(), "docs/getting-started.md")
+    assert all(isinstance(step, Command) for step in steps)
+    for node in ("node-1", "node-2"):
+        typed = [step.text for step in steps if isinstance(step, Command) and step.node in ("", node)]
+        assert "enforcer policy promote --all" in typed[:4]
 
 
 @pytest.mark.parametrize(

@@ -1,32 +1,34 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Types docs/getting-started.md on two Debian 13 machines that share a disk and three members of etcd, over TLS.
 
-tools/lab/page.py says how the page is read. Both nodes do the first part at the same time. One command runs elsewhere:
-``make deb`` runs on the host, in a copy of the checkout, because an emulated CPU needs many minutes for it.
+tools/lab/page.py says how the page is read. node-1 writes to the disk from before the installation until the page
+unmounts it. The host builds the package with ``make deb``, because an emulated CPU needs many minutes for it.
 """
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import zip_longest
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
 
 from tools.lab import debian, network, packaged, page, server
-from tools.lab.debian import CLONE, Debian
+from tools.lab.debian import Debian
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
-from tools.lab.page import Command, Section
+from tools.lab.page import Command
 
 PAGE = "docs/getting-started.md"
 # The page's example values, and the lab's. The names of the nodes, and the disk's name and WWN, are the same in both.
@@ -36,11 +38,17 @@ EXAMPLES = {
     "192.0.2.3:2379": network.etcd_address(2),
     "session-1.scope": "lab-agent.service",  # the unit of the reader's shell
 }
-ON_THE_HOST = "make deb"
-SETTINGS = "/etc/enforcer/enforcer.toml"
-POLICY = "/etc/enforcer/policy.d/10-site.toml"
-CA = "/etc/enforcer/etcd-ca.pem"
+HOME = "/root"
 FSTAB = "/dev/sda1 /san ext4 noauto 0 0\n"
+# It ends at its first error. Each line goes through a new open, and to the disk.
+WRITER = """
+import itertools, os, time
+for number in itertools.count():
+    with open("/san/lines", "a") as file:
+        print(number, file=file, flush=True)
+        os.fsync(file.fileno())
+    time.sleep(0.5)
+"""
 TERMINAL = {"TERM": "dumb", "COLUMNS": "120", "LINES": "50", "SHELL": "/bin/bash"}
 
 
@@ -49,42 +57,12 @@ class Reader:
     """Follows the page on the nodes."""
 
     nodes: dict[str, Debian]
-    ca: bytes
-    sources: Path  # an empty directory of the host
     events: dict[str, str] = field(default_factory=dict)
     status: dict[str, int] = field(default_factory=dict)  # of each node's last command
 
-    def keep_rule(self, section: Section) -> None:
-        """Remove all rules but the shown one from the policy of every node."""
-        for node in self.nodes.values():
-            parts, rule = node.get(POLICY).decode().split("\n\n"), section.text.strip()
-            assert rule in parts, f"{PAGE}:{section.line}: {POLICY} has no such rule: {parts}"
-            node.put(POLICY, "\n\n".join(part for part in parts if part == rule or "[[rule]]" not in part))
-
-    def configure(self, section: Section) -> None:
-        """Replace a section of the settings on every node, and copy etcd's authority there."""
-        text = page.substituted(section.text, EXAMPLES)
-        old = rf"^{re.escape(text.splitlines()[0])}\n(?:(?!\[).*\n)*"
-        for node in self.nodes.values():
-            settings, count = re.subn(old, lambda _: text, node.get(SETTINGS).decode(), flags=re.MULTILINE)
-            assert count == 1, f"{PAGE}:{section.line}: this is no section of {SETTINGS}"
-            node.put(SETTINGS, settings)
-            node.put(CA, self.ca)
-
-    def build(self) -> tuple[int, str]:
-        """Build the package on the host, and copy it to the nodes. Returns exit status and output."""
-        subprocess.run(["tar", "-xzC", self.sources], input=debian.packed_checkout(), check=True)
-        done = subprocess.run(
-            ON_THE_HOST.split(), cwd=self.sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-        )
-        for package in self.sources.glob("dist/*"):
-            for node in self.nodes.values():
-                node.put(f"{CLONE}/dist/{package.name}", package.read_bytes())
-        return done.returncode, done.stdout
-
     def type_on(self, name: str, text: str) -> tuple[int, str]:
         """Run a command in a terminal of one node. Returns exit status and output."""
-        line = f"cd {CLONE}; set -o pipefail; (exit {self.status.get(name, 0)}); {text}"
+        line = f"cd {HOME}; set -o pipefail; (exit {self.status.get(name, 0)}); {text}"
         done = self.nodes[name].run(f"script -qec {shlex.quote(line)} /dev/null", 600, env=TERMINAL)
         self.status[name] = done.rc
         return done.rc, done.out.replace("\r\n", "\n") + done.err
@@ -95,64 +73,172 @@ class Reader:
         shown = [page.substituted(line, EXAMPLES) for line in command.shown]
         names = [command.node] if command.node else list(self.nodes)
         began = time.monotonic()
-        if text == ON_THE_HOST:
-            results = {"the host": self.build()}
-        else:
-            with ThreadPoolExecutor() as both:
-                results = dict(zip(names, both.map(partial(self.type_on, text=text), names), strict=True))
+        with ThreadPoolExecutor() as both:
+            results = dict(zip(names, both.map(partial(self.type_on, text=text), names), strict=True))
         for name, (status, output) in results.items():
             print(f"{name}# {text}  [{status}, {time.monotonic() - began:.0f} s]\n{output}", end="", flush=True)
             self.events |= page.events(shown, output)
-            place = f"{PAGE}:{command.line}: `{text}` on {name}"
+            place = f"line {command.line}: `{text}` on {name}"
             if status and not may_fail:
                 yield f"{place} has the exit status {status}"
             if diff := page.difference(shown, output):
                 yield f"{place} prints something else\n{diff}"
 
+    def follow_all(self, steps: Sequence[Command]) -> Iterator[str]:
+        """Yield what differs from the page. Only a command whose exit status is shown may fail."""
+        for step, after in zip_longest(steps, steps[1:]):
+            may_fail = after is not None and (after.node, after.text) == (step.node, page.STATUS)
+            yield from self.follow(step, may_fail)
 
-def set_up(name: str, node: Debian) -> None:
-    """Make the machine that the page begins with. Nothing of mount-enforcer is on it."""
+    def sh(self, name: str, command: str) -> str:
+        """Run a command that is not on the page. Raises CommandFailed."""
+        return self.nodes[name].run(command, 600, check=True).out
+
+
+def commands(text: str, name: str) -> list[Command]:
+    """Read a page that asks for no edit."""
+    steps = page.steps(text, name)
+    assert steps and all(isinstance(step, Command) for step in steps)
+    return [step for step in steps if isinstance(step, Command)]
+
+
+def build(sources: Path) -> Path:
+    """Build the package in a copy of the checkout."""
+    subprocess.run(["tar", "-xzC", sources], input=debian.packed_checkout(), check=True)
+    done = subprocess.run(["make", "deb"], cwd=sources, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    assert not done.returncode, done.stdout
+    (package,) = sources.glob("dist/*.deb")
+    return package
+
+
+def set_up(name: str, node: Debian, files: dict[str, bytes]) -> None:
+    """Make the machine that the page begins with. Nothing of mount-enforcer is on it, and sdb is not attached yet."""
     node.put("/etc/fstab", FSTAB)
     node.put("/etc/machine-id", f"{name.encode().hex():0>32}\n")
-    node.run(f"hostnamectl hostname {name} && mkdir {CLONE}", 120, check=True)
+    for file, content in files.items():
+        node.put(f"{HOME}/{file}", content)
+    node.run(f"hostnamectl hostname {name} && mkdir /san", 120, check=True)
+    disk, later = node.disks
+    node.unplug(later, 120)
+    if node.device(disk) != "/dev/sda":  # the kernel names disks in the order in which they answer
+        node.unplug(disk, 120)
+        node.plug(disk, 120)
     server.connect(node)
 
 
-@pytest.fixture
-def reader(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Reader]:
+@pytest.fixture(scope="module")
+def reader(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
     installed = debian.image("trixie", packaged.DEPENDS)
     disk = SharedDisk("lun", 1 << 30, partitions="start=1MiB,size=32MiB\n", filesystems=(Made("ext4", 1, 32),))
-    lab = Lab(request.config.getoption("--kernel"), 0, [disk], etcd=3)
+    later = SharedDisk("later", 32 << 20, wwn=packaged.FOREIGN)
+    lab = Lab(request.config.getoption("--kernel"), 0, [disk, later], etcd=3)
     try:
         assert lab.etcd is not None
-        authority, pem = trustme.CA(), lab.workdir / "etcd.pem"
+        authority, pem, ca = trustme.CA(), lab.workdir / "etcd.pem", lab.workdir / "ca.pem"
         addresses = (address.partition(":")[0] for address in EXAMPLES.values())
         authority.issue_cert(*addresses).private_key_and_cert_chain_pem.write_to_path(str(pem))
+        authority.cert_pem.write_to_path(str(ca))
         ports = lab.etcd.offer_tls(pem, pem)
+        lab.etcd.options += ("--client-cert-auth", f"--trusted-ca-file={ca}")
         nodes = {
             f"node-{n}": debian.switched_off(lab, installed, f"node{n}", (network.etcd_network(n, lab.workdir, ports),))
             for n in (1, 2)
         }
         for node in nodes.values():
             lab.nodes.append(node)
-        lab.start()
-        with ThreadPoolExecutor() as both:
-            list(both.map(set_up, nodes, nodes.values()))
-        yield Reader(nodes, authority.cert_pem.bytes(), tmp_path)
+        own = authority.issue_cert("node.example")
+        files = {"ca.pem": ca.read_bytes(), "node.pem": own.cert_chain_pems[0].bytes()}
+        files["node.key"] = own.private_key_pem.bytes()
+        with ThreadPoolExecutor() as beside:
+            building = beside.submit(build, tmp_path_factory.mktemp("sources"))
+            lab.start()
+            files[building.result().name] = building.result().read_bytes()
+            list(beside.map(partial(set_up, files=files), nodes, nodes.values()))
+        yield Reader(nodes)
     finally:
         lab.stop()
 
 
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """``wrong``: the differences from the page. ``written``: the file's lines before the page, and at its umount."""
+
+    wrong: list[str]
+    written: tuple[int, int]
+    writer: str  # the state of its unit before that umount
+
+
+@pytest.fixture(scope="module")
+def seen(reader: Reader) -> Seen:
+    """Type the page."""
+    steps = commands((CHECKOUT / PAGE).read_text(), PAGE)
+    umount = next(at for at, step in enumerate(steps) if step.text.startswith("umount "))
+    reader.nodes["node-1"].put("/root/writer.py", WRITER)
+    reader.sh("node-1", "mount /san && systemd-run -u writer python3 -IS /root/writer.py")
+    before = reader.sh("node-1", "until [ -s /san/lines ]; do sleep 0.2; done; wc -l < /san/lines")
+    wrong = list(reader.follow_all(steps[:umount]))
+    writer, after = reader.sh("node-1", "systemctl is-active writer; systemctl stop writer; wc -l < /san/lines").split()
+    wrong += reader.follow_all(steps[umount:])
+    return Seen(wrong, (int(before), int(after)), writer)
+
+
 @pytest.mark.ci
-def test_every_command_of_the_page_prints_what_the_page_shows(reader: Reader) -> None:
-    steps = page.steps((CHECKOUT / PAGE).read_text(), PAGE)
-    wrong: list[str] = []
-    for step, after in zip_longest(steps, steps[1:]):
-        if isinstance(step, Section):
-            (reader.keep_rule if "[[rule]]" in step.text else reader.configure)(step)
-        else:
-            may_fail = isinstance(after, Command) and (after.node, after.text) == (step.node, page.STATUS)
-            wrong += reader.follow(step, may_fail)
-    assert steps
-    if wrong:
-        pytest.fail("\n".join(wrong), pytrace=False)
+def test_every_command_of_the_page_prints_what_the_page_shows(seen: Seen) -> None:
+    if seen.wrong:
+        pytest.fail("\n".join(seen.wrong), pytrace=False)
+
+
+@pytest.mark.ci
+def test_the_writer_has_had_no_error_and_the_other_node_finds_all_its_lines(reader: Reader, seen: Seen) -> None:
+    before, after = seen.written
+    assert seen.writer == "active" and after > before
+    assert reader.sh("node-2", "cat /san/lines").split() == [str(number) for number in range(after)]
+
+
+def set_up_again(reader: Reader, *, members: int = 3) -> dict[str, Any]:
+    """Repeat the command of node-2, with the first ``members`` of etcd."""
+    steps = commands((CHECKOUT / PAGE).read_text(), PAGE)
+    (words,) = (step.text for step in steps if step.node == "node-2" and step.text.startswith("enforcer setup"))
+    words = re.sub(rf" https://192\.0\.2\.[^1-{members}]:2379", "", words)
+    return json.loads(reader.sh("node-2", f"{page.substituted(words, EXAMPLES)} --json"))
+
+
+def did(answer: dict[str, Any], word: str) -> list[str]:
+    return [each["what"] for each in answer["done"] if each["did"] == word]
+
+
+@pytest.mark.usefixtures("seen")
+def test_a_second_set_up_changes_nothing_and_other_endpoints_take_no_restart(reader: Reader) -> None:
+    state = "systemctl show -p MainPID enforcerd enforcer-keeper; cat /etc/enforcer/policy.d/*"
+    before = reader.sh("node-2", state)
+    assert set_up_again(reader)["changed"] is False
+    assert did(set_up_again(reader, members=2), "ran") == ["systemctl reload enforcer-keeper enforcerd"]
+    assert reader.sh("node-2", state) == before
+    assert reader.sh("node-2", "enforcer status").startswith("Protected:")
+
+
+@pytest.mark.usefixtures("seen")
+def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
+    name = "docs/policy.md"
+    for machine in reader.nodes.values():
+        machine.plug(machine.disks[1], 120)
+    for node in reader.nodes:
+        reader.sh(node, "until enforcer status | grep -q lun-without-rule; do sleep 1; done")
+    wrong = list(reader.follow_all(commands(page.part((CHECKOUT / name).read_text(), "### Add a LUN"), name)))
+    assert not wrong, "\n".join(wrong)
+    assert len({reader.sh(node, "enforcer policy check | tail -1") for node in reader.nodes}) == 1
+    reader.sh("node-1", "mkfs.ext4 -q /dev/sdb && mount /dev/sdb /mnt")
+    assert not reader.nodes["node-2"].run("mount /dev/sdb /mnt", 120).ok
+
+
+@pytest.mark.usefixtures("seen")
+def test_a_node_goes_from_sqlite_to_etcd_with_its_disk_mounted(reader: Reader) -> None:
+    rule = packaged.POLICY[packaged.POLICY.rindex("[[rule]]") :] + "multi_attached = false\n"
+    reader.sh("node-2", "enforcer drain && : > /etc/enforcer/enforcer.toml")
+    reader.nodes["node-2"].put("/etc/enforcer/policy.d/10-site.toml", rule)
+    reader.sh("node-2", "enforcer store confirm && mount /san && enforcer status | grep -q 'sqlite: reachable'")
+    assert did(set_up_again(reader), "holds") == [f"wwn-{packaged.OWN:#x}/p1"]
+    reader.sh("node-2", "echo more >> /san/lines && sync /san/lines")
+    assert not reader.nodes["node-1"].run("mount /san", 120).ok
+    reader.sh("node-2", "umount /san")
+    reader.sh("node-1", "mount /san && grep -q more /san/lines")
