@@ -72,7 +72,7 @@ CODES: dict[str, Code] = {
     "policy-audit": _critical(
         Verdict.NOT_PROTECTED,
         "the policy only records (mode audit)",
-        "promote each rule that is ready; to see them: enforcer audit ready",
+        "promote each rule that is ready: enforcer policy promote --all",
     ),
     "peer-unguarded": _critical(
         Verdict.NOT_PROTECTED,
@@ -119,7 +119,7 @@ CODES: dict[str, Code] = {
     "partly-audit": _warning(
         Verdict.PARTLY,
         "the policy only records for some devices (mode audit)",
-        "promote each rule that is ready; to see them: enforcer audit ready",
+        "promote each rule that is ready: enforcer policy promote --all",
     ),
     "manager-only": Code(
         Severity.INFO,
