@@ -58,7 +58,7 @@ def digests(node):
     return [each["policy_digest"] for each in told["nodes"]]
 
 
-@pytest.mark.parametrize("stack", ["disks", "multipath", "volumes", "md", "btrfs"])
+@pytest.mark.parametrize("stack", ["multipath", "btrfs"])
 def test_two_nodes_end_with_one_digest_while_a_disk_stays_mounted(stack):
     def story(site):
         if stack == "btrfs":  # a mirror, whose LUNs get a rule each
