@@ -44,7 +44,7 @@ def _is_alone(etc: Path) -> bool:
     try:
         import tomllib  # the system's Python may be too old for it
 
-        chosen = tomllib.loads((etc / "enforcer/enforcer.toml").read_text(encoding="utf-8"))
+        chosen = tomllib.loads((etc / "enforcer/enforcer.toml").read_text(encoding="utf-8-sig"))
         kind = chosen.get("store", {}).get("kind", "sqlite")
         view = chosen.get("cluster", {}).get("view", "none")
     except (ImportError, OSError, ValueError, AttributeError):

@@ -93,8 +93,9 @@ def test_a_service_cannot_pull_a_pool_in(node: Node) -> None:
     assert is_barred(node, POOL) and not is_barred(node, POOL, "Condition")
 
 
-def test_a_lone_node_mounts_as_without_us_and_a_missing_disk_is_no_emergency(node: Node) -> None:
-    node.put(SETTINGS, "[store]\n")
+@pytest.mark.parametrize("settings", ["[store]\n", '\ufeff[store]\r\nkind = "sqlite"'], ids=["plain", "from Windows"])
+def test_a_lone_node_mounts_as_without_us_and_a_missing_disk_is_no_emergency(node: Node, settings: str) -> None:
+    node.put(SETTINGS, settings)
     node.boot(LINE, "enforcer=off")
     (command,) = node.of(node.fsck(), "Command Line")
     assert "systemd-fsck" in command and not node.is_local("srv-db.mount")
