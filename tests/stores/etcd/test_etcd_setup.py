@@ -65,6 +65,7 @@ class Host:
         self.file.write_text(SETTINGS.format(name=name, place=place))
         (place / "enforcer.toml").symlink_to(self.file)
         (place / "boot-id").write_text(str(uuid.uuid4()))
+        (place / "run").mkdir()
         (place / "shipped").mkdir()
         shutil.copy(ROOT / "policy/90-default.toml", place / "shipped")
         self.socket = place / "run/control.sock"
@@ -79,9 +80,7 @@ class Host:
         if command[1] == "-q":
             return int(self._daemons is None), ""
         self.ran.append(command[1])
-        if command[1] == "reload":
-            Client(self.socket).ask("policy-reload")
-        if command[1] == "restart":
+        if command[1] in ("restart", "reload"):  # this keeper takes no signal
             self.stop()
             program = [sys.executable, ROOT / "tests/stores/whole_node.py", self.place, "/no/sanlock"]
             environment = {**os.environ, "PYTHONPATH": str(ROOT)}
