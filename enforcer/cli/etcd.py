@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import time
 from argparse import Namespace
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -40,6 +41,7 @@ _OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "ku
 _FILES = ("ca", "cert", "key", "password_file")
 _PASSING = ("tmp", "var/tmp", "dev", "proc")  # a file there is gone after this command, or after a reboot
 _JOIN_S = 180.0
+_LEASES_S = 20.0
 _RELOAD: Command = ("systemctl", "reload", "enforcer-keeper", "enforcerd")
 _OF_USES = ("two-writers", "unleased-use", "no-takeover")  # the findings about disks that were in use already
 
@@ -269,13 +271,23 @@ def _carry_out(plan: _Plan, node: Node, report: _Report) -> None:
 
 def _tell_uses(client: Client, report: _Report) -> None:
     """Name the leases of this node, and the disks in use that have none or that need attention."""
-    who = client.ask("who")
+    end = time.monotonic() + _LEASES_S
+    while (waiting := _without_lease(who := client.ask("who"))) and time.monotonic() < end:
+        time.sleep(0.5)
     for lease in mappings(who, "leases"):
         if text(mapping(lease, "holder"), "boot_id") == text(who, "boot_id"):
             report.tell("holds", text(lease, "resource"))
+    for name in waiting:
+        report.tell("note", f"{name} is in use, and has no lease yet; to see why: enforcer who")
     for found in answers.findings(starting.status(client)):
         if found.code in _OF_USES:
             report.tell("note", f"{found.message}; {found.remedy}")
+
+
+def _without_lease(who: Mapping[str, object]) -> list[str]:
+    """List the guarded devices in use whose lease the daemon's next round may take."""
+    used = (each for each in mappings(who, "devices") if text(each, "in_use") and not each.get("reader"))
+    return [text(each, "name") for each in used if text(each, "state") not in ("unguarded", "live", "elsewhere")]
 
 
 def _outcome(plan: _Plan, *, dry_run: bool) -> str:

@@ -31,9 +31,8 @@ def store(tmp_path: Path) -> Iterator[Store]:
     clients, peers = free_ports(2)
     text = PART.replace("192.0.2.", "127.0.0.").replace(":2379", f":{clients}").replace(":2380", f":{peers}")
     before, variables, _ = re.split(r"```ini\n(.*?)```", text, flags=re.DOTALL)
-    for step in page.steps(before, "docs/etcd.md"):
-        if step.text.startswith("openssl "):
-            subprocess.run(step.text, shell=True, cwd=tmp_path, check=True, capture_output=True)
+    for step in page.steps(re.findall(r"```console.*?```", before, re.DOTALL)[0], "docs/etcd.md"):
+        subprocess.run(step.text, shell=True, cwd=tmp_path, check=True, capture_output=True)
     with contextlib.ExitStack() as members:
         for number in (1, 2, 3):
             lines = variables.replace("/etc/etcd", str(tmp_path)).replace("/var/lib", f"{tmp_path}/{number}").split()

@@ -58,7 +58,7 @@ class Host:
     def __init__(self, place: Path, name: str, *, mounted: bool = False, lun: int = 0) -> None:
         self.place = place
         self.root = place / "root"
-        many_luns.make(self.root, 1, int(mounted), [lun])
+        many_luns.make(self.root, 1, 0, [lun]).process(1, "systemd", 1, *["sd0"] * mounted)
         self.file = self.root / "etc/enforcer/enforcer.toml"
         self.policy = self.root / "etc/enforcer/policy.d/10-site.toml"
         self.policy.parent.mkdir(parents=True)
@@ -283,7 +283,7 @@ def test_an_option_of_etcd_is_not_ignored_by_another_set_up() -> None:
 @pytest.mark.thorough
 @pytest.mark.usefixtures("impatient")
 def test_one_member_may_be_away_but_etcd_needs_a_quorum(host, members: Members, server: Members) -> None:
-    node = host()
+    node = host(lun=9)  # the session of an earlier test may still run
     urls = [member.url for member in members.members]
     cluster = ("--cluster", uuid.uuid4().hex, "--new")
     assert "two different etcd clusters" in node.refusal("--etcd", *urls, server.url, *cluster)
