@@ -13,6 +13,7 @@ from argparse import Namespace
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli import confirm_cluster, etcd_checks, starting, this_node
@@ -20,7 +21,6 @@ from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.survey import Survey
 from enforcer.cli.verbs import selftest
-from enforcer.cluster.etcd.visit import Members
 from enforcer.health import answers
 from enforcer.install import etcd_files, units
 from enforcer.install.kubernetes import files
@@ -36,6 +36,9 @@ from enforcer.policy.rules import Policy
 from enforcer.settings import Settings, StoreKind
 from enforcer.settings.changes import Step, change_of
 from enforcer.settings.sections import CONFIRM
+
+if TYPE_CHECKING:
+    from enforcer.cluster.etcd.visit import Members
 
 _OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig")
 _FILES = ("ca", "cert", "key", "password_file")

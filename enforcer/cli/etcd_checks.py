@@ -7,11 +7,9 @@ import asyncio
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from enforcer.cli import find_device, node_checks
-from enforcer.cluster import identity
-from enforcer.cluster.etcd.visit import Members, Visit, visit
-from enforcer.cluster.machine import Machine
 from enforcer.install import tables
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
@@ -21,6 +19,9 @@ from enforcer.model.resource import Device
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.settings import Settings
+
+if TYPE_CHECKING:
+    from enforcer.cluster.etcd.visit import Members, Visit
 
 _DOCTOR = "enforcer doctor"
 
@@ -48,6 +49,9 @@ def machine(root: Path) -> list[str]:
 
 def store(chosen: Settings) -> Visit:
     """Look at etcd."""
+    from enforcer.cluster import identity
+    from enforcer.cluster.etcd.visit import visit
+
     try:
         return asyncio.run(visit(chosen.store, identity.node_name(chosen.node.name), Path(chosen.paths.state_dir)))
     except StoreUnavailable as error:
@@ -66,6 +70,9 @@ def endpoints(chosen: Settings, found: Visit) -> Iterator[str]:
 
 def name_is_free(chosen: Settings, members: Members, root: Path) -> None:
     """Check that no other machine has a session under this node's name."""
+    from enforcer.cluster import identity
+    from enforcer.cluster.machine import Machine
+
     name = chosen.node.name
     me = Machine(Holder(name, identity.boot_id(), ""), Path(chosen.paths.state_dir), root).holder
     other = members.live.get(name, me.boot_id)

@@ -21,7 +21,6 @@ from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
-from enforcer.workflow.leasing.unpromised import unpromised
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.request import Request
 from enforcer.workflow.reservations.lease_reservations import Reservations
@@ -120,7 +119,7 @@ def of_reservations(reservations: Reservations, watch: Watch) -> Section:
 
 def of_takeover(leases: Leases, promises: Promises, reservations: Reservations) -> Section:
     """The leases that lack the guarantee which their next one would have."""
-    found = sorted(unpromised(leases.held(), promises, reservations).items())
+    found = sorted(promises.lacking(leases.held(), reservations.would_try).items())
     return {"no_takeover": [{"resource": str(each), "next": str(then)} for each, then in found]} if found else {}
 
 

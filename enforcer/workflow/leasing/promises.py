@@ -32,9 +32,10 @@ from enforcer.lost.files import (
 from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.index import Index
-from enforcer.model.lease import Guarantee
-from enforcer.model.resource import Device, DevNum, ResourceId
-from enforcer.model.volumes import METADATA, WISHES, inside
+from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.pools import is_pool
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId
+from enforcer.model.volumes import METADATA, WISHES, inside, is_change
 from enforcer.storage import sysfs
 from enforcer.storage.system import SWAP
 from enforcer.workflow.disks.catalogue import KnownDevices
@@ -99,7 +100,29 @@ class Promises:
         """The promise of :meth:`offer` alone, as a store wants it."""
         return self.offer(resources).guarantee
 
-    def by_time(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
+    def lacking(
+        self, held: Iterable[tuple[Lease, Hold]], reservable: Callable[[str], bool]
+    ) -> dict[ResourceId, Guarantee]:
+        """Map each lease that promises nothing to the guarantee that the next lease of its disk would have, if any.
+
+        A lease keeps the guarantee of its grant. So it has none from mode audit, or from before [lost] was set.
+        """
+        grants: dict[int, list[Lease]] = {}  # by token, because the weakest disk of a grant decides for all
+        for lease, hold in held:
+            writes = hold is Hold.LIVE and lease.mode is not Mode.PR
+            is_use = not is_pool(lease.resource.lun) and not is_change(lease.resource)
+            if writes and is_use and lease.guarantee is Guarantee.NONE:
+                grants.setdefault(lease.token, []).append(lease)
+        luns = {token: frozenset(lease.resource.lun for lease in leases) for token, leases in grants.items()}
+        timed = self._by_time(set(luns.values()))
+        found: dict[ResourceId, Guarantee] = {}
+        for token, leases in grants.items():
+            reserved = all(lease.mode is Mode.EX for lease in leases) and all(map(reservable, luns[token]))
+            if guarantee := Guarantee.RESERVATION if reserved else timed.get(luns[token]):
+                found |= {lease.resource: guarantee for lease in leases}
+        return found
+
+    def _by_time(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
         """Select the sets of LUNs whose next lease would promise a cut or a reset. It logs nothing."""
         tiers = read_tiers(self._run_dir) if grants else None
         if offer(tiers, Ready("")).guarantee is Guarantee.NONE:
