@@ -186,8 +186,10 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
         policy, first, warnings = _first_policy(chosen, found.members, devices, node.root)
         new.append(first)  # before the settings: without it, the shipped policy refuses the LUNs that others see
         notes += warnings
-    elif not status:
-        notes += etcd_checks.kept_policy(policy)
+    else:
+        notes += etcd_checks.luns_have_rules(policy, found.members, chosen.node.name, devices)
+        notes += etcd_checks.kept_policy(policy) if not status else ()
+    notes += etcd_checks.other_clusters(chosen, found)
     if wanted.file.is_there():
         kept.append(wanted.file.path)
     else:

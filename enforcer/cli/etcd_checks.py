@@ -17,7 +17,8 @@ from enforcer.model.findings import some
 from enforcer.model.lease import Holder
 from enforcer.model.resource import Device
 from enforcer.policy.engine import guards
-from enforcer.policy.rules import Policy, RuleMode
+from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.settings import Settings
 
 if TYPE_CHECKING:
@@ -109,6 +110,33 @@ def kept_policy(policy: Policy) -> Iterator[str]:
         yield "the policy has no rule, so its [defaults] decide on shared LUNs; for rules: enforcer policy generate"
     elif enforcing := [rule.id for rule in policy.rules if rule.mode is RuleMode.ENFORCE]:
         yield f"these rules enforce from the start: {some(enforcing, 8)}"
+
+
+def luns_have_rules(policy: Policy, members: Members | None, node: str, devices: Sequence[Device]) -> Iterator[str]:
+    """Check that joining makes the default refuse no LUN, and yield a note for those that it may refuse later."""
+    if policy.defaults.multi_attached is not MultiAttached.REFUSE:
+        return
+    luns: dict[str, bool] = {}  # and whether a rule names something on it
+    for device in devices:
+        has_rule = any(match_device(rule, device) is not Answer.NO for rule in rules_about_device(policy, device))
+        for lun in (resource.lun for resource in device.resources):
+            luns[lun] = luns.get(lun, False) or has_rule or bool(device.system)
+    bare = sorted(lun for lun, has_rule in luns.items() if not has_rule)
+    remedy = "give each a rule; to print them: enforcer policy generate --new"
+    known = members.luns if members else {}
+    if node not in known and (shared := [lun for lun in bare if any(lun in seen for seen in known.values())]):
+        raise BadConfiguration(
+            f"other nodes see {some(shared)}, which the policy would refuse: no rule fits", hint=remedy
+        )
+    if bare:
+        yield f"no rule fits {some(bare, 8)}, which are refused once another node sees them; if so, {remedy}"
+
+
+def other_clusters(chosen: Settings, found: Visit) -> Iterator[str]:
+    """Yield a note if a new cluster's name may be a mistyped one, and nothing could tell."""
+    if found.members is None and not found.knows_others:
+        name = chosen.store.cluster
+        yield f"the other clusters of this etcd could not be read; if {name} is mistyped, no node shares its leases"
 
 
 def fstab(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:

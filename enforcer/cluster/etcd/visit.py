@@ -42,6 +42,7 @@ class Visit:
     members: Members | None
     silent: Mapping[str, str]
     others: Mapping[str, Members]
+    knows_others: bool  # all of them could be read
 
 
 async def visit(store: Store, node: str, state_dir: Path) -> Visit:
@@ -57,7 +58,8 @@ async def visit(store: Store, node: str, state_dir: Path) -> Visit:
         await etcd.write([if_created_at(layout.epoch, -1)], [put(layout.seen(node), b"")], budget_s=_ANSWER_S)
         members = await _members(etcd, layout) if keys else None
         is_member = members is not None and node in members.luns
-        return Visit(members, silent, {} if is_member else await _other_clusters(etcd, store.cluster))
+        others, is_whole = ({}, False) if is_member else await _other_clusters(etcd, store.cluster)
+        return Visit(members, silent, others, is_whole)
     finally:
         await access.close()
 
@@ -94,17 +96,17 @@ async def _members(etcd: Etcd, layout: Layout) -> Members:
     return Members(luns, {holder.node: holder.boot_id for holder in holders})
 
 
-async def _other_clusters(etcd: Etcd, own: str) -> dict[str, Members]:
-    """Read the first key of one cluster after the other. A user may have no right to that."""
+async def _other_clusters(etcd: Etcd, own: str) -> tuple[dict[str, Members], bool]:
+    """Read the first key of one cluster after the other. False if some are left: a user may have no right to that."""
     found: dict[str, Members] = {}
     after = ""
     with contextlib.suppress(EnforcerError):
         for _ in range(_MOST_CLUSTERS):
             (first,) = (await etcd.read([get_written(_ALL, 0, 1, after=after)], budget_s=_ANSWER_S)).ranges
             if not first:
-                break
+                return found, True
             name, is_cluster, _key = first[0].key.removeprefix(_ALL).partition("/")
             after = f"{_ALL}{name}/{_LAST}" if is_cluster else first[0].key
             if is_cluster and name != own:
                 found[name] = await _members(etcd, Layout(name))
-    return found
+    return found, False

@@ -235,6 +235,17 @@ def test_a_policy_of_nothing_but_defaults_is_kept_too(host, etcd: EtcdServer, fi
     assert f"kept    {node.place / file}\n" in said and str(node.policy) not in said
 
 
+def test_a_kept_policy_may_not_begin_to_refuse_a_shared_lun(host, server: Members) -> None:
+    one, two = host(), host("node-2")
+    words = ("--etcd", server.url, "--cluster", "san")
+    one.set_up(*words, "--new")
+    until(lambda: LUN in str(server.records("/enforcer/san/seen/")), "it is not published")
+    two.policy.write_text('[[rule]]\nid = "nfs"\nmode = "audit"\non = ["mount"]\nmatch.fstype = "nfs*"\n')
+    assert f"other nodes see {LUN}" in two.refusal(*words)
+    two.policy.write_text(one.policy.read_text())
+    assert "no rule fits" not in two.set_up(*words, "--dry-run")
+
+
 def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
     node = host()
     words = ("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new")
