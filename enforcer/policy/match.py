@@ -189,6 +189,12 @@ def rules_about_device(policy: Policy, device: Device) -> list[Rule]:
     return policy.index.about({"device": names_of(device), "source": (), "transport": _transports(device)})
 
 
+def has_rule(policy: Policy, device: Device) -> bool:
+    """True if a rule is meant for a device. One that names only types of filesystem, such as NFS, is not."""
+    meant = (x for x in rules_about_device(policy, device) if x.match.needs_device or not x.match.fstype)
+    return any(match_device(rule, device) is not Answer.NO for rule in meant)
+
+
 def conditions(rule: Rule, intent: Intent) -> Iterator[tuple[str, Answer]]:
     """Each condition of a rule by its key in the policy file, and whether it holds."""
     yield "on", Answer.YES if intent.kind in rule.on else Answer.NO

@@ -49,7 +49,8 @@ def after_reload(policy, settings="", **setup):
 
 def test_reload_and_status_name_a_mistyped_wwn_and_the_lun_that_is_left_without_a_rule():
     mistyped = SECOND[:10] + "f" + SECOND[11:]
-    reloaded, status, there = after_reload(RULE.format("a", FIRST) + RULE.format("b", mistyped))
+    nfs = '[[rule]]\nid = "nfs"\nmode = "audit"\non = ["mount"]\nmatch.fstype = "nfs*"\n'  # it is for no LUN
+    reloaded, status, there = after_reload(RULE.format("a", FIRST) + RULE.format("b", mistyped) + nfs)
     assert reloaded == status
     for found in (status, there):
         assert [(x["code"], x["subject"]) for x in found] == [("lun-without-rule", SECOND), ("rule-without-disk", "b")]

@@ -13,7 +13,7 @@ from enforcer.model.node_state import Guard, LunGuard, guards_of
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import lies_on_volumes
 from enforcer.policy import spellings
-from enforcer.policy.match import Answer, match_device, names_of, rules_about_device
+from enforcer.policy.match import has_rule, names_of
 from enforcer.policy.rules import MultiAttached, Policy
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -92,14 +92,10 @@ def _luns_without_rule(policy: Policy, known: Sequence[Known]) -> Iterator[Findi
         if each.facts.seen_by and len(luns) == 1 and not lies_on_volumes(each.device):
             disks.setdefault(luns.pop(), []).append(each)
     for lun, there in sorted(disks.items()):
-        if all(each.guarding.default == "multi_attached" and not _has_rule(policy, each) for each in there):
+        if all(each.guarding.default == "multi_attached" and not has_rule(policy, each.device) for each in there):
             fate = "would be" if there[0].guarding.audit else "are"
             said = f"{lun} has no rule, and {some(sorted(there[0].facts.seen_by))} can see it too: uses {fate} refused"
             yield finding("lun-without-rule", lun, said)
-
-
-def _has_rule(policy: Policy, known: Known) -> bool:
-    return any(match_device(rule, known.device) is not Answer.NO for rule in rules_about_device(policy, known.device))
 
 
 def _rules_without_disk(policy: Policy, known: Sequence[Known], elsewhere: Collection[str]) -> Iterator[Finding]:
