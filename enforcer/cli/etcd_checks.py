@@ -17,7 +17,7 @@ from enforcer.model.findings import some
 from enforcer.model.lease import Holder
 from enforcer.model.resource import Device
 from enforcer.policy.engine import guards
-from enforcer.policy.match import Answer, match_device, rules_about_device
+from enforcer.policy.match import has_rule
 from enforcer.policy.rules import MultiAttached, Policy, RuleMode
 from enforcer.settings import Settings
 
@@ -118,10 +118,10 @@ def luns_have_rules(policy: Policy, members: Members | None, node: str, devices:
         return
     luns: dict[str, bool] = {}  # and whether a rule names something on it
     for device in devices:
-        has_rule = any(match_device(rule, device) is not Answer.NO for rule in rules_about_device(policy, device))
+        is_named = bool(device.system) or has_rule(policy, device)
         for lun in (resource.lun for resource in device.resources):
-            luns[lun] = luns.get(lun, False) or has_rule or bool(device.system)
-    bare = sorted(lun for lun, has_rule in luns.items() if not has_rule)
+            luns[lun] = luns.get(lun, False) or is_named
+    bare = sorted(lun for lun, is_named in luns.items() if not is_named)
     remedy = "give each a rule; to print them: enforcer policy generate --new"
     known = members.luns if members else {}
     if node not in known and (shared := [lun for lun in bare if any(lun in seen for seen in known.values())]):
