@@ -44,6 +44,7 @@ NETWORK_LIKE = frozenset(
         "vmhgfs",
     )
 )
+ON_A_DEVICE = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "gfs2", "ocfs2", "vfat", "exfat", "ntfs3"))
 
 
 class Answer(IntEnum):
@@ -190,9 +191,12 @@ def rules_about_device(policy: Policy, device: Device) -> list[Rule]:
 
 
 def has_rule(policy: Policy, device: Device) -> bool:
-    """True if a rule is meant for a device. One that names only types of filesystem, such as NFS, is not."""
-    meant = (x for x in rules_about_device(policy, device) if x.match.needs_device or not x.match.fstype)
-    return any(match_device(rule, device) is not Answer.NO for rule in meant)
+    """True if a rule is meant for a device. One that names only types without a device, such as NFS, is not."""
+    return any(
+        rule.match.needs_device or not rule.match.fstype or any_mask(rule.match.fstype, ON_A_DEVICE)
+        for rule in rules_about_device(policy, device)
+        if match_device(rule, device) is not Answer.NO
+    )
 
 
 def conditions(rule: Rule, intent: Intent) -> Iterator[tuple[str, Answer]]:

@@ -10,11 +10,10 @@ from pathlib import Path
 from enforcer.policy import spellings
 from enforcer.policy.document import KeyPath, Problem
 from enforcer.policy.masks import Check, Finding, has_wildcard, without_brackets
-from enforcer.policy.match import NETWORK_LIKE
+from enforcer.policy.match import NETWORK_LIKE, ON_A_DEVICE
 from enforcer.policy.rules import Match, Policy
 
 NO_DEVICE = NETWORK_LIKE | {"fuse", "overlay", "tmpfs", "ramfs", "proc", "sysfs", "bpf", "hugetlbfs", "zfs"}
-_ON_A_DEVICE = frozenset(("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "gfs2", "ocfs2", "vfat", "exfat", "ntfs3"))
 _NO_TYPES = {  # words of fstab, blkid and people, which the kernel never gets as a type
     **dict.fromkeys(("auto", "any", "all"), 'Leave fstype out for "any"'),
     **dict.fromkeys(("bind", "rbind", "none"), "Name the filesystem that is bound"),
@@ -123,7 +122,7 @@ def _fstype_beside(glob: str, match: Match) -> Finding | None:
         return "that type lies on no device, and the rule names a transport", "Make a rule without transport for it"
     if match.device and glob in NO_DEVICE:
         return "that type lies on no device, and the rule names one", "Make a rule without device for it"
-    if match.source and glob in _ON_A_DEVICE:
+    if match.source and glob in ON_A_DEVICE:
         return "source is for types without a device", "Use device instead of source"
     return None
 

@@ -67,8 +67,16 @@ def test_reload_and_status_name_a_mistyped_wwn_and_the_lun_that_is_left_without_
         + 'prepare = [{ iscsi = "iqn.2026-01.org.example:db" }]\n',
         RULE.format("a", FIRST) + '[defaults]\nmulti_attached = "lease"\n',
         RULE.format("a", "wwn-*").replace(ON, '"mount"'),
+        RULE.format("a", "ext4").replace(ON, '"mount"').replace("match.device", "match.fstype"),
     ],
-    ids=["other spellings", "masks", "a disk that its rule attaches", "a default that leases", "only some uses"],
+    ids=[
+        "other spellings",
+        "masks",
+        "a disk that its rule attaches",
+        "a default that leases",
+        "only some uses",
+        "a type",
+    ],
 )
 def test_a_policy_that_is_right_has_no_finding(policy):
     assert after_reload(policy) == ([], [], [])
