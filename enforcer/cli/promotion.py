@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -11,18 +12,23 @@ from enum import StrEnum
 from pathlib import Path
 from shlex import quote
 
+from enforcer.cli import find_device
 from enforcer.cli.objections import Cause, objections
 from enforcer.cli.sharing import Sharing, has_rule
 from enforcer.history.readiness import Case, Trials
+from enforcer.install import tables
+from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import some
 from enforcer.model.plural import counted
 from enforcer.model.resource import Device, ResourceId, Resources
 from enforcer.policy import parse
+from enforcer.policy.engine import Guarding
 from enforcer.policy.generated import JOINED, GeneratedRule, PolicyFile
 from enforcer.policy.promote import all_promoted
 from enforcer.policy.rules import Implicit, MultiAttached, Policy, Rule, RuleMode
 
 _DEFAULTS = "[defaults]"  # in the place of a rule's id
+_AGAIN = "enforcer policy promote --all"
 _LATER = "once that is over, leave it out: enforcer policy promote --all --since TIME"
 
 
@@ -38,6 +44,8 @@ class Reason(StrEnum):
     BELOW_DRBD = "below-drbd"
     PACKAGED = "packaged"
     NO_RULE = "no-rule"
+    LOCAL_STORE = "local-store"
+    FSTAB = "fstab"
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +83,8 @@ class Promotion:
         self._contents = contents
         self._sharing = sharing
         self._complete = complete
+        self._refuses_shared = sharing.node.alone and not sharing.node.pacemaker
+        self._at_boot = list(_mounted_at_boot(sharing))
         self._conflicts = trials.conflicts
         self._cases = {name: trials.result(name, alone=False, complete=True).cases for name in trials.unready()}
         self._devices = sharing.by_rule(policy)
@@ -97,6 +107,7 @@ class Promotion:
         plan = Plan(skipped=skipped) if skipped else self._finish(ready, local)
         if plan.skipped:
             plan = Plan(skipped=plan.skipped, contents=_with_promoted(self._contents, ready))
+        plan.warnings += self._may_stay_unmounted(plan.contents)
         plan.contents = {name: new for name, new in plan.contents.items() if new != self._contents[name]}
         plan.promoted = [rule.id for rule in ready]
         plan.off = [rule.id for rule in self._policy.rules if rule.mode is RuleMode.OFF]
@@ -106,7 +117,7 @@ class Promotion:
     def _luns(self, rule: Rule) -> set[str]:
         """The LUNs that a generated rule names, or that another rule fits here."""
         if generated := self._generated.get(rule.id):
-            return {*map(self._sharing.name, generated.luns)} or self._sharing.luns_of_groups(generated.groups)
+            return {*map(self._sharing.name, generated.luns)} | self._sharing.luns_of_groups(generated.groups)
         return {lun for device in self._devices.get(rule.id, ()) for lun in self._sharing.luns(device)}
 
     def _is_only_local(self, rule: Rule) -> bool:
@@ -131,9 +142,39 @@ class Promotion:
             said = f"{some(sorted(luns - self._sharing.shared) or generated.groups)} is not found here"
             remedy = f"attach it, or remove the rule from {rule.file}, or enforce it all the same: {anyway}"
             yield Skipped(rule.id, Reason.NO_DISK, f"{said}, so nobody can tell whether it is shared", remedy)
+        fitted = [x for x in self._sharing.devices if x in devices or (generated and luns & self._sharing.luns(x))]
+        on_trial = [x for x in fitted if (now := self._sharing.guarding(self._policy, x)).guarded and now.audit]
+        yield from self._against_devices(rule.id, self._policy, on_trial)
         if Path(rule.file).is_relative_to(parse.DIRECTORIES[0]):
             remedy = f"copy it first: cp {quote(rule.file)} {parse.DIRECTORIES[1]}"
             yield Skipped(rule.id, Reason.PACKAGED, f"an upgrade would replace {rule.file}", remedy)
+
+    def _against_devices(self, name: str, policy: Policy, devices: list[Device]) -> Iterator[Skipped]:
+        """Yield what the store or the next boot would refuse, if the policy enforced on these devices."""
+        if self._refuses_shared and (shared := [x.name for x in devices if self._may_be_shared(policy, x)]):
+            said = f"the store sqlite would refuse {some(shared)}, which other nodes may see"
+            remedy = "if none does, write multi_attached = false into its rule; otherwise share a store: "
+            yield Skipped(name, Reason.LOCAL_STORE, said, f"{remedy}enforcer setup --etcd URL --cluster NAME")
+        if lines := [line for line, device in self._at_boot if device in devices and "nofail" not in line.options]:
+            said = (
+                f"the next boot would be refused {some([line.target for line in lines])}, and may end in emergency mode"
+            )
+            places = ", ".join(line.place for line in lines)
+            yield Skipped(name, Reason.FSTAB, said, f"add the option {tables.OPTION} to {places}, then: {_AGAIN}")
+
+    def _may_be_shared(self, policy: Policy, device: Device) -> bool:
+        """Judge as ``daemon.backends.is_multi_attached`` does."""
+        rule = policy.rule(self._sharing.guarding(policy, device).rule)
+        stated = rule.multi_attached if rule else None
+        return device.attached_by != "local" if stated is None else stated
+
+    def _may_stay_unmounted(self, contents: Mapping[str, bytes]) -> Iterator[str]:
+        """Warn of the lines with nofail whose disks begin to be enforced. The boot goes on without them."""
+        lines = [(line, device) for line, device in self._at_boot if "nofail" in line.options]
+        final = _load(contents) if lines else self._policy
+        for line, device in lines:
+            if _begins_to_enforce(self._sharing.guarding(self._policy, device), self._sharing.guarding(final, device)):
+                yield f"the next boot may leave {line.target} unmounted; add the option {tables.OPTION} to {line.place}"
 
     def _looks_local(self, rule: Rule, luns: Collection[str]) -> Skipped:
         said = f"{some(sorted(luns))} looks local, and no other node reports it"
@@ -217,14 +258,18 @@ class Promotion:
                 yield Skipped(_DEFAULTS, _reason(each.cause), each.sentence, each.remedy)
         refused: list[Device] = []
         exposed: list[Device] = []
+        begun: list[Device] = []
         named = set[str]()
         for device in self._sharing.devices:
             before = self._sharing.guarding(self._policy, device)
             after = self._sharing.guarding(final, device)
             named |= self._sharing.luns(device) if after.rule else set()
-            if after.guarded and not after.audit and (before.audit or not before.guarded):
+            begins = _begins_to_enforce(before, after)
+            if begins or (before.rule and after.guarded and not after.audit):
                 refused += [device] if after.default and not has_rule(final, device) else []
-                exposed += [device] if after.rule and set() < self._sharing.luns(device) <= self._sharing.local else []
+            if begins and after.rule:
+                begun.append(device)
+                exposed += [device] if set() < self._sharing.luns(device) <= self._sharing.local else []
         if refused:
             said = f"{some([each.name for each in refused])} would be refused, because no rule fits"
             remedy = 'write a rule for it, in mode "off" if it needs no lease'
@@ -234,6 +279,7 @@ class Promotion:
         if exposed:
             said = f"{some([each.name for each in exposed])} looks local, and would come under a rule that enforces"
             yield Skipped(_DEFAULTS, Reason.LOCAL, said, 'give it a rule with mode = "off" before that one')
+        yield from self._against_devices(_DEFAULTS, final, begun)
         if self._has_defaults:
             yield from self._in_log(_DEFAULTS, new)
             cases = self._cases.get("multi_attached", ())
@@ -250,6 +296,19 @@ class Promotion:
 
     def _add_rules(self) -> str:
         return f"enforcer policy generate --new >> {quote(self._home or f'{parse.DIRECTORIES[1]}/80-new.toml')}"
+
+
+def _begins_to_enforce(before: Guarding, after: Guarding) -> bool:
+    return after.guarded and not after.audit and (before.audit or not before.guarded)
+
+
+def _mounted_at_boot(sharing: Sharing) -> Iterator[tuple[tables.Line, Device]]:
+    """Yield the lines of fstab that use a disk at boot without waiting for the gate, each with its disk."""
+    node = sharing.node
+    for line in tables.read(node.root / "etc/fstab"):
+        if line.device and not line.ours and "noauto" not in line.options:
+            with contextlib.suppress(EnforcerError):  # it is not attached
+                yield line, find_device.find(line.device, node.devices, node.root, wildcards=False)
 
 
 def _reason(cause: Cause) -> Reason:

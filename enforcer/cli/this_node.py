@@ -34,11 +34,12 @@ class ThisNode:
     judged: SeenBy = field(default_factory=dict)  # device number -> the nodes that see it, as the daemon has found out
     root: Path = Path("/")  # where /dev, /etc, /proc and /sys are
     conflicts: SeenBy = field(default_factory=dict)  # resource -> the nodes that use it at once now, if they are known
+    pacemaker: bool = False  # the daemon asks Pacemaker
 
 
 def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     """Look at all block devices, and ask the daemon at ``socket``. Raises nothing: what is missing is left out."""
-    from enforcer.settings import Settings, StoreKind, load
+    from enforcer.settings import Settings, StoreKind, ViewKind, load
 
     try:
         settings = load(fencing=False)
@@ -53,7 +54,14 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
     alone = settings.store.kind is StoreKind.SQLITE
     return ThisNode(
-        devices(root, settings), seen, status, alone, {} if seen is None else judged, root, _conflicts(told, status)
+        devices(root, settings),
+        seen,
+        status,
+        alone,
+        {} if seen is None else judged,
+        root,
+        _conflicts(told, status),
+        settings.cluster.view is ViewKind.PACEMAKER,
     )
 
 

@@ -18,11 +18,13 @@ from lab_machine import A, C, D, node_of_two, three_luns
 from test_written_by_all import ASM, SBD, Node, rule
 
 from enforcer.cli import policy_trials
+from enforcer.cli.sharing import Sharing
 from enforcer.cli.survey import Survey
 from enforcer.linux import atomic_file
 from enforcer.policy import generate, parse
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.generated import PolicyFile
+from enforcer.settings import StoreKind, ViewKind
 from tools.rig import labels
 from tools.rig.machine import lv_uuid, naa, page83
 
@@ -124,7 +126,7 @@ def test_nodes_that_differ_in_all_but_their_shared_disks_end_with_one_digest(nod
     node.dm(1, "vg-pg", lv_uuid("p"), "sdc1", "sdd1")
     node.plain("vda", "254:0", serial="shared")
     node.plain("vdb", "254:16", "pci0/virtio2", serial="scratch-1")
-    node.write("etc/fstab", "/dev/mapper/mpatha /srv/web xfs\n/dev/vg/pg /srv/db xfs\n")
+    node.write("etc/fstab", "/dev/mapper/mpatha /srv/web xfs x-enforcer\n/dev/vg/pg /srv/db xfs x-enforcer\n")
     node.set_up().add_lun()
     node.reported(A, C, D, E, "virtio-shared", "virtio-scratch-2")
     first = node.promote()
@@ -233,6 +235,58 @@ def test_the_defaults_stay_if_their_end_would_harm_a_lun_without_a_rule(node, tr
         node.write("policy.d/50-mine.toml", rule("mine", "off", "vg:mine"))
     assert node.skipped() == {"[defaults]": reason}
     assert generate.LENIENT_DEFAULTS in node.file.read_text() and "sde" not in node.enforced() > set()
+
+
+def extend_an_enforced_group(node):
+    node.dm(1, "vg-pg", lv_uuid("p"), "sdc1")
+    parts = node.generate()[0].replace(generate.LENIENT_DEFAULTS, "").split("[[rule]]")
+    node.policy("[[rule]]".join(x.replace('"audit"', '"enforce"') if '"vg:' in x else x for x in parts))
+    node.add_lun()
+    node.dm(2, "vg-new", lv_uuid("q"), "sde")
+    assert "dm-2" in node.enforced()
+
+
+def test_the_joined_rule_has_the_lun_that_an_enforced_group_has_gained(node):
+    extend_an_enforced_group(node)
+    assert node.promote()["joined"] and "dm-2" in node.enforced()
+
+
+def test_rules_are_not_joined_if_a_leased_volume_would_lose_its_rule(node, monkeypatch):
+    extend_an_enforced_group(node)
+    monkeypatch.setattr(Sharing, "luns_of_groups", lambda *_: set())
+    assert node.skipped() == {"[defaults]": "no-rule"} and "dm-2" in node.enforced()
+
+
+def test_a_lun_that_sqlite_would_refuse_is_skipped(node):
+    node.settings = replace(node.settings, store=replace(node.settings.store, kind=StoreKind.SQLITE))
+    node.reported()
+    node.policy(rule("san", "audit", A) + rule("mine", "audit", C) + "multi_attached = false\n")
+    found = node.promote()
+    (skipped,) = found["skipped"]
+    assert (skipped["rule"], skipped["reason"], found["promoted"]) == ("san", "local-store", ["mine"])
+    assert "enforcer setup --etcd" in skipped["remedy"]
+    node.settings = replace(node.settings, cluster=replace(node.settings.cluster, view=ViewKind.PACEMAKER))
+    assert node.promote()["promoted"] == ["san"]
+
+
+def test_a_disk_that_the_next_boot_would_be_refused_is_skipped(node):
+    node.set_up().write("etc/fstab", "# ours\n/dev/sdc1 /srv xfs defaults\n")
+    (skipped,) = node.promote()["skipped"]
+    assert (skipped["rule"], skipped["reason"]) == (C, "fstab") and "sdc1" not in node.enforced()
+    assert "x-enforcer to /etc/fstab:2" in skipped["remedy"]
+
+
+def test_a_lun_without_a_rule_is_not_added_if_the_next_boot_would_be_refused_it(node):
+    node.set_up().add_lun()
+    node.write("etc/fstab", "/dev/sde /srv xfs defaults\n")
+    assert node.skipped() == {"[defaults]": "fstab"} and "sde" not in node.enforced()
+
+
+@pytest.mark.parametrize("option", ["noauto", "x-enforcer", "nofail"])
+def test_a_line_that_cannot_fail_the_boot_holds_nothing_up(node, option):
+    node.set_up().write("etc/fstab", f"/dev/sdc1 /srv xfs {option}\n")
+    found = node.promote()
+    assert found["ok"] and any("/etc/fstab:1" in each for each in found["warnings"]) == (option == "nofail")
 
 
 def test_a_written_policy_changes_in_its_modes_alone(node):
