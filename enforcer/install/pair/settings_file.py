@@ -153,9 +153,15 @@ def _put(table: Any, key: str, value: Any) -> None:
     from tomlkit.items import InlineTable
 
     old = table.get(key)
-    if isinstance(old, list) and isinstance(value, list) and [*old] == [*value][: len(old)]:
-        for item in [*value][len(old) :]:  # a new list would lack the comments between the brackets
-            old.append(item)
+    if isinstance(old, list) and isinstance(value, list):
+        # A new list would lack the comments between the brackets.
+        while len(old) > len(value):  # the unwanted go first, so that the others keep their own comments
+            del old[max((item not in value, at) for at, item in enumerate(old))[1]]
+        for at, item in enumerate([*value]):
+            if at == len(old):
+                old.append(item)
+            elif old[at] != item:
+                old[at] = item
     elif key in table or isinstance(table, InlineTable):
         table[key] = value
     else:

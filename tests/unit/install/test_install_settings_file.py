@@ -57,6 +57,10 @@ TEXTS = {
     ),
     "no final newline": ("[store] # one", '[store] # one\nkind = "etcd"\nendpoints = ["a", "b"]\n'),
     "saved on Windows": (f"{BOM}[store]\r\n", f'{BOM}[store]\r\nkind = "etcd"\r\nendpoints = ["a", "b"]\r\n'),
+    "a list with other items": (
+        '[store]\nkind = "etcd"\nendpoints = [\n  # rack 1\n  "x", # one\n  "b", # two\n  "y",\n]\n',
+        '[store]\nkind = "etcd"\nendpoints = [\n  # rack 1\n  "a", # one\n  "b", # two\n]\n',
+    ),
     "nothing to do": ("store={kind='etcd',endpoints=['a','b']}",) * 2,
 }
 
