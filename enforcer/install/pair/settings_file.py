@@ -127,6 +127,8 @@ def _edited(text: str, changes: Values) -> str | None:
             document = tomlkit.parse(text)  # anew, because tomlkit loses count of the commas in a changed inline table
             if section not in document:
                 document[section] = tomlkit.table()
+            elif _is_only_implied(document, section):  # tomlkit would give it the comment of the table below it
+                document = tomlkit.parse(f"{text}\n[{section}]\n")
             _put(_part(document, section, key), key, tomlkit.value(_toml(value)))
             text = document.as_string()
     except TOMLKitError:
@@ -139,14 +141,22 @@ def _part(document: TOMLDocument, section: str, key: str) -> Any:
 
     tomlkit's own view of all parts would write a second header, up to its release 0.13 at least.
     """
+    return max(reversed(_parts(document, section)), key=lambda each: (key in each[1], not _is_implied(*each)))[1]
+
+
+def _parts(document: TOMLDocument, section: str) -> list[tuple[Any, Any]]:
+    return [(name, part) for name, part in document.body if name is not None and name.key == section]
+
+
+def _is_only_implied(document: TOMLDocument, section: str) -> bool:
+    return all(_is_implied(*each) for each in _parts(document, section))
+
+
+def _is_implied(name: Any, part: Any) -> bool:
+    """True for a table that only the header of a table below it has made."""
     from tomlkit.items import Table
 
-    def rank(name: Any, part: Any) -> tuple[bool, bool]:
-        only_implied = isinstance(part, Table) and part.is_super_table() and not name.is_dotted()
-        return key in part, not only_implied
-
-    parts = [(name, part) for name, part in document.body if name is not None and name.key == section]
-    return max(reversed(parts), key=lambda each: rank(*each))[1]
+    return isinstance(part, Table) and part.is_super_table() and not name.is_dotted()
 
 
 def _put(table: Any, key: str, value: Any) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 import tomlkit
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from enforcer import settings
@@ -176,6 +176,7 @@ def files(draw: st.DrawFn) -> str:
 
 
 @given(files(), st.dictionaries(st.tuples(SECTIONS, KEYS), VALUES, min_size=1))
+@example("[node]\n[lost.below] # beside 1\nx = 1\n", {("lost", "kind"): 1})
 def test_the_edited_text_is_the_old_data_plus_the_change(text: str, new: settings_file.Values) -> None:
     expected = data(text)
     for (section, key), value in new.items():
