@@ -141,7 +141,7 @@ def test_a_plain_umount_stops_postgresql_and_the_next_mount_starts_it(site: Serv
     assert sql(node, "table kept") == "42"
 
 
-def test_a_generated_policy_records_and_is_promoted_as_getting_started_says(site: Server) -> None:
+def test_a_generated_policy_records_and_is_promoted_as_the_manual_says(site: Server) -> None:
     node, rules = site.node, "/etc/enforcer/policy.d"
     sh(node, "systemctl stop /srv/db")
     all_is_given_back(site)
