@@ -94,20 +94,32 @@ def _give_up_reservations(socket: Path | str) -> tuple[list[Mapping[str, object]
 
 def held(data: Mapping[str, object]) -> list[str]:
     """What this node holds: in the store under this boot, or in the kernel's table."""
+    return list(dict.fromkeys([*_leases(data), *(text(device, "name") for device in live(data))]))
+
+
+def _leases(data: Mapping[str, object]) -> list[str]:
     me = (text(data, "node"), text(data, "boot_id"))
-    found = [
+    return [
         text(lease, "resource")
         for lease in mappings(data, "leases")
         if (text(mapping(lease, "holder"), "node"), text(mapping(lease, "holder"), "boot_id")) == me
     ]
-    found += [text(device, "name") for device in live(data)]
-    return list(dict.fromkeys(found))
 
 
 def live(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
     """Devices that are ours in the kernel's table, and those of readers."""
     devices = mappings(data, "devices")
     return (each for each in devices if text(each, "state") in ("live", "closing") or each.get("reader") is True)
+
+
+def _leased(data: Mapping[str, object]) -> Iterator[Mapping[str, object]]:
+    """Yield the live devices, and those whose rule has gone. These keep their leases while they are in use."""
+    yield from live(data)
+    ours = set(_leases(data))
+    for device in mappings(data, "devices"):
+        is_unguarded = text(device, "state") == "unguarded" and not text(device, "system")
+        if is_unguarded and set() < set(texts(device, "resources")) <= ours:
+            yield device
 
 
 def _end_leases_of_names(data: Mapping[str, object], client: Client) -> None:
@@ -120,7 +132,7 @@ def _end_leases_of_names(data: Mapping[str, object], client: Client) -> None:
 
 def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Command]:
     """Yield the commands that end the uses of our devices in this mount namespace, oldest mount first."""
-    ours = {text(device, "dev") for device in live(data)}
+    ours = {text(device, "dev") for device in _leased(data)}
     for name in map(os.fsdecode, mountinfo.swaps(root / "proc/swaps")):
         if _number(name) in ours:
             yield ("swapoff", name)
@@ -132,7 +144,7 @@ def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Com
 
 def deactivations(data: Mapping[str, object]) -> list[Command]:
     """An active volume keeps the lease of its disks. LVM refuses to deactivate one that is open."""
-    names = (alias for device in live(data) if not text(device, "system") for alias in texts(device, "aliases"))
+    names = (alias for device in _leased(data) if not text(device, "system") for alias in texts(device, "aliases"))
     volumes = {name.removeprefix("lv:") for name in names if name.startswith("lv:")} if which("lvchange") else set()
     return [("lvchange", "--activate", "n", "--", *sorted(volumes))] if volumes else []
 
@@ -141,7 +153,7 @@ def _pool_stops(data: Mapping[str, object]) -> Iterator[Command]:
     """Stop the md arrays, and export the ZFS pools. A pool goes by its GUID, because an import may rename it."""
     from enforcer.storage.pools.zfs import ImportedPools
 
-    for device in live(data) if which("mdadm") else ():
+    for device in _leased(data) if which("mdadm") else ():
         if re.fullmatch(r"md\d+", text(device, "name")) and not text(device, "system"):
             yield ("mdadm", "--stop", f"/dev/{text(device, 'name')}")
     ours = held(data)

@@ -55,6 +55,21 @@ def test_a_wait_that_is_none_is_a_mistake(daemon: Daemon, wait: str) -> None:
     assert daemon.requests == []
 
 
+def test_it_unmounts_a_disk_that_has_lost_its_rule_and_kept_its_lease(tmp_path: Path) -> None:
+    """``policy promote --all`` removes the rules of local disks while they are mounted."""
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/swaps").write_text("Filename Type Size Used Priority\n")
+    mounts = (f"3{minor} 21 8:{minor} / /srv/{minor} rw - ext4 /dev/sda{minor} rw\n" for minor in (1, 2, 3))
+    (tmp_path / "proc/self/mountinfo").write_text("".join(mounts))
+    devices = [
+        {"dev": "8:1", "state": "unguarded", "resources": [LEASE["resource"]]},
+        {"dev": "8:2", "state": "unguarded", "resources": ["wwn-0x5000c500aa/p2"]},
+        {"dev": "8:3", "state": "unguarded", "resources": []},
+    ]
+    who = {**ME, "leases": [MINE, {**LEASE, "resource": "wwn-0x5000c500aa/p2"}], "devices": devices}
+    assert list(drain.commands(who, tmp_path)) == [("umount", "--no-canonicalize", "/srv/1")]
+
+
 def test_it_ends_our_uses_and_no_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Those of our devices in the order in which they were mounted, also where the number is the filesystem's own."""
     nodes = {"/dev/sdb1": (8, 17), "/dev/sda1": (8, 1), "/dev/sdc1": (8, 33)}
