@@ -224,7 +224,8 @@ def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
         machine.plug(machine.disks[1], 120)
     for node in reader.nodes:
         reader.sh(node, "until enforcer status | grep -q lun-without-rule; do sleep 1; done")
-    wrong = list(reader.follow_all(commands(page.part((CHECKOUT / name).read_text(), "### Add a LUN"), name)))
+    part = page.part((CHECKOUT / name).read_text(), "### Add a LUN")
+    wrong = list(reader.follow_all(commands(part[: part.rindex("```") + 3], name)))
     assert not wrong, "\n".join(wrong)
     assert len({reader.sh(node, "enforcer policy check | tail -1") for node in reader.nodes}) == 1
     reader.sh("node-1", "mkfs.ext4 -q /dev/sdb && mount /dev/sdb /mnt")
@@ -234,6 +235,7 @@ def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
 @pytest.mark.usefixtures("seen")
 def test_a_node_goes_from_sqlite_to_etcd_with_its_disk_mounted(reader: Reader) -> None:
     rule = packaged.POLICY[packaged.POLICY.rindex("[[rule]]") :] + "multi_attached = false\n"
+    reader.sh("node-2", "umount /usr/lib/modules/*")  # this local disk still has its lease from mode audit
     reader.sh("node-2", "enforcer drain && : > /etc/enforcer/enforcer.toml")
     reader.nodes["node-2"].put("/etc/enforcer/policy.d/10-site.toml", rule)
     reader.sh("node-2", "enforcer store confirm && mount /san && enforcer status | grep -q 'sqlite: reachable'")
