@@ -253,7 +253,8 @@ def test_arguments_have_the_values_and_defaults_that_they_had(version: Version) 
     today = version.program.arguments()
     for name, (count, default, required, choices) in version.answers["arguments"].items():
         count_now, default_now, required_now, choices_now = today[name]
-        assert (count_now, default_now) == (count, default) and required_now <= required, name
+        is_optional_now = required and count is None and count_now == "?"  # each old command line still fits
+        assert (count_now == count or is_optional_now) and default_now == default and required_now <= required, name
         assert not choices_now or (choices and set(choices) <= set(choices_now)), name
     verbs = {name.rpartition(" ")[0] for name in version.answers["arguments"]}
     new = today.keys() - version.answers["arguments"].keys()
