@@ -55,7 +55,7 @@ def is_pool(lun: str) -> bool:
 def pools_in(facts: Mapping[str, object]) -> list[Pool]:
     """Read the pools that the facts of a lease name."""
     found = []
-    for key in filter(is_pool, facts):
+    for key in filter(_LUN.fullmatch, facts):
         kind, _, identity = key.removeprefix(_PREFIX).partition("-")
         found.append(Pool(PoolKind(kind), identity, str(facts[key])))
     return found

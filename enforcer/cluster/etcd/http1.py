@@ -168,7 +168,7 @@ class Connection:
 
 def _digits(text: bytes, base: int) -> int:
     """A length in an HTTP head: digits only (int() would take signs and underscores), and of a sane size."""
-    if not text or len(text) > 8 or not all(c in b"0123456789abcdefABCDEF"[: 10 if base == 10 else 22] for c in text):
+    if not text or len(text) > 8 or text.strip(b"0123456789abcdefABCDEF"[: 10 if base == 10 else 22]):
         raise ValueError("a malformed number in an HTTP head")
     number = int(text, base)
     if number > MAX_ANSWER:
