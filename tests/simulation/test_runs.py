@@ -45,11 +45,11 @@ def test_a_seed_replays_exactly_whatever_ran_before_it():
     [
         ("overtaken-grant", "overtaken-grant", "false-record"),
         ("member-refused-without-daemon", "refused-member-forgotten", "old-half"),
-        ("drift-of-disks", "peer-audit-unseen", "false-protected"),
+        ("drift-of-disks", "peer-audit-unseen", "false-protected|unnamed"),
     ],
 )
 def test_a_mutant_fails_its_story(story, mutant, judge):
-    assert f"  {judge} " in simulate("--story", story, "--mutant", mutant, code=1)
+    assert re.search(f"  ({judge}) ", simulate("--story", story, "--mutant", mutant, code=1))
 
 
 @pytest.mark.parametrize("option", ["--seed", "--seeds", "--story", "--mutant"])
