@@ -78,7 +78,8 @@ def test_a_node_stays_until_the_change_is_confirmed(boot: Callable[..., Node], c
         node.hurt(program, signal.SIGKILL)
         start(node, program)
         assert enforcer(node, "lease", "acquire", "theirs") == 1
-        until(lambda: "enforcer store confirm" in (node.where / f"{program}.err").read_text(), "no log")  # noqa: B023
+        log = node.where / f"{program}.err"
+        until(lambda log=log: "enforcer store confirm" in log.read_text(), "no log")
     assert status(node)["cluster_change"] == told
     (found,) = (each for each in status(node)["findings"] if each["code"] == "cluster-changed")
     assert "-typo" in found["message"] and found["remedy"].endswith("enforcer store confirm")
