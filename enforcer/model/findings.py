@@ -36,8 +36,8 @@ class Verdict(StrEnum):
 class Code:
     """The meaning of a code. ``clause`` follows the verdict in the first line, which must fit into 80 columns.
 
-    ``published``: the other nodes are told. They are not if they find the same by themselves, because one fault would
-    then make every node write. Nor are they told what keeps this node from writing to the store.
+    ``published``: the other nodes are told. A finding about another node or about the store is not published, because
+    one fault would then make every node write. Neither is one that keeps this node from writing to the store.
     """
 
     severity: Severity
