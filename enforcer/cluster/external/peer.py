@@ -165,6 +165,7 @@ class Peer:
             why = f"talks nonsense: {error}"
         except ValueError:  # StreamReader.readline
             why = f"talks nonsense: a line of more than {protocol.LINE_BYTES} bytes"
+            self.state_bytes = protocol.LINE_BYTES
         except OSError as error:
             why = f"is gone: {error.strerror}"
         self._cut(line, why)

@@ -285,15 +285,18 @@ class ExternalStore:
             await asyncio.to_thread(self._retired.drop_living, nodes)
             if self._published is not None:
                 await self.publish(*self._published)
-        if self._published is not None and self._has_state != self._state_fits():
-            with contextlib.suppress(StoreUnavailable):  # the next round tries again
-                await self.publish(*self._published)
+        await self._fit_state()
         return tuple(sorted(without_retired(nodes), key=lambda node: (node.holder.node, node.holder.boot_id)))
 
     async def _who(self) -> StoreState:
         self._believe()
         floor = self._tokens.known
-        state: StoreState = self._read(await self._call("who", {}), state=protocol.read_state)[1]
+        try:
+            state: StoreState = self._read(await self._call("who", {}), state=protocol.read_state)[1]
+        except StoreUnavailable:
+            if self._peer.state_bytes >= protocol.LINE_BYTES:  # the answer may fit without the states
+                await self._fit_state()
+            raise
         self._node_count = len(state.nodes)
         seen = {lun: token for lun, (_, token) in state.last.items()}
         for lun, known in sorted(floor.items()):
@@ -318,12 +321,21 @@ class ExternalStore:
     # -- what befalls nodes --------------------------------------------------------------------------------------
 
     async def publish(self, luns: frozenset[str], policy_digest: str) -> None:
+        offer = luns, policy_digest
+        self._published = offer  # first, because a look may repeat it meanwhile
         entries, self._state = state_room.split(luns)
         taken = self._state_fits() and await self._publish_with_state(entries, policy_digest)
+        if self._published != offer:
+            return  # a newer one has been sent
         if not taken:
             await self._publish(entries, policy_digest)
         self._has_state = taken
-        self._published = luns, policy_digest
+
+    async def _fit_state(self) -> None:
+        """Take this node's state back, or offer it again."""
+        if self._published is not None and self._has_state != self._state_fits():
+            with contextlib.suppress(StoreUnavailable, LeaseLost):  # the next round tries again
+                await self.publish(*self._published)
 
     def _state_fits(self) -> bool:
         """All records must fit into the answer to ``who``. Every node may add its state at the same moment."""

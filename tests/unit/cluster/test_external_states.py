@@ -13,6 +13,7 @@ from lab_states import entries
 from enforcer.cluster.external import store as external_store
 from enforcer.cluster.external.protocol import LINE_BYTES
 from enforcer.model.disk_facts import STATE
+from enforcer.model.errors import StoreUnavailable
 from enforcer.model.node_state import Guard
 
 MINE = entries(ME.boot_id, a=Guard.ENFORCE)
@@ -71,5 +72,67 @@ def test_a_state_leaves_a_crowded_answer_and_returns(tmp_path: Path) -> None:
                 await node.store.nodes()
                 assert program.kept == kept, percent
             assert sum(call["call"] == "publish" for call in script.calls) == 3
+
+    asyncio.run(scenario())
+
+
+def test_a_look_during_a_publish_does_not_bring_back_what_was_published_before(tmp_path: Path) -> None:
+    program = Program()
+    newer = entries(ME.boot_id, a=Guard.AUDIT, b=Guard.AUDIT)
+
+    async def scenario() -> None:
+        async with scripted(tmp_path, program.says) as (node, script):
+            await node.store.publish(MINE, "p")
+            arrived = asyncio.Event()
+            script.says = lambda request: program.says(request) and arrived.set()  # carried out, and not answered
+            publishing = asyncio.create_task(node.store.publish(newer, "p"))
+            await arrived.wait()
+            script.says = program.says
+            program.others = LINE_BYTES * 8 // 10
+            await node.store.nodes()
+            publishing.cancel()
+            assert "b" in program.kept
+
+    asyncio.run(scenario())
+
+
+def test_a_fenced_node_can_look_although_it_cannot_take_its_state_back(tmp_path: Path) -> None:
+    program = Program()
+
+    async def scenario() -> None:
+        async with scripted(tmp_path, program.says) as (node, script):
+            await node.store.publish(MINE, "p")
+            lost = {"answer": "lost", "reason": "fenced", "remedy": ""}
+            script.says = lambda request: lost if request["call"] == "publish" else program.says(request)
+            program.others = LINE_BYTES * 8 // 10
+            assert len(await node.store.nodes()) == 1
+
+    asyncio.run(scenario())
+
+
+def test_a_state_leaves_an_answer_that_it_makes_too_long(tmp_path: Path) -> None:
+    program = Program()
+
+    def says(request: Json) -> Json | bytes | None:
+        program.others = LINE_BYTES - (0 if program.kept == MINE else 1000)
+        return program.says(request)
+
+    async def scenario() -> None:
+        async with scripted(tmp_path, says) as (node, _):
+            await node.store.publish(MINE, "p")
+            with pytest.raises(StoreUnavailable):
+                await node.store.leases()
+            assert await node.store.leases() == ()
+
+    asyncio.run(scenario())
+
+
+def test_a_refused_state_does_not_bring_back_what_was_published_before(tmp_path: Path) -> None:
+    program = Program({"answer": "unknown", "reason": "too long", "remedy": ""})
+
+    async def scenario() -> None:
+        async with scripted(tmp_path, program.says) as (node, _):
+            await asyncio.gather(node.store.publish(MINE, "p"), node.store.publish(frozenset({"a", "b"}), "p"))
+            assert "b" in program.kept
 
     asyncio.run(scenario())
