@@ -30,7 +30,7 @@ from enforcer.cluster.kubernetes.api import Json
 from enforcer.cluster.kubernetes.objects import label
 from enforcer.cluster.kubernetes.own_record import SEES, TAKES, TELLS, OwnRecord
 from enforcer.cluster.kubernetes.records import NodeDisk, write_use
-from enforcer.cluster.kubernetes.stances import DEPARTED, SILENT, UNKNOWN, Sharer, Stance, luns_of
+from enforcer.cluster.kubernetes.stances import DEPARTED, DETACHED, SILENT, UNKNOWN, Sharer, Stance, luns_of
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.lease import Holder
@@ -95,6 +95,7 @@ class Neighbours:
             found = await self._read_known()
             choice = await self._choose(me, found)
             self._note_losses(me, choice, found)
+            said = None
             if (unmet := choice.news(me) - self._met) or self._sought:
                 said = await self._own.change(lambda _: stances.fields(me, choice.nodes, choice.misses))
                 luns = luns_of(unmet)
@@ -104,6 +105,8 @@ class Neighbours:
                 await self._tell(me, unmet, found)
             await self._keep(me, choice, found)
             self._met |= unmet
+            if said is not None:  # the list may have shown that a neighbour has changed
+                self._note_losses(Sharer.read(said), choice, found)
 
     def _with_published(self, now: NodeDisk) -> Json:
         """Add the fields that must change in the same write as the LUNs and the state."""
@@ -148,7 +151,7 @@ class Neighbours:
             elif absence == SILENT:
                 if watched := luns_of(new & guards).difference(*choice.misses.values()):
                     choice.misses[node] = watched
-                new = (new - guards) | silent
+                new = (new - found[node].guards) | silent
             choice.nodes = dict.fromkeys(new, node) | choice.nodes
         return choice
 
@@ -197,7 +200,7 @@ class Neighbours:
     async def _tell(self, me: Sharer, news: frozenset[Stance], found: _Found) -> None:
         """Begin to tell those who lack the news, and the nodes that must watch this one."""
         tellers = sorted((x for x in found.values() if x.record.tells), key=lambda x: -len(x.record.tells))
-        teller_of = {each: next((x.record for x in tellers if x.tells_of(each)), None) for each in news}
+        teller_of = {each: await self._teller(each, tellers) for each in news}
         self._relied = {each: node for each, node in self._relied.items() if each not in news}
         told = set(await self._watchers(news & me.guards, found))
         for node, other in found.items():
@@ -207,6 +210,13 @@ class Neighbours:
                 else:
                     told.add(node)
         self._told |= dict.fromkeys(told, boot_ns() + _TELL_NS)
+
+    async def _teller(self, news: Stance, tellers: Iterable[Sharer]) -> NodeDisk | None:
+        """Find a running node that tells this news. A detached node takes none: it would not see that one stop."""
+        for other in tellers if news[1] != DETACHED else ():
+            if other.tells_of(news) and not await self._absence(other):
+                return other.record
+        return None
 
     async def _watchers(self, guards: frozenset[Stance], found: Mapping[str, Sharer]) -> list[str]:
         """Find the last live node before this one on the ring, for each of these stances."""

@@ -33,6 +33,7 @@ SILENT = "silent"  # it has no session, or its state is of an earlier boot
 DEPARTED = "departed"  # it is silent, and its Node was deleted
 DETACHED = "detached"
 _NO_DISK = "none"  # the name is a former one
+_OPEN = "open"  # it lists parts, and enforces on none
 _UNGUARDED = (UNKNOWN, DETACHED, _NO_DISK, Guard.OFF, Guard.AUDIT)
 
 Stance = tuple[str, str]  # a LUN, and a stance on it
@@ -67,7 +68,7 @@ class Sharer:
     @property
     def guards(self) -> frozenset[Stance]:
         """Pick the stances with which it guards something."""
-        return frozenset(each for each in self.takes if each[1] not in _UNGUARDED)
+        return frozenset(each for each in self.takes if each[1] not in _UNGUARDED and not each[1].endswith(_OPEN))
 
     def tells_of(self, news: Stance) -> bool:
         """Tell whether a node that reads this record learns the news."""
@@ -122,5 +123,6 @@ def _stance(gate: Gate, guards: Mapping[str, node_state.LunGuard], lun: str, pol
     if gate is Gate.OFF:
         return DETACHED
     if guard.parts or guard.whole in (Guard.MIXED, Guard.PARTS):
-        return f"{guard.whole}-{policy[:8]}-{gate}"
+        is_open = {guard.whole, *(each for _, each in guard.parts)} <= {Guard.OFF, Guard.AUDIT}
+        return f"{guard.whole}-{policy[:8]}-{_OPEN if is_open else gate}"  # enforcer=audit leaves the policy the same
     return f"{guard.whole}-{gate}" if guard.whole is Guard.ENFORCE and gate is Gate.UNPINNED else guard.whole.value

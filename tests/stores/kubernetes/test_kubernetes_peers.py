@@ -12,9 +12,10 @@ from lab_kubernetes import sweep
 from lab_states import entries
 
 from enforcer.cluster.kubernetes import absences, neighbours, ring
+from enforcer.cluster.kubernetes.own_record import SEES
 from enforcer.health import peers
 from enforcer.model.clock import boot_ns
-from enforcer.model.node_state import Gate, Guard
+from enforcer.model.node_state import Gate, Guard, LunGuard
 
 ENFORCE = Guard.ENFORCE
 AUDIT = Guard.AUDIT
@@ -112,6 +113,79 @@ def test_a_node_leaves_the_telling_to_another_until_that_one_has_changed_back(si
         site.nodes = [second, *others]
         await site.sweeps()
         assert [await findings(node) for node in others] == [{("peer-unguarded", second.holder.node)}] * 2
+
+    play(site, scenario)
+
+
+def test_a_detached_node_leaves_the_telling_to_nobody(site):
+    async def scenario(_):
+        first, second, *others = await site.boot(4, a=ENFORCE)
+        for node in (first, second):
+            await tell(node, Gate.OFF, a=ENFORCE)
+        await tell(first, a=ENFORCE)
+        site.nodes = [first, *others]  # no daemon runs on the second one, which could see that change
+        await site.sweeps()
+        assert await site.findings() == [{("peer-unguarded", second.holder.node)}] * 3
+
+    play(site, scenario)
+
+
+def test_a_node_does_not_leave_the_telling_to_a_deleted_one(site):
+    async def scenario(_):
+        deleted, audit, *others = await site.boot(4, a=ENFORCE)
+        await tell(deleted, a=AUDIT)
+        await site.stop(deleted)
+        site.cluster.admin("DELETE", f"/api/v1/nodes/{deleted.holder.node}")
+        await site.sweeps()
+        await tell(audit, a=AUDIT)
+        await site.sweeps()
+        assert [await findings(node) for node in others] == [{("peer-unguarded", audit.holder.node)}] * 2
+
+    play(site, scenario)
+
+
+def test_each_node_finds_a_daemon_that_only_records_on_a_partition_under_the_same_policy(site):
+    async def scenario(_):
+        audit, *others = await site.boot(3, a=LunGuard(Guard.OFF, ((("p1",), ENFORCE),)))
+        await tell(audit, a=LunGuard(Guard.OFF, ((("p1",), AUDIT),)))
+        await site.sweeps()
+        assert [await findings(node) for node in others] == [{("peer-unguarded", audit.holder.node)}] * 2
+
+    play(site, scenario)
+
+
+def test_a_neighbour_that_changes_between_its_read_and_a_list_hides_no_other(site, monkeypatch):
+    async def scenario(_):
+        guard, mended, audit = await site.boot(3, a=ENFORCE)
+        for node in (mended, audit):
+            await tell(node, a=AUDIT, b=ENFORCE)
+        await tell(audit, a=AUDIT)
+        await site.sweeps()
+        await site.settle()
+        own = guard.store._parts.own
+        others = own.others
+
+        async def list_late(relation, *args, **more):
+            if relation == SEES:
+                monkeypatch.setattr(own, "others", others)
+                await tell(mended, a=ENFORCE, b=ENFORCE)
+            return await others(relation, *args, **more)
+
+        monkeypatch.setattr(own, "others", list_late)
+        await tell(guard, a=ENFORCE, b=ENFORCE)
+        await site.sweeps()
+        assert await findings(guard) == {("peer-unguarded", audit.holder.node)}
+
+    play(site, scenario)
+
+
+def test_a_silent_node_does_not_hide_those_that_guard_from_one_that_does_not(site):
+    async def scenario(_):
+        audit, dead, _ = await site.boot(3, a=ENFORCE)
+        await tell(audit, a=AUDIT)
+        await site.stop(dead)
+        await site.sweeps()
+        assert await findings(audit) == {("unguarded-here", audit.holder.node)}
 
     play(site, scenario)
 
