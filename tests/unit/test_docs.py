@@ -101,9 +101,9 @@ def test_changelog_starts_with_this_version() -> None:
     assert f'version = "{__version__}"' in (ROOT / "pyproject.toml").read_text()
 
 
-def test_files_named_by_the_architecture_page_exist_and_its_drawing_fits() -> None:
+def test_files_named_by_the_tour_and_the_design_reasons_exist_and_the_drawing_fits() -> None:
     """A path is one below ``enforcer/``, or of the whole tree; a bare name is a file that the page has led to."""
-    text = (ROOT / "docs/architecture.md").read_text()
+    text = "".join((ROOT / "docs" / name).read_text() for name in ("architecture.md", "design.md"))
     drawings = re.findall(r"^```\n(.*?)^```", text, re.M | re.S)
     named = set(re.findall(r"`([\w/*-]+\.(?:py|h|c))`", text))
     named |= {name for drawing in drawings for name in re.findall(r"[\w/*-]+\.(?:py|h)\b", drawing)}

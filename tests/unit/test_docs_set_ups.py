@@ -71,7 +71,10 @@ def test_a_part_of_a_page_ends_at_the_next_heading_and_keeps_its_line_numbers() 
         page.part("## A", "## D")
 
 
-@pytest.mark.parametrize(("heading", "row"), [("## By a cut", "[cut]"), ("## By a watchdog", "[watchdog]")])
+@pytest.mark.parametrize(
+    ("heading", "row"),
+    [("## By self-fencing with a cut", "[cut]"), ("## By self-fencing with a watchdog", "[watchdog]")],
+)
 def test_the_times_of_cut_and_watchdog_follow_from_their_settings(heading: str, row: str) -> None:
     deadlines = settings_of(heading).deadlines()
     (line,) = (line for line in TAKEOVER.splitlines() if line.startswith(f"| {row}"))

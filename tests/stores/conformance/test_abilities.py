@@ -226,7 +226,7 @@ ABILITIES = {
     Retires: ("Forgets a node", a_retired_node_is_forgotten),
     HasRebuilder: ("Can be [rebuilt", a_rebuild_keeps_only_what_is_reported),
     Joins: ("Holds back the first grant", a_new_node_grants_only_after_its_wait),
-    Attended: ("Lets a node that was away evict", a_node_has_watched_after_a_ttl),
+    Attended: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
     TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),

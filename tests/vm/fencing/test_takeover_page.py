@@ -102,7 +102,7 @@ def test_the_drill_by_hand_runs_as_written(drill: Drill, one: Node) -> None:
 def test_the_drill_of_the_cut_runs_as_written_with_the_settings_of_the_page(
     drill: Drill, cluster: Cluster, one: Node
 ) -> None:
-    (settings,) = re.findall(r"^\[lost\]\n.*?(?=^```)", page.part(TEXT, "## By a cut"), re.M | re.S)
+    (settings,) = re.findall(r"^\[lost\]\n.*?(?=^```)", page.part(TEXT, "## By self-fencing with a cut"), re.M | re.S)
     promise(one, cluster, section=settings.replace("# ", ""))  # as the page says for a virtual machine
 
     def disconnect() -> None:

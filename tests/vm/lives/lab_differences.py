@@ -33,7 +33,7 @@ KERNEL_OPEN = Difference(
     racing=("drbd",),  # drbdadm first runs drbdmeta, whose lease stays for half a second after its end
 )
 NEW_DISK = Difference(
-    "While the store is away, a stack is made, is started, or gets a disk that it does not have open.",
+    "While the store is unreachable, a stack is made, is started, or gets a disk that it does not have open.",
     "Nobody can tell whether another node uses a disk that this node does not write to.",
     "Repeat the command when the store is back.",
     says=_NO_STORE,
@@ -45,14 +45,14 @@ NEW_DISK = Difference(
     },
 )
 NEW_WRITER = Difference(
-    "While the store is away, a device that is unused, or mounted read-only, is opened or mounted for writing.",
+    "While the store is unreachable, a device that is unused, or mounted read-only, is opened or mounted for writing.",
     "The deadline is waived only while the node writes to that very device. A stack below it does not count.",
     "Repeat the command when the store is back.",
     says=f"^read-only\n.*mount point is busy|{_NO_STORE}",
     steps={"ext4": ("remount",), "drbd": ("change the role",), "bcache": ("mount again",)},
 )
 LVM_CHANGE = Difference(
-    "While the store is away, a command changes a volume group.",
+    "While the store is unreachable, a command changes a volume group.",
     "Each change takes a lease of the metadata, because other nodes may change it too.",
     "Repeat the command when the store is back.",
     says=_NO_STORE,
