@@ -12,7 +12,7 @@ from enforcer.cli import written_by_all
 from enforcer.cli.survey import group_in_label
 from enforcer.cli.this_node import ThisNode
 from enforcer.model.errors import EnforcerError
-from enforcer.model.resource import UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
+from enforcer.model.resource import LOOK_LOCAL, UNKNOWN_TRANSPORT, Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts, Guarding, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
 from enforcer.policy.rules import RULE_USES, Policy, RuleMode
@@ -20,7 +20,6 @@ from enforcer.policy.rules import RULE_USES, Policy, RuleMode
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
 
-_LOOKS_LOCAL = frozenset({"local", "sas"})  # a server's own disks are SAS too
 _WITHIN_S = 5.0  # for one label
 
 
@@ -40,7 +39,7 @@ class Sharing:
             if len(luns := self.luns(device)) == 1:
                 transports.setdefault(min(luns), set()).update(device.all_transports - {UNKNOWN_TRANSPORT})
                 self.seen |= luns if node.judged.get(str(device.dev)) else set()  # perhaps by another name
-        self.shared = self.seen | {lun for lun, ways in transports.items() if ways - _LOOKS_LOCAL}
+        self.shared = self.seen | {lun for lun, ways in transports.items() if ways - LOOK_LOCAL}
         self.local = {lun for lun, ways in transports.items() if ways} - self.shared
         self.below_drbd = {below for each in node.devices for _, below in each.backing}
         self._groups = _groups_in_labels(node, disks)

@@ -24,6 +24,7 @@ GIVE_A_NAME = "give it a name in [disks] of enforcer.toml"
 TRANSPORTS = ("iscsi", "fc", "sas", "nvme-fabrics", "rbd", "local")
 OTHER_TRANSPORT = "other"  # surely none of those: nbd, ublk, DRBD
 UNKNOWN_TRANSPORT = "unknown"  # perhaps any of those: the paths have gone
+LOOK_LOCAL = frozenset({"local", "sas"})  # a server's own disks are SAS too
 
 
 class DevNum(NamedTuple):

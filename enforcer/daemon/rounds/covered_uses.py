@@ -2,15 +2,23 @@
 """Every guarded device that is in use needs its lease, whenever the use began and the device came to be guarded.
 
 What is in use here and leased to another node cannot be settled any more. It is told as a conflict.
+A local disk that ceases to be guarded gives its lease back, also while it is in use.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Container, Mapping
+from functools import partial
 
 from enforcer.cluster.store import Telling
-from enforcer.model.lease import Standing
-from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.lease import Guarantee, HeldLease, Standing
+from enforcer.model.pools import is_pool, pools_in
+from enforcer.model.resource import LOOK_LOCAL, DevNum, ResourceId
+from enforcer.model.volumes import is_change
+from enforcer.policy.engine import guards
+from enforcer.storage.system import SWAP
+from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -19,6 +27,8 @@ from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.requests.consent import Consent
+
+log = logging.getLogger(__name__)
 
 
 class CoveredUses:
@@ -126,3 +136,67 @@ class CoveredUses:
         """Whatever is held here and in use, as the kernel counts."""
         devices = {lease.resource: self._devices.counted_for(lease.resource) for lease, _ in self._leases.held()}
         return frozenset(r for r, below in devices.items() if any(self._leases.uses.busy(dev) for dev in below))
+
+
+class LocalLeases:
+    """Gives back the leases of local disks that are guarded no more. Its store must tell the LUNs of every node.
+
+    Such a lease would make ``drain`` unmount the disk, and a store outage cut it or reset the node. But a rule may be
+    missing on this node alone, and then the lease is all that keeps an enforcing peer out. So the proof is that of
+    ``policy promote --all``: the disk looks local, and the other nodes list their disks without it.
+    """
+
+    def __init__(self, devices: Devices, leases: Leases, policy: CurrentPolicy) -> None:
+        self._devices = devices
+        self._leases = leases
+        self._policy = policy
+        self._reported: set[str] = set()  # at any time, because a peer that has lost its paths lists a LUN no more
+        self._pools: set[ResourceId] = set()  # they follow their members
+        self._settled: tuple[object, ...] = ()
+
+    async def hear(self, stored: tuple[HeldLease, ...]) -> None:
+        """Call it after a round has learnt what the other nodes see. Raises EnforcerError, OSError."""
+        catalogue = self._devices.catalogue
+        state = (catalogue.changes, catalogue.judgements, self._devices.seen(), stored)
+        if state == self._settled:
+            return
+        self._reported.update(self._devices.seen())
+        for lease, _ in self._leases.held():
+            if self._can_go(lease.resource):
+                self._pools.update(pool.resource for pool in pools_in(lease.facts))
+                await self._give_back(lease.resource)
+        self._pools = {pool for pool in self._pools if self._leases.of(pool) is not None}
+        for pool in [pool for pool in self._pools if self._can_go(pool)]:
+            await self._give_back(pool)
+        self._settled = state
+
+    async def _give_back(self, resource: ResourceId) -> None:
+        if await self._leases.release_in_use(resource, partial(self._can_go, resource)):
+            log.info("%s is given back: it is not guarded, looks local, and no other node reports it", resource)
+
+    def _can_go(self, resource: ResourceId) -> bool:
+        """A pool keeps all its leases if one of its members may be shared."""
+        held = self._leases.of(resource)
+        if held is None or not (self._devices.alone or self._devices.seen()):  # else no second node has told yet
+            return False
+        if is_pool(resource.lun):
+            return resource in self._pools and not self._leases.members_of_lease(resource)
+        others = (member for pool in pools_in(held.lease.facts) for member in self._leases.members_of(pool))
+        return self._is_local(resource) and all(map(self._is_local, others))
+
+    def _is_local(self, resource: ResourceId) -> bool:
+        held = self._leases.of(resource)
+        if held is None or held.lease.guarantee is Guarantee.RESERVATION:  # the settings call that LUN shared
+            return False
+        if is_change(resource) or resource.lun in self._reported:
+            return False
+        known = [self._devices.known[dev] for dev in self._devices.counted_for(resource)]
+        return bool(known) and all(map(self._needs_no_lease, known))
+
+    def _needs_no_lease(self, known: Known) -> bool:
+        """Ask the policy too, because a reload judges the devices in portions."""
+        device = known.device
+        if known.guarding.guarded or known.facts.seen_by or device.problem or device.system == SWAP:
+            return False
+        looks_local = frozenset() < device.all_transports <= LOOK_LOCAL
+        return looks_local and not guards(self._policy.now, device, known.facts).guarded

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from enforcer.cluster.store import TellsNearby
 from enforcer.daemon.backends import make_board
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
-from enforcer.daemon.rounds.covered_uses import CoveredUses
+from enforcer.daemon.rounds.covered_uses import CoveredUses, LocalLeases
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.daemon.rounds.neighbours import Neighbours, Reports
 from enforcer.daemon.rounds.node_verbs import NodeVerbs
@@ -65,6 +66,8 @@ def wire(
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
+    # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
+    local = () if isinstance(store, TellsNearby) else (LocalLeases(devices, leases, base.policy).hear,)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -95,5 +98,5 @@ def wire(
             ),
             nodes.status,
         ),
-        on_leases=(nodes.hear,),
+        on_leases=(nodes.hear, *local),
     )

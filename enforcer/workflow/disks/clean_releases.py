@@ -91,6 +91,10 @@ class CleanReleases:
             raise
         self._forget(resource)  # not if the store was silent: the next try brings the record again
 
+    def drop(self, resource: ResourceId) -> None:
+        """Forget a lease that goes while its disk is in use. It must leave no record."""
+        self._forget(resource)
+
     def _forget(self, resource: ResourceId) -> None:
         self._before.pop(resource, None)
         self._mounted.discard(resource)

@@ -320,6 +320,10 @@ class Leases:
         """Give up the keys on a LUN that nothing needs. Raises EnforcerError, OSError."""
         await self._releases.try_release(ResourceId(lun))
 
+    async def release_in_use(self, resource: ResourceId, is_needless: Callable[[], bool]) -> bool:
+        """See :meth:`Releases.release_in_use`."""
+        return await self._releases.release_in_use(resource, is_needless)
+
     async def release_unused(self) -> None:
         """Give back all that is unused, now. Raises nothing."""
         await self._releases.release_unused()

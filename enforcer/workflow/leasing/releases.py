@@ -220,6 +220,27 @@ class Releases:
         if held is None or await self._seems_unused(resource, held):
             await self._try(resource, held, None)
 
+    async def release_in_use(self, resource: ResourceId, is_needless: Callable[[], bool]) -> bool:
+        """Give back a lease that its use does not need, and tell whether it has gone. Raises EnforcerError, OSError.
+
+        ``is_needless`` is asked when it is the LUN's turn. A lease stays while its LUN may be reserved.
+        """
+        async with self._ledger.turns.of(frozenset({resource}), "the release of a lease of the same disk"):
+            held = self._held.get(resource)
+            if held is None or self._ledger.reservations.concerns(resource.lun) or not is_needless():
+                return False
+            self._held.happened(resource, lifecycle.Unused())
+            self._held.happened(resource, lifecycle.Looked(unused=True))
+            self._ledger.publish()
+            if self._cleans is not None:
+                self._cleans.drop(resource)
+            with contextlib.suppress(LeaseLost):  # an earlier try has arrived
+                await self._ledger.store.release(frozenset({resource}), held.lease.token)
+            self._held.happened(resource, lifecycle.Released())
+            self._end_pause(resource)
+            self._ledger.publish()
+            return True
+
     async def _seems_unused(self, resource: ResourceId, held: Held) -> bool:
         """Ask the counts, and if need be a look at all processes. That takes long, so it needs no turn on the LUN."""
         if not (self.idle(resource, held) or self._only_in_flight(resource, held)):

@@ -56,7 +56,7 @@ def test_a_wait_that_is_none_is_a_mistake(daemon: Daemon, wait: str) -> None:
 
 
 def test_it_unmounts_a_disk_that_has_lost_its_rule_and_kept_its_lease(tmp_path: Path) -> None:
-    """``policy promote --all`` removes the rules of local disks while they are mounted."""
+    """A disk that may be shared keeps its lease until its use ends."""
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/swaps").write_text("Filename Type Size Used Priority\n")
     mounts = (f"3{minor} 21 8:{minor} / /srv/{minor} rw - ext4 /dev/sda{minor} rw\n" for minor in (1, 2, 3))

@@ -230,3 +230,17 @@ def test_a_lun_is_added_as_the_manual_says(reader: Reader) -> None:
     assert len({reader.sh(node, "enforcer policy check | tail -1") for node in reader.nodes}) == 1
     reader.sh("node-1", "mkfs.ext4 -q /dev/sdb && mount /dev/sdb /mnt")
     assert not reader.nodes["node-2"].run("mount /dev/sdb /mnt", 120).ok
+
+
+@pytest.mark.usefixtures("seen")
+def test_a_node_goes_from_sqlite_to_etcd_with_its_disk_mounted(reader: Reader) -> None:
+    rule = packaged.POLICY[packaged.POLICY.rindex("[[rule]]") :] + "multi_attached = false\n"
+    reader.sh("node-2", "enforcer drain && : > /etc/enforcer/enforcer.toml")
+    reader.sh("node-2", "mountpoint /usr/lib/modules/*")  # this local disk has had a lease in mode audit
+    reader.nodes["node-2"].put("/etc/enforcer/policy.d/10-site.toml", rule)
+    reader.sh("node-2", "enforcer store confirm && mount /san && enforcer status | grep -q 'sqlite: reachable'")
+    assert did(set_up_again(reader), "holds") == [f"wwn-{packaged.OWN:#x}/p1"]
+    reader.sh("node-2", "echo more >> /san/lines && sync /san/lines")
+    assert not reader.nodes["node-1"].run("mount /san", 120).ok
+    reader.sh("node-2", "umount /san")
+    reader.sh("node-1", "mount /san && grep -q more /san/lines")
