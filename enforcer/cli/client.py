@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterator, Mapping
 
 from enforcer.audit.loose import mapping, number, text
-from enforcer.model.errors import EnforcerError, Exit, NotRunning, PermissionRefused
+from enforcer.model.errors import EnforcerError, Exit, NotListening, NotRunning, PermissionRefused
 from enforcer.model.escape import to_json
 from enforcer.model.places import CONTROL_SOCKET
 
@@ -71,7 +71,7 @@ class Client:
                     while line := replies.readline(_MOST):
                         yield _parsed(line)
         except (FileNotFoundError, ConnectionRefusedError) as error:
-            raise NotRunning(
+            raise NotListening(
                 f"enforcerd is not running: nobody listens at {self._path}", hint="systemctl start enforcerd"
             ) from error
         except PermissionError as error:

@@ -13,7 +13,7 @@ from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.install import cluster_change, units
 from enforcer.install.pair.services import Runner, run_command
-from enforcer.model.errors import Exit, NotRunning, PermissionRefused
+from enforcer.model.errors import Exit, NotListening, NotRunning, PermissionRefused
 from enforcer.model.escape import for_terminal
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import WISHES
@@ -65,7 +65,11 @@ def _has_leases(client: Client, before: Settings) -> bool:
     """A lease that is kept without a use would stay stranded in the old cluster. Only the daemon knows of it."""
     try:
         who = client.ask("who")
-    except NotRunning:
+    except NotListening:
+        return False
+    except NotRunning as error:
+        if membership.has_joined_in_this_boot(before.paths):
+            raise cluster_change.leases_unknown(str(error), error.hint) from None
         return False
     if (trouble := text(who, "trouble", 1024)) and membership.has_joined_in_this_boot(before.paths):
         raise cluster_change.leases_unknown(

@@ -58,6 +58,8 @@ def _generate_new(options: Namespace, output: Output) -> int:
     groups, local = new_rules.missing(survey.groups, installed, Sharing(node))
     rules = generate.more_rules(groups, (rule.id for rule in installed.rules))
     warnings = [*survey.doubts, *(warning for each in groups for warning in each.warnings)]
+    if not node.answered:
+        warnings.append("enforcerd or its store does not answer, so a shared disk may look local: enforcer status")
     if installed.rules and any(each.mode is RuleMode.OFF for each in groups):
         first = installed.rules[0]
         warnings.append(f'move each new rule with mode = "off" before the first rule, at {first.file}:{first.line}')

@@ -39,6 +39,8 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
     who = {} if options.dir else _who(options.socket)
     trials, complete, warnings = _read_log(options, _generated_luns(contents))
     sharing = Sharing(this_node.look(options.socket))
+    if who and not sharing.node.answered:  # it may know of a conflict, or of a node that sees a local disk
+        raise EnforcerError("nothing is promoted, because enforcerd or its store answers too late", hint=_AGAIN)
     plan = Promotion(policy, contents, sharing, trials, complete=complete).plan()
     if plan.promoted and who and text(sharing.node.status, "policy_digest") not in ("", policy.digest):
         warnings.append("enforcerd did not run the policy of these files, so a new rule has not been tried")

@@ -10,7 +10,7 @@ from enforcer.audit.loose import mapping, text
 from enforcer.cli.client import Client
 from enforcer.install import units
 from enforcer.install.pair.services import OURS, Runner
-from enforcer.model.errors import EnforcerError, PrerequisiteMissing
+from enforcer.model.errors import EnforcerError, NotListening, PrerequisiteMissing
 from enforcer.settings import StoreKind
 
 _AT_WORK = {  # after "systemctl enable --now enforcerd"; the keeper brings the revoker, if there is a cut
@@ -40,10 +40,10 @@ def is_idle(runner: Runner) -> bool:
 
 
 def status(client: Client) -> Mapping[str, object]:
-    """Ask the daemon. The answer is empty if it gives none."""
+    """Ask the daemon. The answer is empty if none runs. Raises EnforcerError if it runs and gives none."""
     try:
         return client.ask("status")
-    except EnforcerError:
+    except NotListening:
         return {}
 
 
@@ -51,7 +51,10 @@ def wait_until_joined(client: Client, kind: StoreKind, within_s: float) -> None:
     """Return when the daemon gets leases from a store of this kind. Raises EnforcerError."""
     end = time.monotonic() + within_s
     while True:
-        told = status(client)
+        try:
+            told = status(client)
+        except EnforcerError:  # it may still be starting
+            told = {}
         store = mapping(told, "store")
         grants = text(store, "kind") == kind and store.get("reachable") and not store.get("joining")
         if grants and mapping(told, "keeper").get("alive"):

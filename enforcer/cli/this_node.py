@@ -35,6 +35,7 @@ class ThisNode:
     root: Path = Path("/")  # where /dev, /etc, /proc and /sys are
     conflicts: SeenBy = field(default_factory=dict)  # resource -> the nodes that use it at once now, if they are known
     pacemaker: bool = False  # the daemon asks Pacemaker
+    answered: bool = False  # the daemon has told all this, so nothing is from its file or left out
 
 
 def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
@@ -49,6 +50,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     status = _ask(socket, "status")
     told = _ask(socket, "who") if status else {}
     seen = _seen_by_daemon(told)
+    answered = seen is not None
     if seen is None:
         seen = remembered(root / paths.state_dir.lstrip("/") / "seen.json")
     judged = {text(device, "dev"): frozenset(texts(device, "seen_by")) for device in mappings(told, "devices")}
@@ -62,6 +64,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         root,
         _conflicts(told, status),
         settings.cluster.view is ViewKind.PACEMAKER,
+        answered,
     )
 
 

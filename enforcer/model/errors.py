@@ -64,6 +64,10 @@ class NotRunning(EnforcerError):
     exit_code = Exit.NOT_RUNNING
 
 
+class NotListening(NotRunning):
+    """Nobody listens at the daemon's socket. After any other NotRunning, a daemon may run and hold leases."""
+
+
 class StoreUnavailable(EnforcerError):
     """The lease store gave no linearizable answer in time. Whoever catches this must deny."""
 

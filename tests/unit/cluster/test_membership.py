@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -32,7 +33,7 @@ from enforcer.kernel.abi import Guard, GuardFlag, GuardState
 from enforcer.lost.files import write_deadline
 from enforcer.lost.named import Named, write_named
 from enforcer.lost.single_instance import is_locked
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, NotListening, NotRunning
 from enforcer.model.lease import Holder, NodeRecord
 from enforcer.settings import Settings, SettingsErrors, membership
 from enforcer.settings.sections import Identity
@@ -480,6 +481,15 @@ def test_a_lease_in_mode_audit_is_seen_without_the_daemon(node: Node) -> None:
         node.move()
     node.gate.guard.put(2049, Guard(state=GuardState.FREE, flags=GuardFlag.AUDIT))
     node.move()
+
+
+def test_a_daemon_that_runs_and_does_not_answer_proves_no_absence_of_leases(node: Node) -> None:
+    node.join(ETCD)
+    node.write(KUBERNETES)
+    written = settings.load(node.file, as_written=True)
+    with pytest.raises(EnforcerError, match="is not known"):
+        confirm_cluster.is_needed(written, Mock(ask=Mock(side_effect=NotRunning("no answer"))))
+    assert confirm_cluster.is_needed(written, Mock(ask=Mock(side_effect=NotListening("it has ended"))))
 
 
 def test_a_silent_store_proves_no_absence_of_leases_until_the_reboot(node: Node) -> None:
