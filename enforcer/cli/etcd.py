@@ -40,9 +40,9 @@ from enforcer.settings.sections import CONFIRM
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.visit import Members
 
-_OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig")
+_OF_OTHERS = ("root", "prefix", "boot_option", "pair", "host_id", "reserve", "kubernetes", "kubeconfig", "audit")
 _FILES = ("ca", "cert", "key", "password_file")
-_PASSING = ("tmp", "var/tmp", "dev", "proc")  # a file there is gone after this command, or after a reboot
+_PASSING = ("tmp", "var/tmp", "run", "dev", "proc")  # a file there is gone after this command, or after a reboot
 _JOIN_S = 180.0
 _LEASES_S = 20.0
 _RELOAD: Command = ("systemctl", "reload", "enforcer-keeper", "enforcerd")
@@ -157,10 +157,10 @@ def _lasting_file(key: str, typed: Path, root: Path) -> str:
     if not os.path.isfile(path):  # noqa: PTH113, is_file() raises for a long name, and the error would show it
         shown = "" if key == "password_file" else f": {path}"  # it may be the password itself
         raise UsageError(f"{option} names no file{shown}", hint="give the path of a file on this node")
-    if any(path.is_relative_to(root / place) for place in _PASSING):
-        raise UsageError(
-            f"the daemons read {path} at each boot, and it may be gone then", hint="move it to /etc/enforcer"
-        )
+    for each in (path, path.parent.resolve() / path.name, path.resolve()):  # /var/run is a link, and so may the file be
+        if any(each.is_relative_to(root.resolve() / place) for place in _PASSING):
+            what = f"the daemons read {each} at each boot, and it may be gone then"
+            raise UsageError(what, hint="copy it to /etc/enforcer, and name that copy")
     return str(path)
 
 
@@ -179,8 +179,8 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
         raise etcd_checks.no_such_cluster(chosen, found)
     if wanted.stated.get("cluster") != chosen.store.cluster:
         etcd_checks.luns_are_free(chosen, found, devices)
-    moves = confirm_cluster.is_needed(chosen, client)
     status = starting.status(client)
+    moves = confirm_cluster.is_needed(chosen, client)
     new = []
     if not kept:
         policy, first, warnings = _first_policy(chosen, found.members, devices, node.root)
@@ -194,7 +194,7 @@ def _plan(options: Namespace, node: Node, client: Client) -> _Plan:
         kept.append(wanted.file.path)
     else:
         new.append(wanted.file)
-    notes += etcd_checks.fstab(policy, devices, node.root)
+    notes += etcd_checks.next_boot(policy, devices, node.root)
     is_first_tls = bool(chosen.store.ca) and not wanted.stated.get("ca")  # a running keeper then lacks OpenSSL
     commands = _commands(node.runner, status, changed=bool(new), restarts=moves or is_first_tls)
     if START_OURS[0] in commands:

@@ -4,13 +4,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from enforcer.cli import find_device, node_checks
-from enforcer.install import tables
+from enforcer.cli import boot_uses, node_checks
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
 from enforcer.model.findings import some
@@ -139,12 +137,9 @@ def other_clusters(chosen: Settings, found: Visit) -> Iterator[str]:
         yield f"the other clusters of this etcd could not be read; if {name} is mistyped, no node shares its leases"
 
 
-def fstab(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
-    """Yield a note for each line that mounts a guarded disk at boot, and does not wait for the store."""
-    for line in tables.read(root / "etc/fstab"):
-        if line.ours or not line.device or "noauto" in line.options:
-            continue
-        with contextlib.suppress(EnforcerError):  # it is not attached
-            if guards(policy, find_device.find(line.device, devices, root, wildcards=False)).guarded:
-                danger = f"{line.place} does not wait for etcd, so an enforcing rule may refuse {line.target} at boot"
-                yield f"{danger}; if the disk is shared, add the option {tables.OPTION}"
+def next_boot(policy: Policy, devices: Sequence[Device], root: Path) -> Iterator[str]:
+    """Yield a note for each use of a guarded disk at boot that does not wait for the store."""
+    for use, device in boot_uses.find(devices, root):
+        if guards(policy, device).guarded:
+            danger = f"{use.place} does not wait for etcd, so an enforcing rule may refuse {use.target} at boot"
+            yield f"{danger}; if the disk is shared: {use.remedy}"

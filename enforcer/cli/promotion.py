@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -12,12 +11,10 @@ from enum import StrEnum
 from pathlib import Path
 from shlex import quote
 
-from enforcer.cli import find_device
+from enforcer.cli import boot_uses
 from enforcer.cli.objections import Cause, objections
 from enforcer.cli.sharing import Sharing, has_rule
 from enforcer.history.readiness import Case, Trials
-from enforcer.install import tables
-from enforcer.model.errors import EnforcerError
 from enforcer.model.findings import some
 from enforcer.model.plural import counted
 from enforcer.model.resource import Device, ResourceId, Resources
@@ -84,7 +81,7 @@ class Promotion:
         self._sharing = sharing
         self._complete = complete
         self._refuses_shared = sharing.node.alone and not sharing.node.pacemaker
-        self._at_boot = list(_mounted_at_boot(sharing))
+        self._at_boot = list(boot_uses.find(sharing.node.devices, sharing.node.root))
         self._conflicts = trials.conflicts
         self._cases = {name: trials.result(name, alone=False, complete=True).cases for name in trials.unready()}
         self._devices = sharing.by_rule(policy)
@@ -155,12 +152,9 @@ class Promotion:
             said = f"the store sqlite would refuse {some(shared)}, which other nodes may see"
             remedy = "if none does, write multi_attached = false into its rule; otherwise share a store: "
             yield Skipped(name, Reason.LOCAL_STORE, said, f"{remedy}enforcer setup --etcd URL --cluster NAME")
-        if lines := [line for line, device in self._at_boot if device in devices and "nofail" not in line.options]:
-            said = (
-                f"the next boot would be refused {some([line.target for line in lines])}, and may end in emergency mode"
-            )
-            places = ", ".join(line.place for line in lines)
-            yield Skipped(name, Reason.FSTAB, said, f"add the option {tables.OPTION} to {places}, then: {_AGAIN}")
+        if uses := [use for use, device in self._at_boot if device in devices and use.is_needed]:
+            said = f"the next boot would be refused {some([use.target for use in uses])}, and may end in emergency mode"
+            yield Skipped(name, Reason.FSTAB, said, f"{'; '.join(use.remedy for use in uses)}, then: {_AGAIN}")
 
     def _may_be_shared(self, policy: Policy, device: Device) -> bool:
         """Judge as ``daemon.backends.is_multi_attached`` does."""
@@ -169,12 +163,12 @@ class Promotion:
         return device.attached_by != "local" if stated is None else stated
 
     def _may_stay_unmounted(self, contents: Mapping[str, bytes]) -> Iterator[str]:
-        """Warn of the lines with nofail whose disks begin to be enforced. The boot goes on without them."""
-        lines = [(line, device) for line, device in self._at_boot if "nofail" in line.options]
-        final = _load(contents) if lines else self._policy
-        for line, device in lines:
+        """Warn of the disks that begin to be enforced, and that the boot goes on without, as with nofail."""
+        uses = [(use, device) for use, device in self._at_boot if not use.is_needed]
+        final = _load(contents) if uses else self._policy
+        for use, device in uses:
             if _begins_to_enforce(self._sharing.guarding(self._policy, device), self._sharing.guarding(final, device)):
-                yield f"the next boot may leave {line.target} unmounted; add the option {tables.OPTION} to {line.place}"
+                yield f"the next boot may go on without {use.target}; {use.remedy}"
 
     def _looks_local(self, rule: Rule, luns: Collection[str]) -> Skipped:
         said = f"{some(sorted(luns))} looks local, and no other node reports it"
@@ -300,15 +294,6 @@ class Promotion:
 
 def _begins_to_enforce(before: Guarding, after: Guarding) -> bool:
     return after.guarded and not after.audit and (before.audit or not before.guarded)
-
-
-def _mounted_at_boot(sharing: Sharing) -> Iterator[tuple[tables.Line, Device]]:
-    """Yield the lines of fstab that use a disk at boot without waiting for the gate, each with its disk."""
-    node = sharing.node
-    for line in tables.read(node.root / "etc/fstab"):
-        if line.device and not line.ours and "noauto" not in line.options:
-            with contextlib.suppress(EnforcerError):  # it is not attached
-                yield line, find_device.find(line.device, node.devices, node.root, wildcards=False)
 
 
 def _reason(cause: Cause) -> Reason:

@@ -7,10 +7,12 @@ import io
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -217,12 +219,14 @@ def test_a_node_leaves_sqlite_with_its_disk_mounted_and_keeps_its_policy(host, s
 
 def test_a_dry_run_shows_the_steps_and_changes_neither_node_nor_store(host, server: Members) -> None:
     node = host()
-    (node.root / "etc/fstab").write_text("/dev/sd0 /srv ext4 defaults 0 2\n/dev/sd0 /mnt ext4 x-enforcer 0 2\n")
+    (node.root / "etc/fstab").write_text("/dev/sd0 /srv ext4 defaults 0 2\n/dev/sd0 /mnt ext4 noauto 0 2\n")
+    (node.root / "etc/crypttab").write_text("db /dev/sd0\n")
     before = node.files()
     words = ("--etcd", server.url, "--cluster", "san-1", "--new", "--dry-run")
     said = node.set_up(*words)
     assert f"write   {node.policy}\n" in said and '[store] cluster = "san-1"' in said and "run     systemctl" in said
     assert "/etc/fstab:1 does not wait for etcd" in said and "/etc/fstab:2" not in said
+    assert "/etc/crypttab:1 does not wait for etcd" in said
     assert node.changes(*words)
     assert node.files() == before and not node.ran and not server.records("/enforcer/")
 
@@ -244,6 +248,15 @@ def test_a_kept_policy_may_not_begin_to_refuse_a_shared_lun(host, server: Member
     assert f"other nodes see {LUN}" in two.refusal(*words)
     two.policy.write_text(one.policy.read_text())
     assert "no rule fits" not in two.set_up(*words, "--dry-run")
+
+
+def test_a_daemon_that_runs_and_does_not_answer_is_not_restarted(host, etcd: EtcdServer, monkeypatch) -> None:
+    node = host()
+    monkeypatch.setattr(setup, "Client", partial(Client, timeout=0.1))
+    with socket.socket(socket.AF_UNIX) as silent:
+        silent.bind(str(node.socket))
+        silent.listen()
+        assert "did not answer within" in node.refusal("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new")
 
 
 def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
@@ -270,9 +283,12 @@ def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
         ("--etcd http://127.0.0.1:1 --cluster a/b", "is not a name"),
         ("--etcd http://127.0.0.1:1 --cluster a\udcff", "has a character"),
         ("--etcd http://127.0.0.1:1 --cluster a --kubernetes", "does not go with --kubernetes"),
+        ("--etcd http://127.0.0.1:1 --cluster a --audit", "does not go with --audit"),
         ("--etcd https://127.0.0.1:1 --cluster a", "need the authorities"),
         ("--etcd https://127.0.0.1:1 --cluster a --ca /no/such", "--ca names no file: /no/such"),
         ("--etcd https://127.0.0.1:1 --cluster a --ca {root}/tmp/ca.pem", "may be gone then"),
+        ("--etcd https://127.0.0.1:1 --cluster a --ca {root}/run/ca.pem", "may be gone then"),
+        ("--etcd https://127.0.0.1:1 --cluster a --ca {root}/etc/ca.pem", "run/ca.pem at each boot"),
         ("--etcd https://node:secret@127.0.0.1:1 --cluster a", "no user in a URL"),
         ("--etcd https://127.0.0.1:1 --cluster a --user node:secret", "takes no password"),
         ("--etcd https://127.0.0.1:1 --cluster a --user node --password secret", "--password-file names no file"),
@@ -280,8 +296,10 @@ def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
 )
 def test_wrong_options_are_refused_and_no_password_is_shown(host, words: str, said: str) -> None:
     node = host()
-    (node.root / "tmp").mkdir(exist_ok=True)
-    (node.root / "tmp/ca.pem").touch()
+    for place in ("tmp", "run"):
+        (node.root / place).mkdir(exist_ok=True)
+        (node.root / place / "ca.pem").touch()
+    (node.root / "etc/ca.pem").symlink_to("../run/ca.pem")
     refusal = node.refusal(*words.format(root=node.root).split())
     assert said in refusal and "secret" not in refusal
 

@@ -289,6 +289,62 @@ def test_a_line_that_cannot_fail_the_boot_holds_nothing_up(node, option):
     assert found["ok"] and any("/etc/fstab:1" in each for each in found["warnings"]) == (option == "nofail")
 
 
+MOUNT_UNIT = "[Mount]\nWhat = /dev/sdc1\nWhere=/srv\n"
+
+
+@pytest.mark.parametrize(
+    ("files", "remedy"),
+    [
+        ({"crypttab": "db /dev/sdc1 none luks"}, "x-enforcer to /etc/crypttab:1"),
+        ({"crypttab": "db /dev/sdc1 none noauto", "fstab": "/dev/mapper/db /srv xfs x-enforcer"}, "/etc/crypttab:1"),
+        ({"fstab": "/dev/sdc1 none swap x-enforcer"}, "cannot wait, because swap starts before the network"),
+        ({"fstab": "/dev/sdc1 /srv xfs x-enforcer,x-initrd.mount"}, "/etc/fstab:1 cannot wait"),
+        (
+            {"systemd/system/srv.mount": MOUNT_UNIT, "systemd/system/local-fs.target.requires/srv.mount": ""},
+            "replace /etc/systemd/system/srv.mount by a line of /etc/fstab",
+        ),
+    ],
+)
+def test_each_way_to_use_a_disk_before_the_store_answers_holds_its_rule_up(node, files, remedy):
+    node.set_up()
+    for name, text in files.items():
+        node.write(f"etc/{name}", text)
+    (skipped,) = node.promote()["skipped"]
+    assert (skipped["rule"], skipped["reason"]) == (C, "fstab") and remedy in skipped["remedy"]
+
+
+@pytest.mark.parametrize(
+    ("files", "warns"),
+    [
+        ({"crypttab": "db /dev/sdc1 none x-enforcer", "fstab": "/dev/mapper/db /srv xfs defaults"}, False),
+        ({"crypttab": "db /dev/sdc1 none noauto", "fstab": "/dev/mapper/db /srv xfs noauto"}, False),
+        ({"fstab": "/dev/sdc1 /srv xfs x-enforcer\n/dev/sdd1 /srv/log xfs defaults"}, False),
+        ({"systemd/system/srv.mount": MOUNT_UNIT}, False),
+        ({"crypttab": "db /dev/sdc1 none nofail"}, True),
+        ({"systemd/system/srv.mount": MOUNT_UNIT, "systemd/system/multi-user.target.wants/srv.mount": ""}, True),
+    ],
+)
+def test_a_use_that_waits_or_that_the_boot_does_not_need_holds_nothing_up(node, files, warns):
+    node.set_up()
+    for name, text in files.items():
+        node.write(f"etc/{name}", text)
+    found = node.promote()
+    assert found["ok"] and any("the next boot" in each for each in found["warnings"]) == warns
+
+
+def test_nothing_is_promoted_if_the_daemon_falls_silent_after_its_first_answer(node):
+    before = node.set_up().file.read_text()
+    del node.daemon.replies["status"]
+    said = node.run("promote", "--all")
+    assert said.code == 1 and "nothing is promoted" in said.err and node.file.read_text() == before
+
+
+def test_new_rules_come_with_a_warning_if_the_daemon_does_not_answer(node):
+    assert "does not answer" not in node.set_up().run("generate", "--new").err
+    del node.daemon.replies["status"]
+    assert "a shared disk may look local" in node.run("generate", "--new").err
+
+
 def test_a_written_policy_changes_in_its_modes_alone(node):
     text = '# ours\r\n[defaults]\nmulti_attached = "audit"\n' + rule("a", "MODE", A) + rule("b", "MODE", "vg:db")
     node.policy(text.replace("MODE", "audit"))
