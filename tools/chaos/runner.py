@@ -12,7 +12,7 @@ import contextlib
 import itertools
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
@@ -102,6 +102,7 @@ class Runner:
         }
         self.disks = (*self.targets, *(disk for m in self.machines.values() for disk in m.homes), JOBS)
         self._boots = ThreadPoolExecutor(2)
+        self._last = False  # this step ends the run
         self._stamp = ways.build(cluster.lab.workdir, "stamp")
 
     def __enter__(self) -> Runner:
@@ -122,9 +123,10 @@ class Runner:
     def __exit__(self, *_: object) -> None:
         self._boots.shutdown(wait=True)
 
-    def run(self, steps: Iterable[Step], well: Callable[[], bool]) -> None:
+    def run(self, steps: Sequence[Step], well: Callable[[], bool]) -> None:
         """All steps, in order; ends early as soon as ``well()``, asked now and then, says no."""
         for step in steps:
+            self._last = step is steps[-1]
             self._one(step)
             self.tally.steps += 1
             self.cluster.restarts.check([m.node for m in self.machines.values() if m.up], f"step {step.number}")
@@ -286,7 +288,8 @@ class Runner:
                 uses.outcome(taker, PATIENCE_S)
         me.at_home.clear()
         me.job = None
-        me.booting = self._boots.submit(self._boot, me)
+        # After the last step nothing would use the node, and its boot costs more than a step.
+        me.booting = self._boots.submit(lambda: None) if self._last else self._boots.submit(self._boot, me)
 
     def _confirm(self, by: Machine, whom: Machine, boot_id: str, *, force: bool) -> None:
         self.note(f"{whom.name} is confirmed fenced")
