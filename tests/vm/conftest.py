@@ -39,7 +39,9 @@ SHARED = ("test_permitted", "test_selftest", "test_refused", "test_sets", "test_
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--kernel", default="6.12", help="series of the guests' kernel: 6.12, 6.18, newest")
+    parser.addoption(
+        "--kernel", default="6.12", help="series of the guests' kernel: 6.12, 6.18, newest; or two, with a comma"
+    )
     parser.addoption("--no-save", action="store_true", help="if the pair has to boot, do not save it for later runs")
     parser.addoption("--machines", choices=("pair", "own"), help="only the cases on the shared pair, or the others")
 

@@ -51,8 +51,12 @@ class Lab:
         qemu: Sequence[str] = (),
         say: Callable[[str], None] | None = None,
     ) -> None:
-        """``say`` is told how the start goes; without it the lab tells standard error, and its end too."""
-        self.kernel = newest(kernel) if isinstance(kernel, str) else kernel
+        """``say`` is told how the start goes; without it the lab tells standard error, and its end too.
+
+        Several series, as in ``6.18,newest``, are dealt out to the nodes.
+        """
+        kernels = [newest(series) for series in kernel.split(",")] if isinstance(kernel, str) else [kernel]
+        self.kernel = kernels[0]
         self.disks = list(disks)
         self.say = say or self._to_stderr
         self._talkative = say is None
@@ -68,11 +72,12 @@ class Lab:
             ways.build(self.workdir, network.RELAY)
         self.nodes: list[Node] = []
         for number in range(1, nodes + 1):
+            turn = (number - 1) % len(kernels)
             self.nodes.append(
                 Node(
                     name=f"node{number}",
-                    kernel=self.kernel,
-                    initramfs=self.workdir / "initramfs",
+                    kernel=kernels[turn],
+                    initramfs=self.workdir / f"initramfs{turn or ''}",
                     workdir=self.workdir,
                     disks=tuple(disk for disk in self.disks if not disk.nodes or number in disk.nodes),
                     networks=self._networks(number, nodes, peer_network),

@@ -30,7 +30,7 @@ from tools.lab.kernels import cache_dir
 from tools.lab.vm import Node
 
 WHOLE = "whole"  # the file that is written last; it holds what the lab has to know
-KEPT = 5  # states beside a new one: CI uses a pair for each kernel, one for chaos, and the SAN
+KEPT = 5  # states beside a new one: CI uses pairs for the kernels, one for chaos, and the SAN
 UNTHROTTLED = {"max-bandwidth": 1 << 40}  # bytes a second; QEMU's default is 128 MiB
 
 

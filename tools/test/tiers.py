@@ -67,7 +67,7 @@ def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
 
     def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
         try:
-            terminal.say(f"  Linux {kernels.newest(series).version}")
+            terminal.say(f"  Linux {', '.join(kernels.newest(each).version for each in series.split(','))}")
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
@@ -83,6 +83,7 @@ PLAIN = (VM, *(f"--ignore={VM}/{area}" for area in DEBIAN), "-m", "not soak")
 STORY = (f"{VM}/story/test_selftest.py", f"{VM}/story/test_story.py")
 ONE_LAB = ("--no-save",)  # no other suite of its tier needs the pair, and the next change outdates a saved one
 MAIN, *OTHERS = kernels.SERIES
+NEWER = ",".join(OTHERS)  # one pair, with one of them on each node
 HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
@@ -103,7 +104,7 @@ ALONE: dict[str, Suite] = {
 CI: dict[str, Suite] = {
     **{f"ci-{area}": in_machines(MAIN, f"{VM}/{area}", "-m", "ci") for area in areas.having(areas.CI)},
     "ci-chaos": pytest("tests/chaos", "--steps", str(CI_STEPS)),
-    **{f"ci-{series}": in_machines(series, *STORY, "-m", "quick") for series in OTHERS},
+    "ci-newer": in_machines(NEWER, *STORY, "-m", "quick"),
     "simulation": pytest("tests/simulation"),
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     "ci-cluster": pytest("tests/cluster", "-m", "ci"),
@@ -114,6 +115,7 @@ CI: dict[str, Suite] = {
 SOAK_CASES = {f"soak-{area}": in_machines(MAIN, f"{VM}/{area}", "-m", "soak") for area in areas.having("soak")}
 SIDE_BY_SIDE: dict[str, Suite] = {
     **CI,
+    **{f"ci-{series}": in_machines(series, *STORY, "-m", "quick") for series in OTHERS},
     **SOAK_CASES,
     **{
         f"vm-{series}-{area}": in_machines(series, f"{VM}/{area}", "-m", "not soak")

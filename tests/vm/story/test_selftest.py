@@ -25,7 +25,12 @@ for _ in range(150):
 
 
 @pytest.mark.quick
-def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster, one: Node) -> None:
+def test_every_way_is_judged_refused_and_recorded_and_nothing_is_left(cluster: Cluster) -> None:
+    for node in {node.kernel.version: node for node in reversed(cluster.nodes)}.values():  # once for each kernel
+        finds_no_hole(cluster, node)
+
+
+def finds_no_hole(cluster: Cluster, one: Node) -> None:
     since, before = cluster.now_ns(one), one.run(LEFT).out
     alarms = cluster.ask(one, "status")["counters"]["alarms"]
     code, found = cluster.selftest(one)
