@@ -168,7 +168,15 @@ def _check_rule(root: Path, chosen: Settings, policy: Policy, file: Path, *, aud
     return [_ONLY_RECORDS] if modes.get(RULE) is RuleMode.AUDIT else []
 
 
-def _check_own_mounts(root: Path, chosen: Settings, policy: Policy, *, audit: bool) -> Iterator[str]:
+def check_new_policy(root: Path, chosen: Settings, policy: Policy, *, has_joined: bool) -> None:
+    """Check a policy of the Helm chart as setup checks its own rule. Raises EnforcerError, OSError."""
+    audit = (rule := policy.rule(RULE)) is None or rule.mode is not RuleMode.ENFORCE
+    list(_check_own_mounts(root, chosen, policy, audit=audit, has_joined=has_joined))
+
+
+def _check_own_mounts(
+    root: Path, chosen: Settings, policy: Policy, *, audit: bool, has_joined: bool = False
+) -> Iterator[str]:
     """At the next boot, the new rule would refuse a filesystem of the node itself until the API server answers.
 
     In mode audit that is only a note. A reader's exclusive lease is an error there too: it binds the other nodes.
@@ -187,7 +195,8 @@ def _check_own_mounts(root: Path, chosen: Settings, policy: Policy, *, audit: bo
             if not audit:
                 raise EnforcerError(what, hint=hint)
             yield f"{what} after its promotion; {hint}"
-        elif any(b"ro" in mount.options.split(b",") for mount in there):  # only a new mount can become a reader
+        elif not has_joined and any(b"ro" in mount.options.split(b",") for mount in there):
+            # Only a new mount can become a reader.
             what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
             raise EnforcerError(what, hint="run kubectl drain for this node first")
 

@@ -117,7 +117,7 @@ def fstab(root: Path = Path("/")) -> list[Check]:
     ]
     if found or not (ours := [line.place if line.unlocks else str(line.number) for line in lines if line.ours]):
         return found
-    if not (root / layout.GENERATOR.lstrip("/")).exists():
+    if not any((root / path.lstrip("/")).exists() for path in (layout.GENERATOR, layout.CHART_GENERATOR)):
         return [Check("fstab", False, f"{layout.GENERATOR} is missing", "enforcer setup")]
     return [Check("fstab", True, f"these lines wait for the gate: {', '.join(ours)}")]
 

@@ -16,7 +16,7 @@ from enforcer.linux import atomic_file, mountinfo
 from enforcer.model.errors import EnforcerError
 
 LATER_PYTHONS = 12  # minor versions
-_NEEDED_AT_START = ("/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer")
+NEEDED_AT_START = ("/etc/enforcer", "/var/lib/enforcer", "/var/log/enforcer")
 
 
 class Root:
@@ -62,14 +62,14 @@ class Root:
         """What differs from node to node. Raises EnforcerError too."""
         self.at(layout.POLICY).mkdir(parents=True, exist_ok=True)
         self.put({layout.SETTINGS: layout.first_settings()})
-        apart = [path for path in (str(prefix), *_NEEDED_AT_START) if self.live and on_own_filesystem(path)]
+        apart = [path for path in (str(prefix), *NEEDED_AT_START) if self.live and on_own_filesystem(path)]
         self.at(layout.ON_ZFS).unlink(missing_ok=True)  # together with the early start it would make a cycle
         if apart:
             self.at(layout.EARLY).unlink(missing_ok=True)
             self.done.append(
                 ("note", f"{apart[0]} is not on the root filesystem, so enforcerd starts after local ones")
             )
-            if any(b"zfs" in _filesystems_above(path) for path in apart):
+            if any(b"zfs" in filesystems_above(path) for path in apart):
                 self.put({layout.ON_ZFS: layout.on_zfs()})
         else:
             self.put({layout.EARLY: layout.early()})
@@ -91,10 +91,10 @@ class Root:
 
 def on_own_filesystem(path: str) -> bool:
     """By the table of mounts: a bind mount has the device number of the root."""
-    return bool(_filesystems_above(path))
+    return bool(filesystems_above(path))
 
 
-def _filesystems_above(path: str) -> set[bytes]:
+def filesystems_above(path: str) -> set[bytes]:
     """The types of the filesystems that must be mounted to reach a path, apart from the root."""
     real = Path(path).resolve()
     places = {bytes(each) for each in (real, *real.parents)} - {b"/"}

@@ -53,7 +53,7 @@ def configure() -> None:
             Path(page).unlink(missing_ok=True)  # "make install" has left it, and man(1) would show it
     if ("wrote", layout.SETTINGS) in root.done:
         _say("nothing is enforced yet; go on with /usr/share/doc/mount-enforcer/docs/getting-started.md")
-    restarted = _restart_all() if has_systemd() else True
+    restarted = restart_all() if has_systemd() else True
     if not restarted:
         _remember_boot()
     if _OF_MAKE_INSTALL.is_dir():
@@ -77,8 +77,8 @@ def _remember_boot() -> None:
         Machine(me, Path(chosen.paths.state_dir)).remember()
 
 
-def _restart_all() -> bool:
-    """Only if they would start again: without its keeper, a node loses its session."""
+def restart_all() -> bool:
+    """Restart the running daemons, if they would start again: without its keeper, a node loses its session."""
     try:
         chosen = settings.load()
         if chosen.change and chosen.change.obstacle:  # the new keeper would renew nothing
@@ -89,7 +89,7 @@ def _restart_all() -> bool:
         _say(f"no service was restarted, because of a mistake in a file:\n{error}")
         _say(f"mend it, and then run: {RESTART}")
         return False
-    if _has_newer_tables(Path(paths.bpffs)):
+    if has_newer_tables(Path(paths.bpffs)):
         _say("no service was restarted, because this version cannot take over the kernel's tables of a newer one")
         _say(f"run: {_AFTER_DOWNGRADE}")
         return False
@@ -98,7 +98,8 @@ def _restart_all() -> bool:
     return all(restarted)
 
 
-def _has_newer_tables(bpffs: Path) -> bool:
+def has_newer_tables(bpffs: Path) -> bool:
+    """True if the gate in the kernel is of a version whose tables this one cannot take over."""
     with contextlib.suppress(EnforcerError, OSError), pins.opened(bpffs / "maps") as maps:
         return bool(maps) and not upgrade.is_understood(maps)
     return False

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ctypes as C
 import os
+import sys
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -18,6 +19,7 @@ from enforcer.linux import distribution
 from enforcer.model.errors import EnforcerError, PrerequisiteMissing
 
 _SEARCH = (
+    f"{sys.base_prefix}/lib/carried/libbpf.so.1",  # a tree of the Helm chart, whose glibc may not fit the host's
     "/lib/x86_64-linux-gnu/libbpf.so.1",
     "/usr/lib/x86_64-linux-gnu/libbpf.so.1",
     "/usr/lib/aarch64-linux-gnu/libbpf.so.1",

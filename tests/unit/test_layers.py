@@ -59,6 +59,7 @@ MAY = {
     "install": {"model", "policy", "settings", "lost", "cluster", "kernel", "keeper", "client", "storage", "ways_out"},
     "revoker": {"", "model", "settings", "lost"},
     "boot": {"model", "audit", "install", "cli"},
+    "chart": {"model", "policy", "settings", "cluster", "kernel", "install", "cli"},
     "cli": {
         "",
         "client",

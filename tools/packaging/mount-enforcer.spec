@@ -30,6 +30,8 @@ lease store whether this node may use the disk. It needs Linux 6.12 or newer.
 cp -a %{tree}/. %{buildroot}
 mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
 
+%pre
+# @CHART@
 %posttrans
 # rpm does not own the bytecode, so that of an earlier version stays, and with it the directories of its packages.
 find %{our_modules} -name __pycache__ -prune -exec rm -rf {} +

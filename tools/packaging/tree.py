@@ -50,6 +50,9 @@ def write_packed(path: Path, data: bytes) -> None:
 
 
 def script(source: Path) -> str:
-    """Read a script of a package, and put in the function that warns of a downgrade."""
-    function = Path(__file__).with_name("downgrade.sh").read_text().partition("\n")[2]
-    return source.read_text().replace("# @DOWNGRADE@\n", function.replace("@VERSION@", __version__) + "\n")
+    """Read a script of a package, and put in the parts that both packages share."""
+    text = source.read_text()
+    for mark, name in {"DOWNGRADE": "downgrade.sh", "CHART": "chart-node.sh"}.items():
+        part = Path(__file__).with_name(name).read_text().partition("\n")[2]
+        text = text.replace(f"# @{mark}@\n", part.replace("@VERSION@", __version__) + "\n")
+    return text

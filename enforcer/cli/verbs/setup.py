@@ -62,6 +62,9 @@ def _put_files(options: Namespace, output: Output) -> int:
         raise UsageError(
             f"{prefix} must be an absolute path of letters, digits and ./+-_ to stand in a unit", hint=_VENV
         )
+    if root.at(f"{layout.CHART_HOME}/current").is_symlink():
+        hint = "to use pip instead, first remove it by the chart's value removeFrom (docs/helm.md)"
+        raise EnforcerError("the Helm chart has put everything in place", hint=hint)
     if root.live:
         _check_node(prefix)
     if os.path.lexists(root.at("/usr/sbin/enforcer")) and not root.at("/usr/sbin/enforcer").is_symlink():

@@ -49,7 +49,8 @@ def fetch(client: Client, since: datetime | None, place: Path) -> list[Fetched]:
         raise EnforcerError(f"the nodes are not known: {trouble}", hint="copy their logs, and name each with --file")
     nodes = sorted({text(node, "node") for node in mappings(told, "nodes")} - {text(told, "node")})
     begin = since.isoformat() if since else "1970-01-02"
-    command = f"date '+clock %s.%N'; PATH=$PATH:/usr/sbin {FOR_A_PEER}=1 exec enforcer audit --json --since {begin}"
+    path = "$PATH:/usr/sbin:/opt/mount-enforcer-chart/current/sbin"
+    command = f"date '+clock %s.%N'; PATH={path} {FOR_A_PEER}=1 exec enforcer audit --json --since {begin}"
     with ThreadPoolExecutor(_AT_ONCE) as pool:
         return list(pool.map(lambda at: _one(nodes[at], command, place / str(at)), range(len(nodes))))
 

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells the cluster what became of this node. It uses the kubelet's credentials, so the pod needs no rights."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.cluster.etcd.records import utc_now
+from enforcer.cluster.kubernetes import events, node_label
+from enforcer.cluster.kubernetes.api import Api
+from enforcer.install.kubernetes import files, kubeconfig, kubelet
+from enforcer.settings import Store, StoreKind
+
+_EVENTS = "/api/v1/namespaces/default/events"  # the place for those of a Node
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """An Event of the Node. ``without_gate`` also takes off a label that an earlier installation has left."""
+
+    reason: str
+    message: str
+    warning: bool = True
+    without_gate: bool = False
+
+
+def send(event: Event, node: str, file: str = "") -> None:
+    """Write the Event, or renew an equal one. ``file`` is the kubelet's kubeconfig. Raises EnforcerError, OSError."""
+    process = kubelet.running(Path("/"))
+    found = Path(file) if file else process.kubeconfig or kubelet.usual_kubeconfig(Path("/"))
+    access = kubeconfig.read(found, process.environment)
+    store = Store(StoreKind.KUBERNETES, endpoints=(access.endpoint,), server_name=access.server_name)
+    with files.on_trial(store, access) as tried:
+        asyncio.run(_send(tried, event, node))
+
+
+async def _send(store: Store, event: Event, node: str) -> None:
+    name = f"{node[:200].rstrip('.-')}.{hashlib.sha256(repr(event).encode()).hexdigest()[:16]}"
+    now = utc_now()
+    body = {
+        "metadata": {"name": name},
+        "involvedObject": {"kind": "Node", "name": node, "uid": node},  # as a kubelet names it, for kubectl describe
+        "type": "Warning" if event.warning else "Normal",
+        "reason": event.reason,
+        "message": event.message,
+        "source": {"component": events.COMPONENT, "host": node},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+    }
+    api = Api(store)
+    try:
+        await api.authenticate()
+        if await api.send("POST", _EVENTS, body, otherwise=("AlreadyExists",)) is None:
+            await api.send("PATCH", f"{_EVENTS}/{name}", {"lastTimestamp": now})
+        if event.without_gate:
+            await node_label.set_label(api, node, enforcing=False)
+    finally:
+        await api.close()

@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Installs, upgrades or removes. It runs from its tree on the host, in a unit of its own, so it outlives the pod.
+
+Each step can be repeated, and between any two the node boots. It prints only what an Event may say.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.chart import configuration, places, system_files, values
+from enforcer.chart.trees import Trees
+from enforcer.chart.values import Values
+from enforcer.cli import kubernetes
+from enforcer.install import node, package
+from enforcer.install.kubernetes import files
+from enforcer.install.node import Root
+from enforcer.install.pair.services import Runner
+from enforcer.model.errors import EnforcerError
+
+VALUES = f"{places.RUN}/values.json"
+# What the running daemons have yet to take. A reboot does that too, and so these lie in /run.
+_RESTART = f"{places.RUN}/restart"
+_RELOAD = f"{places.RUN}/reload"
+_DETACH = "enforcer drain && systemctl stop enforcerd && enforcerd --detach"
+_STILL_ACTIVE = ("enforcer-drain.service", "enforcer-lock-space.service", "enforcer-unlabel.service")
+
+
+def run_command(command: Sequence[str]) -> tuple[int, str]:
+    """Run a command that has time limits of its own. Returns its exit code and its complaints. Raises OSError."""
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, errors="backslashreplace")
+    return done.returncode, (done.stderr or done.stdout).strip()
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """The files below ``root``, and all that a test replaces."""
+
+    root: Root
+    runner: Runner = run_command
+    mounted: system_files.Mounted = node.filesystems_above
+    has_newer_tables: Callable[[Path], bool] = package.has_newer_tables
+    restart: Callable[[], bool] = package.restart_all
+    end_enforcement: Callable[[], None] = package.remove
+
+    def run(self, *command: str) -> None:
+        """Raises EnforcerError if the command fails."""
+        code, said = self.runner(command)
+        if code:
+            raise EnforcerError(said or f"{' '.join(command)} has failed")
+
+
+def install(host: Host, tree: str, wanted: Values) -> None:
+    """Let the node run ``tree`` with these values. A mistake in them changes nothing. Raises EnforcerError, OSError."""
+    root = host.root
+    trees = Trees(root)
+    planned = configuration.plan(root, wanted)
+    if host.has_newer_tables(Path(planned.chosen.paths.bpffs)):
+        hint = f"upgrade the release again; or drain this node with kubectl, and run there: {_DETACH}"
+        raise EnforcerError("this version cannot take over the kernel's tables of a newer one", hint=hint)
+    new_rule = [planned.rule] if planned.rule and not planned.rule.is_there() else []
+    if new_rule:
+        has_joined = root.at(files.ORDER).exists()
+        kubernetes.check_new_policy(root.at("/"), planned.chosen, planned.policy, has_joined=has_joined)
+    new_settings = [] if planned.settings.is_there() else [planned.settings]
+
+    root.at(places.RUN).mkdir(mode=0o700, parents=True, exist_ok=True)
+    if new_settings or trees.current() != tree:
+        root.at(_RESTART).touch()
+    if new_rule:
+        root.at(_RELOAD).touch()
+    trees.switch(tree)  # first, because only the new tree is known to understand the new files
+    system_files.put(root, system_files.wanted(root, host.mounted))
+    root.at(planned.chosen.paths.policy_dirs[-1]).mkdir(parents=True, exist_ok=True)
+    files.write([*new_settings, *new_rule])
+    host.run("systemd-sysusers", "mount-enforcer.conf")
+    host.run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
+    host.run("systemctl", "daemon-reload")
+    _bring_into_force(host, wanted, first_rule=planned.rule is None)
+    trees.tidy()
+
+
+def _bring_into_force(host: Host, wanted: Values, *, first_rule: bool) -> None:
+    enforcer = f"{places.CURRENT}/sbin/enforcer"
+    restart = host.root.at(_RESTART)
+    reload = host.root.at(_RELOAD)
+    if restart.exists():
+        if not host.restart():
+            raise EnforcerError("the daemons do not all run the new version and settings")
+    elif reload.exists() and not host.runner(("systemctl", "-q", "is-active", "enforcerd"))[0]:
+        host.run(enforcer, "policy", "reload")
+    restart.unlink(missing_ok=True)
+    reload.unlink(missing_ok=True)
+    kubeconfig = [f"--kubeconfig={wanted.kubeconfig}"] if wanted.kubeconfig else []
+    host.run(enforcer, "setup", "--kubernetes", *kubeconfig, *(["--audit"] if first_rule else []))
+
+
+def remove(host: Host) -> None:
+    """Do what the package's removal does. The trees stay. Raises EnforcerError while the node holds leases, OSError."""
+    host.end_enforcement()
+    system_files.remove(host.root)
+    host.run("systemctl", "daemon-reload")
+    host.runner(("systemctl", "stop", *_STILL_ACTIVE))  # their files are gone, so the stop runs no command
+    host.runner(("systemctl", "reset-failed", "enforcerd.service", "enforcer-*.service"))
+    Trees(host.root).disown()
+
+
+def explained(error: Exception) -> str:
+    """The error with its remedy. It quotes no private file."""
+    if not isinstance(error, EnforcerError):
+        return str(error)
+    return "; ".join(filter(None, (error.for_journal(), error.hint)))
+
+
+def main(node_name: str) -> int:
+    """Returns the exit code."""
+    os.umask(0o022)
+    host = Host(Root(Path("/")))
+    try:
+        wanted = values.parse(Path(VALUES).read_text(encoding="utf-8"), node_name)
+        if wanted.remove:
+            remove(host)
+        else:
+            install(host, Path(sys.prefix).name, wanted)
+    except (EnforcerError, OSError, ValueError) as error:
+        print(explained(error), file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))

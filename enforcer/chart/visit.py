@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One visit of the pod to its host. It runs from the image, but sees the host's mounts.
+
+It decides what the node needs, copies the tree, has systemd run the installer, and writes an Event.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from enforcer.chart import event, installer, obstacles, places, values
+from enforcer.chart.event import Event
+from enforcer.chart.pod import Next
+from enforcer.chart.trees import Trees
+from enforcer.cluster.kubernetes.events import MOST_CHARACTERS
+from enforcer.install.node import Root
+from enforcer.install.pair.services import Runner
+from enforcer.linux import atomic_file
+from enforcer.model.errors import EnforcerError
+from enforcer.model.escape import for_terminal
+
+_UNIT = "enforcer-chart.service"
+_SAID = f"{places.RUN}/said"
+_TROUBLES = (EnforcerError, OSError)
+
+
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """``tree`` is the image's, and ``text`` has the chart's values."""
+
+    root: Root
+    node: str
+    tree: Path
+    text: str
+    runner: Runner = installer.run_command
+    of_system: Callable[[], str] = obstacles.of_system
+    of_verifier: Callable[[], str] = obstacles.of_verifier
+
+    def run(self) -> tuple[Next, Event]:
+        """Raises nothing that is expected."""
+        try:
+            if values.parse(self.text, self.node).remove:
+                return self._remove()
+            return self._install()
+        except _TROUBLES as error:
+            return Next.RETRY, Event("InstallationFailed", installer.explained(error))
+
+    def _install(self) -> tuple[Next, Event]:
+        self._wait_for_installer()
+        current = Trees(self.root).current()
+        if not current and (other := obstacles.other_installation(self.root)):
+            return _left_alone(other)
+        why = self.of_system()
+        if not why and current != self.tree.name and (why := self.of_verifier()) and current:
+            raise EnforcerError(f"{self.tree.name} does not work here, so {current} stays: {why}")
+        if why:
+            return Next.REMIND, Event("CannotEnforce", f"this node cannot enforce: {why}", without_gate=not current)
+        self._run_installer()
+        return Next.REST, Event("Installed", f"this node runs mount-enforcer {self.tree.name}", warning=False)
+
+    def _remove(self) -> tuple[Next, Event]:
+        trees = Trees(self.root)
+        try:
+            self._wait_for_installer()
+            if trees.current():
+                self._run_installer()
+            trees.delete_all()
+        except _TROUBLES as error:
+            drain = shlex.join(["kubectl", "drain", "--ignore-daemonsets", self.node])
+            said = f"{installer.explained(error)}. The pod tries again; to end the leases of pods, run: {drain}"
+            return Next.WAIT, Event("RemovalRefused", said)
+        shutil.rmtree(self.root.at(places.RUN), ignore_errors=True)
+        if other := obstacles.other_installation(self.root):
+            return _left_alone(other)
+        return Next.REST, Event("Removed", "mount-enforcer is removed from this node", warning=False)
+
+    def _wait_for_installer(self) -> None:
+        """That of an earlier pod may still run."""
+        if self.root.at(places.RUN).exists():
+            while self.runner(("systemctl", "is-active", _UNIT))[1] in ("activating", "deactivating"):
+                time.sleep(2)
+
+    def _run_installer(self) -> None:
+        Trees(self.root).add(self.tree)
+        self.root.at(places.RUN).mkdir(mode=0o700, parents=True, exist_ok=True)
+        atomic_file.write(self.root.at(installer.VALUES), self.text, mode=0o600)
+        output = self.root.at(_SAID)
+        output.write_bytes(b"")
+        unit = (f"--unit={_UNIT}", "--service-type=oneshot", "--collect", f"--property=StandardOutput=file:{_SAID}")
+        python = f"{places.HOME}/{self.tree.name}/{places.PYTHON}"
+        code, complaint = self.runner(("systemd-run", "-q", *unit, python, "-I", "-m", installer.__name__, self.node))
+        said = output.read_text(encoding="utf-8", errors="backslashreplace").strip()
+        if code:
+            raise EnforcerError(said or complaint)
+        for line in said.splitlines():
+            print(for_terminal(line, 4096))
+
+
+def _left_alone(other: str) -> tuple[Next, Event]:
+    said = f"{other} is not the chart's, so the chart's values do not hold for this node"
+    return Next.REST, Event("LeftAlone", said, warning=False)
+
+
+def main(node: str) -> int:
+    """Takes the values from standard input. The exit code tells the pod what comes next."""
+    os.umask(0o022)
+    text = sys.stdin.buffer.read().decode()
+    step, told = Visit(Root(Path("/")), node, Path(sys.prefix), text).run()
+    said = " ".join(line.strip() for line in told.message.splitlines())
+    print(f"{told.reason}: {for_terminal(said, 16384)}", flush=True)
+    file = ""
+    with contextlib.suppress(EnforcerError):
+        file = values.parse(text, node).kubeconfig
+    try:
+        event.send(Event(told.reason, for_terminal(said, MOST_CHARACTERS), told.warning, told.without_gate), node, file)
+    except _TROUBLES as error:
+        print(f"the Node gets no Event: {for_terminal(installer.explained(error), 2048)}")
+    return step
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))

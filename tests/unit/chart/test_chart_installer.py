@@ -1,0 +1,331 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The chart's pod and installer on a host below a directory. tests/vm/kubernetes has real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+from lab_day import enforcer
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
+from lab_machine import three_luns
+
+from enforcer import settings
+from enforcer.chart import installer, places, pod, system_files, values
+from enforcer.chart.pod import Next
+from enforcer.chart.trees import Trees
+from enforcer.chart.visit import Visit
+from enforcer.install import layout
+from enforcer.install.kubernetes.files import ORDER
+from enforcer.install.node import Root
+from enforcer.model.errors import EnforcerError
+from enforcer.policy import parse
+from tools.packaging import deb, tree
+from tools.rig.machine import Machine
+
+ENFORCING = layout.KUBERNETES_POLICY.read_text()
+AUDITING = ENFORCING.replace('"enforce"', '"audit"')
+RULE = f"{layout.POLICY}/70-kubernetes.toml"
+DEFAULTS = {"policy": "", "settings": {}, "kubeconfig": "", "remove": False, "removeFrom": []}
+
+
+class Killed(BaseException):
+    """The installer ends here."""
+
+
+class Node:
+    """A host whose systemd runs the installer in this process, and notes all other commands."""
+
+    def __init__(self, place: Path) -> None:
+        self.images = place / "images"
+        self.machine = three_luns(Machine(place / "host"))
+        self.root = Root(place / "host")
+        self.trees = Trees(self.root)
+        self.commands: list[str] = []
+        self.kill_at = ""
+        self.leases = self.newer_tables = False
+        self.obstacle = self.verifier = ""
+        self.apart: dict[str, set[bytes]] = {}
+
+    def visit(self, name: str = "1", **given: object) -> tuple[Next, str, str]:
+        (self.images / name / "bin").mkdir(parents=True, exist_ok=True)
+        (self.images / name / places.INTERPRETER).write_text(name)
+        self.commands.clear()
+        text = json.dumps(DEFAULTS | given)
+        visit = Visit(
+            self.root, "n1", self.images / name, text, self._run, lambda: self.obstacle, lambda: self.verifier
+        )
+        step, event = visit.run()
+        return step, event.reason, event.message
+
+    def _run(self, command: Sequence[str]) -> tuple[int, str]:
+        if command[0] == "systemd-run":
+            return self._installer(Path(command[-5]).parents[1].name)
+        line = " ".join((Path(command[0]).name, *command[1:]))
+        self.commands.append(line)
+        if line == self.kill_at:
+            self.kill_at = ""
+            raise Killed
+        if "setup" in command:
+            self.put(ORDER, "")
+        if "--audit" in command:
+            self.put(RULE, AUDITING)
+        return 0, ""
+
+    def _installer(self, name: str) -> tuple[int, str]:
+        def end_enforcement() -> None:
+            if self.leases:
+                raise EnforcerError("this node holds leases")
+
+        def restart() -> bool:
+            return not self._run(["restart"])[0]
+
+        def mounted(path: str) -> set[bytes]:
+            return self.apart.get(path, set())
+
+        host = installer.Host(self.root, self._run, mounted, lambda _: self.newer_tables, restart, end_enforcement)
+        wanted = values.parse(self.text(installer.VALUES), "n1")
+        try:
+            installer.remove(host) if wanted.remove else installer.install(host, name, wanted)
+        except EnforcerError as error:
+            return 1, installer.explained(error)
+        return 0, ""
+
+    def put(self, path: str, text: str) -> None:
+        self.root.at(path).parent.mkdir(parents=True, exist_ok=True)
+        self.root.at(path).write_text(text)
+
+    def text(self, path: str) -> str:
+        return self.root.at(path).read_text()
+
+    def files(self, *tops: str) -> dict[str, str]:
+        found = (path for top in tops or ("etc", "opt", "usr") for path in self.root.at(top).rglob("*"))
+        return {f"/{path.relative_to(self.root.at('/'))}": path.read_text() for path in found if path.is_file()}
+
+    def kept_trees(self) -> list[str]:
+        return sorted({path.name for path in self.root.at(places.HOME).iterdir()} - {"current", "files"})
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    monkeypatch.setattr("enforcer.chart.trees._flush", lambda _: None)  # it would write out the whole test run
+    return Node(tmp_path)
+
+
+def test_a_new_node_begins_in_mode_audit_and_needs_nothing_of_ours_below_usr(node: Node) -> None:
+    assert node.visit()[:2] == (Next.REST, "Installed")
+    assert node.commands[-1] == "enforcer setup --kubernetes --audit"
+    assert node.files("usr") == {}
+    units = node.files("etc/systemd/system")
+    commands = [line for text in units.values() for line in text.splitlines() if line.startswith("Exec")]
+    assert f"ExecStart=/bin/sh {places.CURRENT}/lib/enforcer/start daemon 3" in commands
+    assert [line for line in commands if "/usr/" in line] == []
+
+
+def test_the_generator_finds_its_early_copy(node: Node) -> None:
+    node.visit()
+    node.put("fstab", "/dev/sdz /srv/db ext4 x-enforcer,_netdev 0 0\n")
+    made = node.root.at("made")
+    made.mkdir()
+    environment = {"SYSTEMD_FSTAB": str(node.root.at("fstab")), "SYSTEMD_PROC_CMDLINE": "quiet", "PATH": os.defpath}
+    subprocess.run([node.root.at(layout.CHART_GENERATOR), made], env=environment, check=True)
+    assert (made / "srv-db.mount.d").is_dir()
+
+
+def test_a_node_needs_no_copy_of_the_shipped_defaults() -> None:
+    assert parse.load([layout.KUBERNETES_POLICY.with_name("90-default.toml")]).digest == parse.parse("").digest
+
+
+def test_a_new_policy_is_reloaded_and_default_values_keep_it(node: Node) -> None:
+    node.visit()
+    node.visit(policy=ENFORCING)
+    assert "enforcer policy reload" in node.commands and "restart" not in node.commands
+    for name in "12":
+        node.visit(name)
+        assert (node.text(RULE), node.commands[-1]) == (ENFORCING, "enforcer setup --kubernetes")
+
+
+@pytest.mark.parametrize("own", [ENFORCING, '[defaults]\nmulti_attached = "lease"\n'])
+def test_default_values_do_not_weaken_a_policy_in_another_file(node: Node, own: str) -> None:
+    node.put(f"{layout.POLICY}/80-site.toml", own)
+    node.visit()
+    assert parse.load([node.root.at(layout.POLICY)]).digest == parse.parse(own).digest
+
+
+def test_a_node_with_only_an_exemption_gets_the_first_rule(node: Node) -> None:
+    node.put(
+        f"{layout.POLICY}/05-own.toml", ENFORCING.replace('"enforce"', '"off"').replace('= "kubernetes"', '= "own"')
+    )
+    node.visit()
+    assert node.text(RULE) == AUDITING
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ({"policy": ENFORCING.replace('"enforce"', '"enforse"')}, "policy:9: "),
+        ({"settings": {"keeper": {"progres_timeout": "30s"}}}, "progres_timeout"),
+        ({"settings": {"keeper": {"progress_timeout": 30.5}}}, "progress_timeout"),
+        ({"unheard": 1}, "same version"),
+    ],
+)
+def test_a_mistake_fails_the_upgrade_and_changes_nothing(node: Node, given: dict, said: str) -> None:
+    node.visit(policy=ENFORCING)
+    before = node.files("etc")
+    step, reason, message = node.visit("2", **given)
+    assert (step, reason) == (Next.RETRY, "InstallationFailed") and said in message
+    assert (node.files("etc"), node.trees.current()) == (before, "1")
+    assert "restart" not in node.commands
+
+
+def test_a_policy_that_would_refuse_a_disk_of_the_node_itself_at_boot_is_not_taken(node: Node) -> None:
+    node.machine.mountinfo("30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n")
+    assert node.visit(policy=AUDITING)[0] is Next.REST
+    assert "sdc1 holds /var/lib/etcd" in node.visit(policy=ENFORCING)[2]
+    assert node.text(RULE) == AUDITING
+
+
+def test_a_reader_keeps_only_a_new_node_from_a_policy(node: Node) -> None:
+    reader = "31 1 8:49 / /var/lib/kubelet/plugins/kubernetes.io/csi/a/b/globalmount ro - ext4 /dev/sdd1 ro\n"
+    node.machine.mountinfo(reader)
+    assert "kubectl drain" in node.visit(policy=AUDITING)[2]
+    node.machine.mountinfo("")
+    node.visit(policy=AUDITING)
+    node.machine.mountinfo(reader)
+    assert node.visit(policy=ENFORCING)[0] is Next.REST
+
+
+def test_new_settings_restart_the_daemons_once_and_other_keys_stay(node: Node) -> None:
+    node.put(layout.SETTINGS, '[node]\nname = "mine"\n')
+    node.visit()
+    for restarts in (True, False):
+        node.visit(settings={"keeper": {"progress_timeout": "30s"}, "store": {"ttl": None}})
+        assert ("restart" in node.commands) == restarts
+    chosen = settings.parse(node.text(layout.SETTINGS)).as_dict()
+    assert (chosen["node"]["name"], chosen["keeper"]["progress_timeout"]) == ("mine", "30s")
+
+
+@pytest.mark.parametrize("command", ["systemctl daemon-reload", "restart"])
+def test_the_next_pod_ends_an_upgrade_that_was_killed(node: Node, command: str) -> None:
+    node.visit()
+    node.kill_at = command
+    with pytest.raises(Killed):
+        node.visit("2")
+    assert node.kept_trees() == ["1", "2"]
+    node.visit("2")
+    assert "restart" in node.commands and node.kept_trees() == ["2"]
+
+
+def test_half_a_copy_is_no_tree(node: Node) -> None:
+    node.put(f"{places.HOME}/.draft-killed/1/bin/python", "half")
+    node.visit()
+    assert (node.text(f"{places.CURRENT}/bin/python"), node.kept_trees()) == ("1", ["1"])
+
+
+def test_an_old_tree_stays_while_a_process_runs_from_it(node: Node) -> None:
+    node.visit()
+    node.root.at("/proc/77").mkdir(parents=True)
+    node.root.at("/proc/77/exe").symlink_to(f"/var{places.HOME}/1/bin/python")
+    node.visit("2")
+    assert node.kept_trees() == ["1", "2"]
+    node.root.at("/proc/77/exe").unlink()
+    node.visit("2")
+    assert node.kept_trees() == ["2"]
+
+
+def test_a_version_that_cannot_take_the_gate_over_is_not_switched_to(node: Node) -> None:
+    node.visit("2")
+    node.newer_tables = True
+    step, _, message = node.visit("1")
+    assert (step, node.trees.current()) == (Next.RETRY, "2") and message.endswith("enforcerd --detach")
+
+
+def test_programs_that_the_kernel_refuses_fail_only_an_upgrade(node: Node) -> None:
+    node.verifier = "the verifier refuses"
+    assert node.visit()[:2] == (Next.REMIND, "CannotEnforce")
+    node.verifier = ""
+    node.visit()
+    node.verifier = "the verifier refuses"
+    assert (node.visit("2")[0], node.trees.current()) == (Next.RETRY, "1")
+
+
+def test_a_node_that_cannot_enforce_gets_no_file(node: Node) -> None:
+    before = node.files()
+    node.obstacle = "it is too old"
+    assert node.visit() == (Next.REMIND, "CannotEnforce", "this node cannot enforce: it is too old")
+    assert (node.files(), node.commands) == (before, [])
+
+
+@pytest.mark.parametrize("remove", [False, True])
+def test_a_node_with_the_package_is_left_alone(node: Node, remove: bool) -> None:
+    node.put(f"{layout.UNITS}/enforcerd.service", "")
+    before = node.files()
+    assert node.visit(policy=ENFORCING, remove=remove)[:2] == (Next.REST, "LeftAlone")
+    assert (node.files(), node.commands) == (before, [])
+
+
+def test_neither_the_package_nor_pip_installs_on_a_node_of_the_chart(node: Node) -> None:
+    def preinst() -> subprocess.CompletedProcess[str]:
+        script = tree.script(Path(deb.__file__).with_name("debian") / "preinst")
+        environment = {"DPKG_ROOT": str(node.root.at("/")), "PATH": os.defpath}
+        return subprocess.run(
+            ["sh", "-c", script, "preinst", "upgrade"], env=environment, capture_output=True, text=True
+        )
+
+    assert preinst().returncode == 0
+    node.visit()
+    assert preinst().returncode == 1 and "removeFrom" in preinst().stderr
+    assert "removeFrom" in enforcer("setup", "--root", node.root.at("/")).err
+
+
+@pytest.mark.parametrize(("kind", "left"), [(b"xfs", []), (b"zfs", ["10-on-zfs.conf"])])
+def test_the_daemon_starts_early_only_from_the_root_filesystem(node: Node, kind: bytes, left: list[str]) -> None:
+    drop_ins = node.root.at(ORDER).parent
+    node.visit()
+    assert [path.name for path in drop_ins.glob("10-*")] == ["10-early.conf"]
+    node.apart = {places.HOME: {kind}}
+    node.visit()
+    assert [path.name for path in drop_ins.glob("10-*")] == left
+
+
+def test_a_file_of_the_administrator_outlasts_upgrade_and_removal(node: Node) -> None:
+    node.visit()
+    node.put(layout.NOT_EARLY, "")
+    node.visit("2")
+    node.visit("2", remove=True)
+    assert node.text(layout.NOT_EARLY) == ""
+
+
+def test_removal_waits_for_the_last_lease_and_leaves_settings_and_policy(node: Node) -> None:
+    before = node.files()
+    node.visit()
+    installed = node.files()
+    node.leases = True
+    step, reason, message = node.visit(remove=True)
+    assert (step, reason, node.files()) == (Next.WAIT, "RemovalRefused", installed)
+    assert message.endswith("kubectl drain --ignore-daemonsets n1")
+    node.leases = False
+    assert node.visit(removeFrom=["n2"])[1] == "Installed"
+    node.kill_at = "systemctl daemon-reload"
+    with pytest.raises(Killed):
+        node.visit(removeFrom=["n1"])
+    assert node.visit(removeFrom=["n1"])[:2] == (Next.REST, "Removed")
+    assert node.files().keys() - before.keys() == {layout.SETTINGS, RULE}
+    assert not [*node.root.at(system_files.UNITS).iterdir(), *node.root.at("/opt").iterdir()]
+
+
+@pytest.mark.parametrize(("step", "ready"), [(Next.RETRY, False), (-9, False), (Next.WAIT, True), (Next.REMIND, True)])
+def test_only_a_failure_leaves_the_pod_unready_and_it_tries_again(tmp_path: Path, step: int, ready: bool) -> None:
+    file = tmp_path / "ready"
+    file.touch()  # of the container before
+    steps = iter((step, Next.REST))
+    seen = []
+    pod.serve(lambda: next(steps), file, lambda _: seen.append(file.exists()))
+    assert (seen, file.exists()) == ([ready], True)
