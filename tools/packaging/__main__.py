@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.packaging deb|rpm [DIRECTORY]``: build a package, and print its path."""
+"""``python -m tools.packaging deb|rpm|image [DIRECTORY]``: build a package or the image, and print its path."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tools.packaging import bpf, deb, rpm, tree
+from tools.lab.kernels import KernelError
+from tools.packaging import bpf, deb, image, rpm, tree
 
 
 def _deb(place: Path, into: Path) -> Path:
@@ -20,7 +21,7 @@ def _deb(place: Path, into: Path) -> Path:
 
 def main() -> int:
     """Returns the exit code."""
-    kinds = {"deb": _deb, "rpm": rpm.build}
+    kinds = {"deb": _deb, "rpm": rpm.build, "image": image.build}
     parser = argparse.ArgumentParser(prog="python -m tools.packaging", description="Build a package.")
     parser.add_argument("kind", choices=list(kinds))
     parser.add_argument("into", nargs="?", type=Path, default=bpf.ROOT / "dist", metavar="DIRECTORY")
@@ -32,7 +33,7 @@ def main() -> int:
         wanted.into.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory() as place:
             print(kinds[wanted.kind](Path(place), wanted.into))
-    except (OSError, subprocess.CalledProcessError, bpf.CompileError) as error:
+    except (OSError, subprocess.CalledProcessError, bpf.CompileError, KernelError) as error:
         print(f"{wanted.kind}: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
