@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A Kubernetes cluster: two Debian machines with systemd and a kubelet, the lab's array, and an API server on the host.
 
-The machines keep their root disks over a reboot, and the product comes as its package. Nothing here is saved for
-later runs, so each site boots.
+The machines keep their root disks over a reboot, and the product comes as its package, or as images for the Helm
+chart. Nothing here is saved for later runs, so each site boots.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import dataclasses
 import json
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import groupby
@@ -35,6 +35,8 @@ from tools.packaging import bpf, deb, tree
 
 PACKAGE = "/root/mount-enforcer.deb"
 API_CARD = "api"
+_BINDER = "persistentvolume-binder-controller"  # without the other controllers, Kubernetes keeps no pod from a volume
+_FOR_DAEMON_SETS = ("daemonset-controller", "garbage-collector-controller")
 # A busy emulated CPU needs more time than the keeper grants by default.
 PATIENT = f"""sed -i 's/^# progress_timeout = .*/progress_timeout = "30s"/' {layout.SETTINGS}"""
 
@@ -51,7 +53,8 @@ def package() -> bytes:
 class Site:
     """``nodes`` has the machines by their Kubernetes names. Commands raise CommandFailed, and waits raise TooLate."""
 
-    def __init__(self, lab: Lab, plane: ControlPlane) -> None:
+    def __init__(self, lab: Lab, plane: ControlPlane, images: Sequence[Path] = ()) -> None:
+        self._images = {f"/root/{image.name}": image for image in images}
         self.lab, self.plane, self.pods = lab, plane, Workloads(plane)
         installed = debian.image("trixie", (*packaged.DEPENDS, "python3-yaml", *kubelet.PACKAGES))
         ways.build(lab.workdir, network.RELAY)
@@ -65,26 +68,30 @@ class Site:
         node = debian.switched_off(self.lab, installed, f"node{number}", (card,))
         # The archive is a disk, because the agent would take minutes for the kubelet.
         archive = self.lab.workdir / f"{node.name}.tar"
-        archive.write_bytes(kubelet.tar(kubelet.files(self.plane, number)))
+        images = {path: image.read_bytes() for path, image in self._images.items()}
+        archive.write_bytes(kubelet.tar({**kubelet.files(self.plane, number), **images}))
         node.images = {**node.images, "files": archive}
         return node
 
     def start(self) -> None:
-        """Boot everything, and wait until both kubelets are ready. The package is installed, and not set up."""
+        """Boot everything, and wait until both kubelets are ready. Package or images are there, and not set up."""
         self.lab.prepare()
         self.lab.nodes += self.nodes.values()
-        built = package()
+        built = b"" if self._images else package()
         self.lab.start()
         self.array.begin()
         self.on_both(lambda name: self._join(name, built))
 
     def _join(self, name: str, built: bytes) -> None:
         node = self.nodes[name]
-        node.put(PACKAGE, built)
         self.sh(name, f"tar -xmf /dev/disk/by-id/virtio-files.{node.name} -C / && hostnamectl hostname {name}")
         server.connect(node)
-        self.sh(name, f"dpkg -i {PACKAGE} </dev/null && {PATIENT}")
+        if built:
+            node.put(PACKAGE, built)
+            self.sh(name, f"dpkg -i {PACKAGE} </dev/null && {PATIENT}")
         self.sh(name, kubelet.START)
+        for path in self._images:
+            self.sh(name, f"ctr --namespace k8s.io images import {path} && rm {path}")
         pace.until(180, lambda: self._ready(name), f"the kubelet of {name} is not ready", every_s=1)
         self.lab.say(f"the kubelet of {name} is ready")
 
@@ -161,25 +168,31 @@ class Site:
         return done.stdout + done.stderr if done.returncode else ""
 
 
-def _binder(plane: ControlPlane) -> subprocess.Popen[bytes]:
-    """Start the one controller that the site needs. Without the others, Kubernetes keeps no pod from a volume."""
-    program = plane.programs / "kube-controller-manager"
+def _start(plane: ControlPlane, name: str, *options: str) -> subprocess.Popen[bytes]:
+    """Start a program of the control plane."""
+    program = plane.programs / name
     if not program.exists():
-        raise NoKubernetes(f"{plane.programs} lacks {program.name}: put it there")
-    options = ("--secure-port=0", "--leader-elect=false", "--controllers=persistentvolume-binder-controller")
-    return process.start([str(program), f"--kubeconfig={plane.kubeconfig}", *options], plane.workdir / "binder.log")
+        raise NoKubernetes(f"{plane.programs} lacks {name}: put it there")
+    command = [str(program), f"--kubeconfig={plane.kubeconfig}", "--secure-port=0", "--leader-elect=false", *options]
+    return process.start(command, plane.workdir / f"{name}.log")
 
 
 @contextmanager
-def site(kernel: str = "6.12") -> Iterator[Site]:
-    """Start a site that enforces nothing yet. Raises NoKubernetes, ImageError, LostVM, CommandFailed, TooLate."""
+def site(kernel: str = "6.12", images: Sequence[Path] = ()) -> Iterator[Site]:
+    """Start a site that enforces nothing yet. Raises NoKubernetes, ImageError, LostVM, CommandFailed, TooLate.
+
+    With ``images``, the nodes get these instead of the package, and DaemonSets work.
+    """
     with ExitStack() as stack:
         lab = Lab(kernel, 0, etcd=False)
         stack.callback(lab.stop)
         plane = ControlPlane(lab.workdir / "plane", [kubelet.API_ADDRESS])
         stack.callback(plane.stop)
         plane.start()
-        stack.callback(process.stop, _binder(plane))
-        made = Site(lab, plane)
+        controllers = ",".join((_BINDER, *(_FOR_DAEMON_SETS if images else ())))
+        stack.callback(process.stop, _start(plane, "kube-controller-manager", f"--controllers={controllers}"))
+        if images:
+            stack.callback(process.stop, _start(plane, "kube-scheduler"))
+        made = Site(lab, plane, images)
         made.start()
         yield made

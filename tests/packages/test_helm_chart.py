@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The chart as Helm 3 and 4 lint and render it, and the archive of its image. No cluster is asked."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from enforcer import __version__
+from enforcer.chart import places, values
+from enforcer.settings.sections import SECTIONS
+from tools.lab.kubernetes import programs
+from tools.lab.kubernetes.chart import CHART, Helm
+from tools.lab.kubernetes.control_plane import GROUP, MANIFEST
+from tools.packaging import image
+
+OLDEST = "--kube-version=1.30.0"
+
+
+@pytest.fixture(params=programs.HELM)
+def helm(request: pytest.FixtureRequest, tmp_path: Path) -> Helm:
+    try:
+        return Helm(tmp_path, major=request.param)
+    except programs.NoKubernetes as missing:
+        pytest.skip(str(missing))
+
+
+def rendered(helm: Helm, **given: object) -> list[dict[str, Any]]:
+    return list(filter(None, yaml.safe_load_all(helm.run("template", OLDEST, str(CHART), **given))))
+
+
+def pod_of(helm: Helm, **given: object) -> dict[str, Any]:
+    return next(each for each in rendered(helm, **given) if each["kind"] == "DaemonSet")["spec"]["template"]
+
+
+def test_helm_lint_finds_nothing(helm: Helm) -> None:
+    assert "0 chart(s) failed" in helm.run("lint", "--strict", OLDEST, str(CHART))
+
+
+def test_the_chart_has_the_whole_manifest_and_helm_keeps_all_of_it(helm: Helm) -> None:
+    kept = [each for each in rendered(helm) if each["kind"] not in ("DaemonSet", "ServiceAccount")]
+    assert all(each["metadata"].pop("annotations") == {"helm.sh/resource-policy": "keep"} for each in kept)
+    shipped = list(filter(None, yaml.safe_load_all(MANIFEST.read_text())))
+    assert len(kept) == len(shipped) and all(each in kept for each in shipped), f"cp {MANIFEST} {CHART}/files"
+
+
+def test_the_pod_gets_the_values_as_they_were_written(helm: Helm) -> None:
+    policy = '# {{ fail "x" }} $(NODE) <no value> "\\n\' é \U0001f4be\n---\nkind: Pod\n\t\n'
+    settings = {"daemon": {"number": 12_000_000, "list": ["a: b"]}}
+    text = pod_of(helm, policy=policy, settings=settings, removeFrom=["n1"])["metadata"]["annotations"][
+        f"{GROUP}/values"
+    ]
+    assert repr(values.parse(text, "n1").settings["daemon"]["number"]) == "12000000"
+    assert values.parse(text, "n1") == values.Values(policy, settings, remove=True)
+
+
+def test_the_default_values_ask_for_nothing_and_name_the_image_of_this_version(helm: Helm) -> None:
+    pod = pod_of(helm)
+    assert values.parse(pod["metadata"]["annotations"][f"{GROUP}/values"], "n1") == values.Values()
+    (container,) = pod["spec"]["containers"]
+    assert container["image"] == f"{image.REPOSITORY}:{__version__}"
+    assert container["startupProbe"]["exec"]["command"][0] == f"{places.CURRENT}/{places.PYTHON}"
+    assert not any("hostPath" in volume for volume in pod["spec"]["volumes"]), "a copy of a mount keeps its lease"
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"polcy": ""}, {"remove": "false"}, {"image": {"tag": 1}}, {"settings": {"store": {"kind": "sqlite"}}}],
+    ids=str,
+)
+def test_a_mistyped_value_is_an_error(helm: Helm, given: dict[str, object]) -> None:
+    with pytest.raises(RuntimeError, match="schema"):
+        rendered(helm, **given)
+
+
+def test_the_chart_keeps_up_with_the_version_and_the_sections_of_the_settings() -> None:
+    about = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert (about["version"], about["appVersion"]) == (__version__, __version__)
+    offered = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]["properties"]
+    assert SECTIONS.keys() ^ offered.keys() == {"node", "paths", "fencing"}
+
+
+def test_each_part_of_the_archive_is_found_by_its_digest(tmp_path: Path) -> None:
+    (tmp_path / "top/opt").mkdir(parents=True)
+    with tarfile.open(image.pack(tmp_path / "top", tmp_path)) as archive:
+
+        def part(named: dict[str, Any]) -> bytes:
+            data = archive.extractfile(f"blobs/{named['digest'].replace(':', '/')}").read()
+            assert (f"sha256:{hashlib.sha256(data).hexdigest()}", len(data)) == (named["digest"], named["size"])
+            return data
+
+        manifest = json.loads(part(json.load(archive.extractfile("index.json"))["manifests"][0]))
+        assert part(manifest["layers"][0]).startswith(b"opt/")
+        assert json.loads(part(manifest["config"]))["rootfs"]["diff_ids"] == [manifest["layers"][0]["digest"]]

@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The life of a release of the Helm chart, on two nodes that lack the package. Each case goes on from the last one.
+
+At first, /usr is read-only and Python does not start. On the second node, /opt is a link, as on CoreOS.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from lab_pods import ONE, REFUSED, TWO, conflicts, leases, start_writer, verdicts, wait_refused
+
+from enforcer import __version__
+from enforcer.chart import places
+from enforcer.cluster.kubernetes.node_label import LABEL
+from enforcer.install import layout
+from tools.lab import pace
+from tools.lab.kubernetes import chart, programs
+from tools.lab.kubernetes import site as sites
+from tools.lab.kubernetes.site import Site
+from tools.lab.kubernetes.workloads import CORE, DEFAULT
+
+RULE = "/etc/enforcer/policy.d/70-kubernetes.toml"
+ENFORCING = layout.KUBERNETES_POLICY.read_text()
+PATIENT = {"keeper": {"progress_timeout": "30s"}}
+LIKE_AN_APPLIANCE = """
+mount --rbind /usr /usr && mount -o remount,bind,ro /usr && mount --bind /dev/null "$(realpath /usr/bin/python3)" &&
+! touch /usr/probe && ! python3 -V
+"""
+ALL_FILES = "find /etc /opt/ /usr /var/opt -xdev | sort -u"
+
+
+class Release:
+    """The release on a site, and the volume that a pod writes to throughout."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.helm = chart.Helm(site.lab.workdir, site.plane.kubeconfig)
+        self.claim = site.claim("data", "ReadWriteMany")
+        site.sh(TWO, "rm -r /opt && ln -s var/opt /opt")
+        site.on_both(lambda node: site.sh(node, f"{LIKE_AN_APPLIANCE.strip()} && {ALL_FILES} > /root/files"))
+
+    def pods(self) -> dict[str, dict[str, Any]]:
+        found = self.site.plane.call("GET", f"{CORE}/namespaces/{chart.NAMESPACE}/pods")[1]["items"]
+        return {pod["spec"].get("nodeName", ""): pod for pod in found}
+
+    def ready(self) -> list[str]:
+        def is_ready(pod: dict[str, Any]) -> bool:
+            return any(each["ready"] for each in pod["status"].get("containerStatuses", ()))
+
+        return sorted(node for node, pod in self.pods().items() if is_ready(pod))
+
+    def events(self, reason: str = "") -> dict[str, str]:
+        chosen = "source=mount-enforcer,involvedObject.kind=Node" + (f",reason={reason}" if reason else "")
+        found = self.site.plane.call("GET", f"{DEFAULT}/events?fieldSelector={chosen}")[1]["items"]
+        return {
+            each["involvedObject"]["name"]: each["message"] for each in sorted(found, key=lambda e: e["lastTimestamp"])
+        }
+
+    def wait(self, true: Any, what: str) -> Any:
+        return pace.until(480, true, lambda: f"{what}: {self.events()}", every_s=2)
+
+    def wait_rolled_out(self) -> None:
+        def is_done() -> bool:
+            assert not self.events("InstallationFailed")
+            told = self.site.plane.kubectl(
+                "-n", chart.NAMESPACE, "rollout", "status", "--watch=false", f"ds/{chart.NAME}"
+            )
+            return "successfully rolled out" in told and self.ready() == [ONE, TWO]
+
+        self.wait(is_done, "the rollout does not end")
+
+    def delete_pod(self, node: str) -> None:
+        old = self.pods()[node]["metadata"]["name"]
+        self.site.plane.kubectl("-n", chart.NAMESPACE, "delete", "pod", old)
+        self.wait_rolled_out()
+
+    def labelled(self) -> list[str]:
+        return self.site.plane.kubectl("get", "nodes", "-l", LABEL, "-o", "jsonpath={.items[*].metadata.name}").split()
+
+    def daemons(self, node: str) -> list[str]:
+        return self.site.sh(node, "systemctl show --value -p MainPID enforcerd enforcer-keeper").split()
+
+    def check_writer(self) -> None:
+        """The writer ends at its first error, and its kubelet would start it again."""
+        self.site.wait_writing(ONE, self.claim)
+        (container,) = self.site.plane.call("GET", f"{DEFAULT}/pods/writer")[1]["status"]["containerStatuses"]
+        assert (container["restartCount"], list(container["state"])) == (0, ["running"])
+        assert self.site.writers(self.claim) == [ONE]
+        assert not verdicts(self.site, ONE, self.claim, "refuse")
+        assert len(leases(self.site)) == 1
+        assert not conflicts(self.site)
+
+
+@pytest.fixture(scope="module")
+def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Release]:
+    try:
+        programs.helm()
+    except programs.NoKubernetes as error:
+        pytest.skip(str(error))
+    with sites.site(request.config.getoption("--kernel"), chart.images(tmp_path_factory.mktemp("images"))) as site:
+        yield Release(site)
+
+
+def test_a_node_that_cannot_enforce_says_why_and_its_pod_is_ready(release: Release) -> None:
+    site = release.site
+    site.sh(TWO, "mv /dev/fuse /dev/no-fuse")
+    start_writer(site, "writer", ONE, release.claim)
+    release.helm.apply(settings=PATIENT)
+    release.wait_rolled_out()
+    assert release.events("CannotEnforce") == {TWO: "this node cannot enforce: /dev/fuse is not there (modprobe fuse)"}
+    assert "CannotEnforce" in site.plane.kubectl("describe", "node", TWO)
+    assert site.sh(TWO, f"{ALL_FILES} | diff /root/files -") == ""
+    site.sh(TWO, "mv /dev/no-fuse /dev/fuse")
+    release.delete_pod(TWO)
+
+
+def test_the_daemons_begin_in_mode_audit_and_use_nothing_of_the_pod_or_of_the_hosts_usr(release: Release) -> None:
+    site = release.site
+    assert sorted(release.events("Installed")) == [ONE, TWO]
+    assert release.labelled() == []
+    for node in site.nodes:
+        assert 'mode  = "audit"' in site.sh(node, f"cat {RULE}")
+        for pid in release.daemons(node):
+            mapped = site.sh(node, f"grep -o '/.*' /proc/{pid}/maps | sort -u").splitlines()
+            code = [path for path in mapped if ".so" in path or "python" in path]
+            assert any("libbpf" in path for path in code) or pid != release.daemons(node)[0]
+            assert [path for path in code if f"{places.HOME}/{__version__}-" not in path] == []
+            assert site.sh(node, f"cat /proc/{pid}/cgroup").startswith("0::/system.slice/enforcer")
+            assert site.sh(node, f"readlink /proc/{pid}/ns/*") == site.sh(node, "readlink /proc/1/ns/*")
+    assert site.sh(ONE, "sh -lc 'enforcer version'").endswith(__version__)
+    release.check_writer()
+
+
+def test_the_policy_of_the_chart_refuses_the_second_writer(release: Release) -> None:
+    site = release.site
+    before = release.daemons(ONE)
+    release.helm.apply(policy=ENFORCING)
+    release.wait_rolled_out()
+    release.wait(lambda: release.labelled() == [ONE, TWO], "the nodes get no label")
+    assert release.daemons(ONE) == before
+    site.pods.create("second", TWO, release.claim)
+    assert wait_refused(site, TWO, release.claim)["holder"]["node"] == ONE
+    assert ONE in site.pods.wait_event("second", REFUSED)["message"]
+    release.check_writer()
+
+
+def test_a_broken_policy_stops_the_rollout_at_the_first_node_which_keeps_its_policy(release: Release) -> None:
+    site = release.site
+    release.helm.apply(policy=ENFORCING.replace('"enforce"', '"enforse"'))
+    ((node, said),) = release.wait(lambda: release.events("InstallationFailed"), "no node complains").items()
+    assert said.startswith("policy:9: ")
+    assert release.ready() == sorted({ONE, TWO} - {node})
+    assert site.nodes[node].get(RULE).decode() == ENFORCING
+    assert release.labelled() == [ONE, TWO]
+
+
+def test_an_upgrade_with_default_values_keeps_the_policy_and_costs_the_writer_nothing(release: Release) -> None:
+    site = release.site
+    release.helm.apply(image={"tag": chart.NEXT_VERSION})
+    release.wait(lambda: chart.NEXT_VERSION in json.dumps(release.events("Installed")), "no node upgrades")
+    site.plane.kubectl("delete", "events", "--field-selector=reason=InstallationFailed")
+    release.wait_rolled_out()
+    for node in site.nodes:
+        (tree,) = site.sh(node, f"ls -d {places.HOME}/[0-9]*").split()
+        assert chart.NEXT_VERSION in tree
+        for pid in release.daemons(node):
+            assert site.sh(node, f"readlink /proc/{pid}/exe").endswith(f"{tree}/{places.INTERPRETER}")
+        assert site.nodes[node].get(RULE).decode() == ENFORCING
+    assert release.labelled() == [ONE, TWO]
+    release.check_writer()
+
+
+def test_a_deleted_pod_changes_nothing(release: Release) -> None:
+    before = release.daemons(ONE)
+    release.delete_pod(ONE)
+    assert release.daemons(ONE) == before
+    release.check_writer()
+
+
+def test_without_the_release_a_rebooted_node_has_its_gate_before_its_kubelet(release: Release) -> None:
+    site = release.site
+    release.helm.run("uninstall", chart.NAME)
+    release.wait(lambda: not release.pods(), "the pods stay")
+    site.nodes[TWO].reboot(600)
+    refused = len(verdicts(site, TWO, release.claim, "refuse"))
+    gate = site.sh(TWO, "systemctl show --value -p ActiveEnterTimestampMonotonic enforcerd")
+    kubelet = site.sh(TWO, "systemctl show --value -p InactiveExitTimestampMonotonic kubelet")
+    assert 0 < int(gate) < int(kubelet)
+    assert "enforcerd.service" in site.sh(TWO, "systemctl show -p After kubelet")
+    site.wait_granting(TWO)
+    release.wait(lambda: len(verdicts(site, TWO, release.claim, "refuse")) > refused, "the second pod is not refused")
+    assert release.labelled() == [ONE, TWO]
+    release.check_writer()
+
+
+def test_removal_is_refused_under_a_lease_and_then_leaves_only_the_documented_files(release: Release) -> None:
+    site = release.site
+    site.pods.delete("second")
+    before = release.daemons(ONE)
+    release.helm.apply(image={"tag": chart.NEXT_VERSION}, remove=True)
+    release.wait_rolled_out()
+    assert list(release.events("Removed")) == [TWO]
+    assert "this node holds leases" in release.events("RemovalRefused")[ONE]
+    assert (release.labelled(), release.daemons(ONE)) == ([ONE], before)
+    site.wait_writing(ONE, release.claim)
+
+    site.pods.delete("writer")
+    release.wait(lambda: ONE in release.events("Removed"), "the first node keeps it")
+    assert release.labelled() == []
+    for node in site.nodes:
+        changed = site.sh(node, f"{ALL_FILES} | diff /root/files - | grep '^[<>]'").splitlines()
+        documented = ("", "/enforcer.toml", "/kubernetes-ca.pem", "/policy.d", "/policy.d/70-kubernetes.toml")
+        ours = [line for line in changed if "enforcer" in line or "/opt" in line or "/systemd" in line]
+        assert ours == [f"> /etc/enforcer{path}" for path in documented]
+        others = site.sh(
+            node, "ls -d /var/lib/*enforcer* /var/log/*enforcer* /run/*enforcer* /sys/fs/bpf/*enforcer* 2>&-; :"
+        )
+        assert others.split() == ["/run/enforcer", "/var/lib/enforcer", "/var/log/enforcer"]
+        assert site.sh(node, "systemctl list-units --all --plain --no-legend 'enforcer*'") == ""
+        assert site.sh(node, "systemctl is-active kubelet") == "active"
+    assert site.writers(release.claim) == [ONE]
+    assert site.damage(release.claim) == ""

@@ -1,0 +1,75 @@
+{{- /* SPDX-License-Identifier: GPL-2.0-or-later */ -}}
+# It has no rights. A cluster that admits privileged pods by their account needs its name.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: mount-enforcer
+  namespace: {{ .Release.Namespace | quote }}
+automountServiceAccountToken: false
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: mount-enforcer
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    app.kubernetes.io/name: mount-enforcer
+    app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: mount-enforcer
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 1, maxSurge: 0}
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: mount-enforcer
+      annotations:
+        # Not a ConfigMap: its change would also reach the pods that a stopped rollout has spared.
+        mount-enforcer.internal/values: {{ pick .Values "policy" "settings" "kubeconfig" "remove" "removeFrom" | toJson | toJson }}
+    spec:
+      serviceAccountName: mount-enforcer
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      hostPID: true
+      hostNetwork: true
+      priorityClassName: {{ .Values.priorityClassName | default "" | toJson }}
+      terminationGracePeriodSeconds: 10
+      nodeSelector: {{ merge (dict) (.Values.nodeSelector | default dict) (dict "kubernetes.io/os" "linux" "kubernetes.io/arch" "amd64") | toJson }}
+      tolerations: {{ .Values.tolerations | default list | toJson }}
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      containers:
+        - name: installer
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | toJson }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: ["$(NODE)"]
+          env:
+            - name: NODE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+          securityContext: {privileged: true, readOnlyRootFilesystem: true, runAsUser: 0}
+          resources: {{ .Values.resources | default dict | toJson }}
+          # Unlike a readiness probe, this one ends with its first success, so an idle pod costs nothing.
+          startupProbe:
+            exec:
+              command:
+                - /opt/mount-enforcer-chart/current/bin/python3
+                - -ISc
+                - import os, sys; os.path.exists("/pod/state/ready") or sys.exit("not installed yet; see the Events of the Node")
+            periodSeconds: 10
+            timeoutSeconds: 30
+            failureThreshold: 1000000
+          volumeMounts:
+            - {name: values, mountPath: /pod/values, readOnly: true}
+            - {name: state, mountPath: /pod/state}
+      volumes:
+        - name: values
+          downwardAPI:
+            items:
+              - path: values.json
+                fieldRef: {fieldPath: "metadata.annotations['mount-enforcer.internal/values']"}
+        - name: state
+          emptyDir: {medium: Memory}

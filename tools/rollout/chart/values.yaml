@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+# docs/helm.md explains these values.
+
+image:
+  # The name in the archive of "make image". Give your own if you push the image to a registry.
+  repository: localhost/mount-enforcer
+  # The chart's version, if empty.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The text of /etc/enforcer/policy.d/70-kubernetes.toml. If it is empty, a node keeps the policy that it has,
+# and a new node begins in mode audit.
+policy: ""
+
+# Keys of enforcer.toml, by section, as in {keeper: {progress_timeout: 30s}}. A node keeps all other keys.
+settings: {}
+
+# The path of the kubelet's kubeconfig on the nodes, if it is not found by itself.
+kubeconfig: ""
+
+# Remove mount-enforcer from all nodes, or from the nodes with these names. A node refuses while it holds leases.
+remove: false
+removeFrom: []
+
+nodeSelector: {}
+# A node without the gate would mount any volume, so the pod tolerates every taint.
+tolerations:
+  - operator: Exists
+priorityClassName: system-node-critical
+# For the pod. The daemons run outside of it.
+resources:
+  requests: {cpu: 1m, memory: 32Mi}
