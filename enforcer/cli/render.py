@@ -48,15 +48,12 @@ def explanation(found: Explanation, effect: str) -> list[Table | Text]:
 def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Table | Text]:
     """``status``: one screen, troubles last, where the eye ends."""
     store, kernel, keeper = mapping(data, "store"), mapping(data, "kernel"), mapping(data, "keeper")
-    enforcing = data.get("enforcing") is True
     grid = Table.grid(padding=(0, 2, 0, 0))
     grid.add_column(style="dim", no_wrap=True)
     grid.add_column(overflow="fold")
-    mode = text(data, "mode")
     grid.add_row("node", cell(f"{text(data, 'node')}, boot id {text(data, 'boot_id')}"))
     grid.add_row("session", cell(text(data, "session")))
-    state = f"yes, mode {mode}" if enforcing else f"NO, mode {mode}"
-    grid.add_row("enforcing", cell(state, "green" if enforcing else "bold red"))
+    grid.add_row("enforcing", _enforcing(data))
     policy = f"generation {number(data, 'generation')}, digest {text(data, 'policy_digest')[:16]}"
     grid.add_row("policy", cell(policy))
     _add_store(grid, store)
@@ -91,6 +88,19 @@ def status_grid(data: Mapping[str, object], *, counters: bool = True) -> list[Ta
         grid.add_row("counters", cell(", ".join(counts)))
     _add_waiting(grid, data)
     return [grid, *(cell(said, style, 4096) for said, style in finding_lines.of_status(data))]
+
+
+def _enforcing(data: Mapping[str, object]) -> Text:
+    """Say whether the gate is in force, and whether it refuses anything. Scripts search for the first words."""
+    mode = text(data, "mode")
+    guarded = mapping(data, "guarded")
+    if data.get("enforcing") is not True:
+        return cell(f"NO, mode {mode}", "bold red")
+    if mode != "enforce":
+        return cell(f"yes, mode {mode}, but enforcerd only records", "yellow")
+    if number(guarded, "audit") and not number(guarded, "enforce"):
+        return cell("yes, mode enforce, but the policy only records", "yellow")
+    return cell("yes, mode enforce", "green")
 
 
 def _add_waiting(grid: Table, data: Mapping[str, object]) -> None:

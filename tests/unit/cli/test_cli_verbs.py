@@ -51,6 +51,20 @@ def test_scripts_that_search_status_for_the_mode_or_the_devices_find_what_they_f
     assert "mode enforce" not in text and ["devices", "5"] in map(str.split, text.splitlines())
 
 
+@pytest.mark.parametrize(
+    ("change", "said"),
+    [
+        ({"guarded": {"enforce": 0, "audit": 2}}, "yes, mode enforce, but the policy only records"),
+        ({"mode": "audit"}, "yes, mode audit, but enforcerd only records"),
+        ({"guarded": {"enforce": 1, "audit": 2}}, "yes, mode enforce"),
+    ],
+)
+def test_status_does_not_call_a_gate_that_refuses_nothing_just_enforcing(daemon: Daemon, capsys, change, said) -> None:
+    daemon.replies = {"status": STATUS | change}
+    assert main(["status", "--socket", str(daemon.path)]) == 0
+    assert ["enforcing", *said.split()] in map(str.split, capsys.readouterr().out.splitlines())
+
+
 def test_fence_run_says_what_is_free_now_and_that_the_node_is_left_off(
     daemon: Daemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
