@@ -174,7 +174,7 @@ CODES: dict[str, Code] = {
         Verdict.BUT, "this node has no session: new uses are refused", "journalctl -u enforcer-keeper", published=False
     ),
     "store-unreachable": _critical(
-        Verdict.BUT, "the store is away: new uses are refused", "enforcer doctor", published=False
+        Verdict.BUT, "the store is unreachable: new uses are refused", "enforcer doctor", published=False
     ),
     "joining": _warning(
         Verdict.BUT, "this node is still joining the cluster", "wait: it ends by itself", published=False

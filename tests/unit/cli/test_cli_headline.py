@@ -47,7 +47,7 @@ SAFE = {
     "Protected, but enforcer-keeper does not run": {"keeper": {"detail": "enforcer-keeper is not running"}},
     "Protected, but this node has no session": {"keeper": {"alive": False}},
     "Protected, but this node has no session:": {"store": {"reachable": False, "no_session": True}},
-    "Protected, but the store is away": {"store": {"reachable": False}, "warnings": ["store: no answer"]},
+    "Protected, but the store is unreachable": {"store": {"reachable": False}, "warnings": ["store: no answer"]},
     "Protected, but this node is still joining": {"store": STORE | {"joining": "it waits"}},
     "Protected, but the cluster manager": {"cluster": {"view": "pacemaker", "quorum": "lost"}},
     "Protected, but a node that is gone": {"stranded": [{"node": "node-1"}]},
