@@ -17,6 +17,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device
 
 _UNITS = Path("etc/systemd/system")
+_SOURCES = (_UNITS, *(Path(top, "lib/systemd/system") for top in ("usr/local", "usr", "")))  # the first one wins
 
 
 class BootUse(NamedTuple):
@@ -55,14 +56,16 @@ def _of_tables(root: Path) -> Iterator[BootUse]:
 
 def _of_units(root: Path) -> Iterator[BootUse]:
     """Find the mount and swap units that somebody has written and enabled."""
-    links = sorted(link for kind in ("mount", "swap") for link in (root / _UNITS).glob(f"*.target.*/*.{kind}"))
+    links = sorted(link for kind in ("mount", "swap") for link in (root / _UNITS).glob(f"*.*.*/*.{kind}"))
     for name in dict.fromkeys(link.name for link in links):
-        text = text_of(root / _UNITS / name)
+        directory = next((each for each in _SOURCES if (root / each / name).exists()), _UNITS)
+        files = (root / directory / name, *sorted((root / _UNITS / f"{name}.d").glob("*.conf")))
+        text = re.sub(r"(?m)^[ \t]*[#;].*", "", "\n".join(map(text_of, files)))
         keys = dict(re.findall(r"(?m)^[ \t]*(What|Where)[ \t]*=[ \t]*(.*?)\s*$", text))
         if re.match(r"/dev/|[A-Z]+=", source := keys.get("What", "")) and tables.PREPARE not in text:
-            place = f"/{_UNITS}/{name}"
+            place = f"/{directory}/{name}"
             remedy = f"replace {place} by a line of /etc/fstab with the option {tables.OPTION}"
             if name.endswith(".swap"):
                 remedy = f"swap cannot wait, so disable {place}"
-            is_needed = any(link.name == name and link.parent.suffix == ".requires" for link in links)
+            is_needed = any(link.name == name and link.parent.name.endswith(".target.requires") for link in links)
             yield BootUse(source, keys.get("Where", source), place, is_needed, remedy)

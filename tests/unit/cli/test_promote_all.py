@@ -303,6 +303,21 @@ MOUNT_UNIT = "[Mount]\nWhat = /dev/sdc1\nWhere=/srv\n"
             {"systemd/system/srv.mount": MOUNT_UNIT, "systemd/system/local-fs.target.requires/srv.mount": ""},
             "replace /etc/systemd/system/srv.mount by a line of /etc/fstab",
         ),
+        (
+            {
+                "systemd/system/srv.mount": f"[Unit]\n#Requires=enforcer-prepare@srv.service\n{MOUNT_UNIT}",
+                "systemd/system/local-fs.target.requires/srv.mount": "",
+            },
+            "replace /etc/systemd/system/srv.mount",
+        ),
+        (
+            {
+                "systemd/system/srv.mount": MOUNT_UNIT.replace("/dev/sdc1", "/dev/old"),
+                "systemd/system/srv.mount.d/override.conf": "[Mount]\r\nWhat=/dev/sdc1\r\n",
+                "systemd/system/local-fs.target.requires/srv.mount": "",
+            },
+            "replace /etc/systemd/system/srv.mount",
+        ),
     ],
 )
 def test_each_way_to_use_a_disk_before_the_store_answers_holds_its_rule_up(node, files, remedy):
@@ -322,6 +337,7 @@ def test_each_way_to_use_a_disk_before_the_store_answers_holds_its_rule_up(node,
         ({"systemd/system/srv.mount": MOUNT_UNIT}, False),
         ({"crypttab": "db /dev/sdc1 none nofail"}, True),
         ({"systemd/system/srv.mount": MOUNT_UNIT, "systemd/system/multi-user.target.wants/srv.mount": ""}, True),
+        ({"systemd/system/srv.mount": MOUNT_UNIT, "systemd/system/db.service.requires/srv.mount": ""}, True),
     ],
 )
 def test_a_use_that_waits_or_that_the_boot_does_not_need_holds_nothing_up(node, files, warns):
@@ -330,6 +346,15 @@ def test_a_use_that_waits_or_that_the_boot_does_not_need_holds_nothing_up(node, 
         node.write(f"etc/{name}", text)
     found = node.promote()
     assert found["ok"] and any("the next boot" in each for each in found["warnings"]) == warns
+
+
+def test_an_enabled_unit_of_a_package_holds_its_rule_up(node):
+    node.set_up().write("usr/lib/systemd/system/srv.mount", MOUNT_UNIT)
+    link = node.root / "etc/systemd/system/local-fs.target.requires/srv.mount"
+    link.parent.mkdir(parents=True)
+    link.symlink_to("/usr/lib/systemd/system/srv.mount")
+    (skipped,) = node.promote()["skipped"]
+    assert "replace /usr/lib/systemd/system/srv.mount" in skipped["remedy"]
 
 
 def test_nothing_is_promoted_if_the_daemon_falls_silent_after_its_first_answer(node):
