@@ -153,3 +153,75 @@ def test_a_local_mirror_gives_back_the_lease_of_its_pool_too():
         return [len(before), site.judges.left_over("res")]
 
     assert told(story, Setup("btrfs")) == [3, []]
+
+
+def test_a_peer_that_is_switched_off_proves_nothing_until_it_has_listed_its_disks_again():
+    def story(site):
+        one, two = site.nodes
+        sleep(2 * READY_S)
+        two.power_off()
+        sleep(2 * site.setup.ttl_s)
+        mount_own(one)
+        exempt(one, OWN)
+        before = held(one)
+        two.power_on()
+        sleep(site.setup.ttl_s)
+        return [before, held(one)]
+
+    assert told(story, Setup()) == [[OWN], []]
+
+
+def test_a_restart_does_not_make_a_disk_local_that_a_peer_has_lost_sight_of():
+    def story(site):
+        one, two = site.nodes
+        sleep(2 * READY_S)
+        Use(site, Step("mount", for_s=1000))
+        sleep(READY_S)
+        exempt(one, "wwn-*")
+        block = two.boot.kernel.block
+        disk = block.disks()[0]
+        block.remove(disk)
+        sleep(3 * READY_S)
+        one.boot.terminate()
+        sleep(5 * READY_S)
+        block.add_disk(disk.lun, disk.login)
+        sleep(READY_S)
+        return Use(site, Step("mount", 1)).worked()
+
+    assert not told(story, Setup())
+
+
+def test_a_mirror_keeps_the_lease_of_its_pool_after_its_shared_half_has_gone():
+    def story(site):
+        one, two = site.nodes
+        label_btrfs(site.luns)
+        two.boot.kernel.block.remove(two.boot.kernel.block.disks()[0])
+        sleep(2 * READY_S)
+        Use(site, Step("mount", for_s=1000))
+        sleep(READY_S)
+        exempt(one, "wwn-*")
+        block = one.boot.kernel.block
+        shared = block.disks()[1]
+        for file in [file for file in block.files if file.device is shared]:
+            one.boot.kernel.close(file)
+        block.remove(shared)
+        sleep(site.setup.ttl_s)
+        return site.judges.left_over("res")
+
+    left = told(story, Setup("btrfs"))
+    assert len(left) == 2 and any("pool" in each for each in left), left
+
+
+def test_a_rule_that_comes_back_during_an_unanswered_release_gets_a_live_lease():
+    def story(site):
+        node = site.nodes[0]
+        sleep(2 * READY_S)
+        mount_own(node)
+        with node.conditions.under(Fault("lost-answers", aim="release")):
+            exempt(node, OWN)
+            (node.place / "policy.d/05-own.toml").unlink()
+            reload(node)
+        sleep(site.setup.ttl_s)
+        return [held(node), [each["state"] for each in ask(node, "who")["devices"] if each["name"] == "sdx"]]
+
+    assert told(story, Setup()) == [[OWN, "sdx"], ["live"]]

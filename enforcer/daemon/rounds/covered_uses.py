@@ -13,7 +13,7 @@ from functools import partial
 
 from enforcer.cluster.store import Telling
 from enforcer.model.lease import Guarantee, HeldLease, Standing
-from enforcer.model.pools import is_pool, pools_in
+from enforcer.model.pools import Pool, is_pool, pools_in
 from enforcer.model.resource import LOOK_LOCAL, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.policy.engine import guards
@@ -146,21 +146,27 @@ class LocalLeases:
     ``policy promote --all``: the disk looks local, and the other nodes list their disks without it.
     """
 
-    def __init__(self, devices: Devices, leases: Leases, policy: CurrentPolicy) -> None:
+    def __init__(self, devices: Devices, leases: Leases, policy: CurrentPolicy, all_told: Callable[[], bool]) -> None:
+        """``all_told()``: every other node runs, and has listed its disks."""
+        self._all_told = all_told
         self._devices = devices
         self._leases = leases
         self._policy = policy
         self._reported: set[str] = set()  # at any time, because a peer that has lost its paths lists a LUN no more
         self._pools: set[ResourceId] = set()  # they follow their members
+        self._shared_pools: set[Pool] = set()  # a peer could run such a pool from a member that has left it here
         self._settled: tuple[object, ...] = ()
 
     async def hear(self, stored: tuple[HeldLease, ...]) -> None:
         """Call it after a round has learnt what the other nodes see. Raises EnforcerError, OSError."""
         catalogue = self._devices.catalogue
-        state = (catalogue.changes, catalogue.judgements, self._devices.seen(), stored)
+        state = (catalogue.changes, catalogue.judgements, self._devices.seen(), self._all_told(), stored)
         if state == self._settled:
             return
         self._reported.update(self._devices.seen())
+        for lease, _ in self._leases.held():
+            if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
+                self._shared_pools.update(pools_in(lease.facts))
         for lease, _ in self._leases.held():
             if self._can_go(lease.resource):
                 self._pools.update(pool.resource for pool in pools_in(lease.facts))
@@ -175,28 +181,39 @@ class LocalLeases:
             log.info("%s is given back: it is not guarded, looks local, and no other node reports it", resource)
 
     def _can_go(self, resource: ResourceId) -> bool:
-        """A pool keeps all its leases if one of its members may be shared."""
+        """A pool keeps all its leases if one of its members is guarded, or may be shared."""
         held = self._leases.of(resource)
-        if held is None or not (self._devices.alone or self._devices.seen()):  # else no second node has told yet
+        if held is None or not (self._devices.alone or (self._devices.seen() and self._all_told())):
+            return False
+        pools = pools_in(held.lease.facts)
+        if self._shared_pools.intersection(pools):
             return False
         if is_pool(resource.lun):
             return resource in self._pools and not self._leases.members_of_lease(resource)
-        others = (member for pool in pools_in(held.lease.facts) for member in self._leases.members_of(pool))
-        return self._is_local(resource) and all(map(self._is_local, others))
+        disks = (resource, *(member for pool in pools for member in self._leases.members_of(pool)))
+        return all(self._is_local(each) and not any(map(self._is_guarded, self._known(each))) for each in disks)
 
     def _is_local(self, resource: ResourceId) -> bool:
         held = self._leases.of(resource)
         if held is None or held.lease.guarantee is Guarantee.RESERVATION:  # the settings call that LUN shared
             return False
+        if held.readopted and not self._devices.alone:  # a peer may have reported it to the daemon before
+            return False
         if is_change(resource) or resource.lun in self._reported:
             return False
-        known = [self._devices.known[dev] for dev in self._devices.counted_for(resource)]
-        return bool(known) and all(map(self._needs_no_lease, known))
+        known = self._known(resource)
+        return bool(known) and all(map(_looks_local, known))
 
-    def _needs_no_lease(self, known: Known) -> bool:
+    def _known(self, resource: ResourceId) -> list[Known]:
+        return [self._devices.known[dev] for dev in self._devices.counted_for(resource)]
+
+    def _is_guarded(self, known: Known) -> bool:
         """Ask the policy too, because a reload judges the devices in portions."""
-        device = known.device
-        if known.guarding.guarded or known.facts.seen_by or device.problem or device.system == SWAP:
-            return False
-        looks_local = frozenset() < device.all_transports <= LOOK_LOCAL
-        return looks_local and not guards(self._policy.now, device, known.facts).guarded
+        if known.guarding.guarded or known.device.system == SWAP:
+            return True
+        return guards(self._policy.now, known.device, known.facts).guarded
+
+
+def _looks_local(known: Known) -> bool:
+    device = known.device
+    return not (known.facts.seen_by or device.problem) and frozenset() < device.all_transports <= LOOK_LOCAL

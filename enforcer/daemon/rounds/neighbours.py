@@ -158,6 +158,10 @@ class Neighbours:
         self._heard = heard
         return changed
 
+    def all_told(self) -> bool:
+        """Tell whether every other node runs and has listed its disks. One that is away may have got more since."""
+        return all(each.live and each.policy_digest for each in self._sorted.others)
+
     async def tell_uses(self, used: Callable[[], frozenset[ResourceId]]) -> None:
         """Tell a store that wants to hear it which leases are used. Raises StoreUnavailable, LeaseLost."""
         if isinstance(self._store, HearsOfUses):

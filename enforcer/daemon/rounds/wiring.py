@@ -66,8 +66,7 @@ def wire(
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
-    # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
-    local = () if isinstance(store, TellsNearby) else (LocalLeases(devices, leases, base.policy).hear,)
+    local = LocalLeases(devices, leases, base.policy, neighbours.all_told)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -98,5 +97,6 @@ def wire(
             ),
             nodes.status,
         ),
-        on_leases=(nodes.hear, *local),
+        # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
+        on_leases=(nodes.hear,) if isinstance(store, TellsNearby) else (nodes.hear, local.hear),
     )
