@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+# The package refuses too, but only on its own node. The others would then be left without the gate.
+- name: Ask for the leases
+  ansible.builtin.command:
+    argv: ["{{ _mount_enforcer_program }}", who, --json]
+  register: _mount_enforcer_who
+  check_mode: false
+  changed_when: false
+  failed_when: false
+  when: _mount_enforcer_installed | length > 0
+
+- name: Require that no node holds a lease
+  ansible.builtin.fail:
+    msg: >-
+      This node holds {{ _mount_enforcer_held | join(', ') }}, so nothing is removed.
+      Move its work away, and then run there: enforcer drain
+  vars:
+    _mount_enforcer_told: "{{ _mount_enforcer_who.stdout | from_json }}"
+    _mount_enforcer_held: >-
+      {{ _mount_enforcer_told.leases | default([]) | selectattr('holder.boot_id', 'eq', _mount_enforcer_told.boot_id)
+         | map(attribute='resource') | reject('match', 'wishes/') | list }}
+  when:
+    - _mount_enforcer_who.rc | default(1) == 0
+    - _mount_enforcer_held | length > 0
+
+- name: Remove the package
+  ansible.builtin.package:
+    name: mount-enforcer
+    state: absent
+    use: "{{ 'apt' if _mount_enforcer_has_apt else 'auto' }}"
+    purge: "{{ mount_enforcer_purge if _mount_enforcer_has_apt else omit }}"
+  register: _mount_enforcer_removed
+  when: not ansible_check_mode and _mount_enforcer_is_removed
+
+- name: Show what the package says, as of lines in fstab
+  ansible.builtin.debug:
+    msg: "{{ ['mount-enforcer would be removed.'] if ansible_check_mode else _mount_enforcer_said }}"
+  vars:
+    _mount_enforcer_said: >-
+      {{ (_mount_enforcer_removed.stdout_lines | default([]) + _mount_enforcer_removed.stderr_lines | default([]))
+         | select('match', 'mount-enforcer: ') | list }}
+  changed_when: ansible_check_mode
+  when: _mount_enforcer_is_removed
+
+- name: Find the credentials, and the copies of old settings
+  ansible.builtin.find:
+    paths: /etc/enforcer
+    patterns: >-
+      {{ _mount_enforcer_credentials | map(attribute='path') | map('basename') | list
+         + (['enforcer.toml.*~'] if mount_enforcer_purge | bool else []) }}
+  register: _mount_enforcer_left
+
+- name: Delete these, and what an RPM cannot purge
+  ansible.builtin.file:
+    path: "{{ item }}"
+    state: absent
+  loop: >-
+    {{ _mount_enforcer_left.files | map(attribute='path') | list
+       + ([_mount_enforcer_settings_file, '/var/lib/enforcer', '/var/log/enforcer', '/run/enforcer/cluster.toml']
+          if mount_enforcer_purge | bool and not _mount_enforcer_has_apt else []) }}
+  diff: false

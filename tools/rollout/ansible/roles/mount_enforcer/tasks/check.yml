@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+- name: Bring the files for their check
+  ansible.builtin.command:
+    argv: [install, -D, --mode=600, /dev/stdin, "{{ _mount_enforcer_stage.path }}{{ item }}"]
+    stdin: "{{ _mount_enforcer_texts[item] | string }}"
+    stdin_add_newline: false
+  loop: "{{ _mount_enforcer_differing | union(_mount_enforcer_policy_texts | list) }}"
+  check_mode: false
+  changed_when: false
+  no_log: true
+
+- name: Check the policy as a whole
+  ansible.builtin.command:
+    argv:
+      - "{{ _mount_enforcer_program }}"
+      - policy
+      - check
+      - /usr/lib/enforcer/policy.d
+      - "{{ _mount_enforcer_stage.path }}{{ _mount_enforcer_policy_dir }}"
+  register: _mount_enforcer_checked
+  check_mode: false
+  changed_when: false
+  when: mount_enforcer_policy | length > 0
+
+- name: Show what the check says of the policy
+  ansible.builtin.debug:
+    msg: "{{ _mount_enforcer_checked.stdout_lines }}"
+  when: mount_enforcer_policy | length > 0
+
+- name: Check the settings
+  ansible.builtin.command:
+    argv:
+      - "{{ _mount_enforcer_program }}"
+      - config
+      - check
+      - "{{ _mount_enforcer_stage.path }}{{ _mount_enforcer_settings_file }}"
+  check_mode: false
+  changed_when: false
+  when: _mount_enforcer_settings_file in _mount_enforcer_differing
+
+# It goes by the old settings, so it refuses another cluster. And a wrong password never reaches a running daemon.
+- name: Check the node, and the way to etcd
+  ansible.builtin.command:
+    argv: "{{ _mount_enforcer_setup_command + ['--dry-run'] + (['--new'] if _mount_enforcer_founds else []) }}"
+    expand_argument_vars: "{{ false if ansible_version.full is version('2.16', '>=') else omit }}"
+  vars:
+    _mount_enforcer_moved: >-
+      {{ dict(_mount_enforcer_differing
+              | zip(_mount_enforcer_differing | map('regex_replace', '^', _mount_enforcer_stage.path))) }}
+  check_mode: false
+  changed_when: false
+  when: not _mount_enforcer_is_member or _mount_enforcer_differing | difference(_mount_enforcer_policy_texts | list) | length > 0

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+- name: Enforce the generated rules
+  when: mount_enforcer_enforce | bool and not mount_enforcer_policy
+  block:
+    - name: Promote the rules
+      ansible.builtin.command:
+        argv: ["{{ _mount_enforcer_program }}", policy, promote, --all, --json]
+      register: _mount_enforcer_promoted
+      changed_when: ((_mount_enforcer_promoted.stdout or '{}') | from_json).files | default([]) | length > 0
+      when: not ansible_check_mode and not _mount_enforcer_is_early
+
+    - name: Tell that the rules are not promoted yet
+      ansible.builtin.debug:
+        msg: The rules stay in mode audit, because nodes of another batch may not have joined. Run the play again.
+      when: _mount_enforcer_is_early
+
+    - name: Tell whether a rule is left to promote
+      ansible.builtin.command:
+        argv: ["{{ _mount_enforcer_program }}", policy, show, --json]
+      register: _mount_enforcer_shown
+      check_mode: false
+      changed_when: _mount_enforcer_shown.rc == 0
+        and 'audit' in (_mount_enforcer_shown.stdout | from_json).rules | map(attribute='mode')
+      when: ansible_check_mode and not _mount_enforcer_is_early
+
+- name: Tell what needs attention
+  when: _mount_enforcer_runs or not ansible_check_mode
+  vars:
+    _mount_enforcer_findings: "{{ (_mount_enforcer_status.stdout | from_json).findings | rejectattr('accepted') | list }}"
+    _mount_enforcer_must_enforce: "{{ mount_enforcer_enforce | bool and not ansible_check_mode and not _mount_enforcer_is_early }}"
+  block:
+    - name: Ask for the findings
+      ansible.builtin.command:
+        argv: ["{{ _mount_enforcer_program }}", status, --json]
+      register: _mount_enforcer_status
+      check_mode: false
+      changed_when: false
+
+    - name: Show the findings, with the settings that are pending
+      ansible.builtin.debug:
+        msg: "{{ item.severity }}: {{ item.message }}; {{ item.remedy }}"
+      loop: "{{ _mount_enforcer_findings }}"
+      loop_control:
+        label: "{{ item.code }}"
+      # The trial is there to find such faults, so they do not stop it.
+      failed_when: _mount_enforcer_must_enforce and item.code in _mount_enforcer_faults + ['policy-audit', 'daemon-audit']

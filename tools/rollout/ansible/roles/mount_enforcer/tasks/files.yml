@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+# A file that somebody else has written may hold an exception that the node needs. It is neither deleted nor ignored.
+- name: Find the policy files that the role has written
+  ansible.builtin.find:
+    paths: "{{ _mount_enforcer_policy_dir }}"
+    contains: "{{ _mount_enforcer_mark | regex_escape }}"
+  register: _mount_enforcer_marked
+  when: _mount_enforcer_surplus | reject('eq', _mount_enforcer_audit_file) | list | length > 0
+
+- name: Require that the node has no policy of its own
+  ansible.builtin.fail:
+    msg: >-
+      mount_enforcer_policy lacks {{ _mount_enforcer_foreign | join(', ') }}, which the role has not written.
+      Add a file of that name to the list, or remove it from this node.
+  vars:
+    _mount_enforcer_foreign: >-
+      {{ _mount_enforcer_surplus | reject('eq', _mount_enforcer_audit_file)
+         | difference(_mount_enforcer_marked.files | default([]) | map(attribute='path') | list) }}
+  when: _mount_enforcer_foreign | length > 0
+
+- name: Make a private directory in memory
+  ansible.builtin.tempfile:
+    path: /run
+    prefix: enforcer-ansible.
+    state: directory
+  register: _mount_enforcer_stage
+  check_mode: false
+  changed_when: false
+
+# A failure is only noted here. So each node learns of it, and can clean up before the play stops.
+- name: Check the files on each node
+  any_errors_fatal: false
+  block:
+    - name: Check the files
+      ansible.builtin.import_tasks: check.yml
+  rescue:
+    - name: Note the failed check
+      ansible.builtin.set_fact:
+        _mount_enforcer_has_failed: true
+
+- name: Put the files in place
+  ansible.builtin.include_tasks: place.yml
+  when: _mount_enforcer_failed | length == 0
+
+- name: Delete the private directory
+  ansible.builtin.file:
+    path: "{{ _mount_enforcer_stage.path }}"
+    state: absent
+  check_mode: false
+  changed_when: false
+  diff: false

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+- name: Run enforcer setup
+  ansible.builtin.command:
+    argv: "{{ _mount_enforcer_setup_command + _mount_enforcer_options + (['--dry-run'] if ansible_check_mode else []) }}"
+    expand_argument_vars: "{{ false if ansible_version.full is version('2.16', '>=') else omit }}"
+  vars:
+    _mount_enforcer_moved: {}
+  register: _mount_enforcer_setup
+  check_mode: false
+  changed_when: _mount_enforcer_setup.rc == 0 and (_mount_enforcer_setup.stdout | from_json).changed
+  # In check mode, the files that it would read are not in place. files.yml has checked them.
+  when: not (ansible_check_mode and _mount_enforcer_differing | length > 0)
+
+- name: Show the notes of the set-up
+  ansible.builtin.debug:
+    msg: "{{ _mount_enforcer_notes }}"
+  vars:
+    _mount_enforcer_notes: >-
+      {{ (_mount_enforcer_setup.stdout | from_json).done | selectattr('did', 'eq', 'note') | map(attribute='what') | list }}
+  when:
+    - _mount_enforcer_setup is not skipped
+    - _mount_enforcer_notes | length > 0

@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+---
+- name: Read the policy
+  ansible.builtin.set_fact:
+    _mount_enforcer_site_policy: >-
+      {%- set texts = {} -%}
+      {%- for file in mount_enforcer_policy -%}
+      {%-   set text = lookup('ansible.builtin.template', file) if file.endswith('.j2')
+                       else lookup('ansible.builtin.file', file, rstrip=false) -%}
+      {%-   set path = _mount_enforcer_policy_dir ~ '/' ~ file | basename | regex_replace('[.]j2$', '') -%}
+      {%-   set _ = texts.update({path: [text or '', _mount_enforcer_mark, ''] | join(_mount_enforcer_newline)}) -%}
+      {%- endfor -%}
+      {{ texts }}
+    _mount_enforcer_cluster: "{{ mount_enforcer_cluster | string }}"
+    _mount_enforcer_is_older: >-
+      {{ _mount_enforcer_installed | length > 0 and _mount_enforcer_wanted_version is match('[0-9]')
+         and _mount_enforcer_installed is version(_mount_enforcer_wanted_version, '<') }}
+
+- name: Check the variables
+  ansible.builtin.fail:
+    msg: "{{ _mount_enforcer_mistakes | selectattr('found') | map(attribute='say') | join(' ') }}"
+  when: _mount_enforcer_mistakes | selectattr('found') | list | length > 0
+  vars:
+    _mount_enforcer_first: "{{ ansible_play_hosts_all | first }}"
+    _mount_enforcer_mistakes:
+      - found: "{{ not mount_enforcer_cluster or not mount_enforcer_etcd }}"
+        say: Set mount_enforcer_cluster and mount_enforcer_etcd.
+      - found: "{{ _mount_enforcer_cluster != hostvars[_mount_enforcer_first]._mount_enforcer_cluster }}"
+        say: "{{ _mount_enforcer_first }} has another mount_enforcer_cluster. Correct the name, or use two plays."
+      - found: "{{ _mount_enforcer_site_policy != hostvars[_mount_enforcer_first]._mount_enforcer_site_policy }}"
+        say: "{{ _mount_enforcer_first }} would get another policy. Let mount_enforcer_policy be the same for all."
+      - found: >-
+          {{ _mount_enforcer_site_policy | map('basename') | reject('eq', _mount_enforcer_audit_file | basename)
+             | select('match', '[0-9][0-9]-.+[.]toml$') | list | length != mount_enforcer_policy | length }}
+        say: Give each file of mount_enforcer_policy a name of its own, as NN-name.toml or NN-name.toml.j2.
+      - found: "{{ mount_enforcer_policy | length > 0 and mount_enforcer_settings.paths.policy_dirs is defined }}"
+        say: mount_enforcer_policy goes to {{ _mount_enforcer_policy_dir }}. Remove policy_dirs from the settings.
+      - found: "{{ mount_enforcer_settings.values() | reject('mapping') | list | length > 0 }}"
+        say: Put each key of mount_enforcer_settings below its section.
+      - found: >-
+          {{ mount_enforcer_settings.store | default({}) | list | intersect(['kind', 'cluster', 'endpoints'])
+             | length > 0 }}
+        say: The role sets kind, cluster and endpoints. Remove them from mount_enforcer_settings.
+      - found: "{{ mount_enforcer_founder | length > 0 and mount_enforcer_founder not in groups.all }}"
+        say: mount_enforcer_founder must name a host of the inventory.
+      - found: "{{ mount_enforcer_package | length > 0 and _mount_enforcer_wanted_version is not match('[0-9]') }}"
+        say: The name of mount_enforcer_package must tell its version, as in mount-enforcer_0.4.0_amd64.deb.
+      - found: >-
+          {{ _mount_enforcer_installed | length > 0 and _mount_enforcer_wanted_version is match('[0-9]')
+             and _mount_enforcer_installed is version(_mount_enforcer_wanted_version, '>') }}
+        say: >-
+          This node has {{ _mount_enforcer_installed }}, and the role installs no older version.
+          Name that version, or see "Going back" in docs/upgrading.md.
