@@ -84,6 +84,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "ocfs2-tools",
     "open-iscsi",
     "openipmi",
+    "openssh-client",
     "pacemaker",
     "pacemaker-cli-utils",
     "python3-bpfcc",
