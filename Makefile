@@ -74,6 +74,9 @@ deb: packages-build $(OBJECT) ## The package for Debian 12 and 13, in dist/
 rpm: packages-rpm $(OBJECT) ## The package for RHEL, SLES and their like, in dist/
 	@$(PYTHON) -m tools.packaging rpm
 
+image: packages-image $(OBJECT) ## The container image for the Helm chart, in dist/; it needs no registry
+	@$(PYTHON) -m tools.packaging image
+
 install: build ## Install on this node without a package: $(PREFIX), units, policy, manual pages; DESTDIR= for a package
 	@DESTDIR='$(DESTDIR)' PREFIX='$(PREFIX)' PYTHON='$(PYTHON)' tools/packaging/install.sh dist/*.whl
 
@@ -111,6 +114,9 @@ packages-build: python
 packages-rpm: python
 	@$(PYTHON) -m tools.lab.prerequisites build rpm
 
+packages-image: root python
+	@$(PYTHON) -m tools.lab.prerequisites build image
+
 packages-all: python
 	@$(PYTHON) -m tools.lab.prerequisites
 
@@ -136,5 +142,5 @@ $(OBJECT): $(wildcard bpf/*.c bpf/*.h) tools/packaging/bpf.py
 	@echo "bpf: compiling $@"
 	@$(PYTHON) tools/packaging/bpf.py $@
 
-.PHONY: run unit test soak lint vm model simulate mutants chaos bench build deb rpm install clean help ready tested series areas root \
-  python packages-build packages-rpm packages-all
+.PHONY: run unit test soak lint vm model simulate mutants chaos bench build deb rpm image install clean help ready tested series areas root \
+  python packages-build packages-rpm packages-image packages-all

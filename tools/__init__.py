@@ -8,7 +8,7 @@ Installed on nodes:
 
 Used only in a checkout:
 
-    rollout/     ways to many nodes at once, such as the Ansible role
+    rollout/     ways to many nodes at once: the Ansible role and the Helm chart
     packaging/   builds the BPF object, the wheel, the deb and the RPM; the scripts of make install
     run/         make run
     test/        the test runner and lint

@@ -112,6 +112,7 @@ SETS = {
     "packaging": PACKAGING,
     "bench": BENCH,
     "rpm": ("rpm",),
+    "image": ("mmdebstrap",),
 }
 PACKAGES = tuple(sorted({name for packages in SETS.values() for name in packages}))
 BASIC = {f"{name}.service" for name in ("dbus", "kmod", "procps", "udev")}  # what other services stand on
