@@ -71,7 +71,13 @@ def test_the_default_values_ask_for_nothing_and_name_the_image_of_this_version(h
 
 @pytest.mark.parametrize(
     "given",
-    [{"polcy": ""}, {"remove": "false"}, {"image": {"tag": 1}}, {"settings": {"store": {"kind": "sqlite"}}}],
+    [
+        {"polcy": ""},
+        {"policy": "\n"},
+        {"remove": "false"},
+        {"image": {"tag": 1}},
+        {"settings": {"store": {"kind": "sqlite"}}},
+    ],
     ids=str,
 )
 def test_a_mistyped_value_is_an_error(helm: Helm, given: dict[str, object]) -> None:
