@@ -42,6 +42,10 @@ class Release:
         site.sh(TWO, "rm -r /opt && ln -s var/opt /opt")
         site.on_both(lambda node: site.sh(node, f"{LIKE_AN_APPLIANCE.strip()} && {ALL_FILES} > /root/files"))
 
+    def apply(self, **values: object) -> None:
+        """A probe costs an emulated CPU seconds."""
+        self.helm.apply(probeSeconds=45, **values)
+
     def pods(self) -> dict[str, dict[str, Any]]:
         found = self.site.plane.call("GET", f"{CORE}/namespaces/{chart.NAMESPACE}/pods")[1]["items"]
         return {pod["spec"].get("nodeName", ""): pod for pod in found}
@@ -121,7 +125,7 @@ def test_a_node_that_cannot_enforce_says_why_and_its_pod_is_ready(release: Relea
     site = release.site
     site.sh(TWO, "mv /dev/fuse /dev/no-fuse")
     start_writer(site, "writer", ONE, release.claim)
-    release.helm.apply(settings=PATIENT)
+    release.apply(settings=PATIENT)
     release.wait_rolled_out()
     assert release.events("CannotEnforce") == {TWO: "this node cannot enforce: /dev/fuse is not there (modprobe fuse)"}
     assert "CannotEnforce" in site.plane.kubectl("describe", "node", TWO)
@@ -142,7 +146,7 @@ def test_a_deleted_pod_restarts_no_daemon_and_the_charts_policy_refuses_the_seco
     site = release.site
     before = release.daemons(ONE)
     site.sh(TWO, "test -e /dev/fuse || mv /dev/no-fuse /dev/fuse")
-    release.helm.apply(policy=ENFORCING, settings=PATIENT)
+    release.apply(policy=ENFORCING, settings=PATIENT)
     release.delete_pods(ONE, TWO)
     release.wait_rolled_out()
     release.wait(lambda: release.labelled() == [ONE, TWO], "the nodes get no label")
@@ -155,7 +159,7 @@ def test_a_deleted_pod_restarts_no_daemon_and_the_charts_policy_refuses_the_seco
 
 def test_a_broken_policy_stops_the_rollout_at_the_first_node_which_keeps_its_policy(release: Release) -> None:
     site = release.site
-    release.helm.apply(policy=ENFORCING.replace('"enforce"', '"enforse"'))
+    release.apply(policy=ENFORCING.replace('"enforce"', '"enforse"'))
 
     def complaining() -> list[str]:
         return [node for node, said in release.events("InstallationFailed").items() if said.startswith("policy:9: ")]
@@ -168,7 +172,7 @@ def test_a_broken_policy_stops_the_rollout_at_the_first_node_which_keeps_its_pol
 
 def test_an_upgrade_with_default_values_keeps_the_policy_and_costs_the_writer_nothing(release: Release) -> None:
     site = release.site
-    release.helm.apply(image={"tag": chart.NEXT_VERSION})
+    release.apply(image={"tag": chart.NEXT_VERSION})
     release.delete_pods(ONE, TWO)
     release.wait_rolled_out()
     for node in site.nodes:
@@ -199,7 +203,7 @@ def test_removal_is_refused_under_a_lease_and_then_leaves_only_the_documented_fi
     site = release.site
     site.pods.delete("second")
     before = release.daemons(ONE)
-    release.helm.apply(image={"tag": chart.NEXT_VERSION}, remove=True)
+    release.apply(image={"tag": chart.NEXT_VERSION}, remove=True)
     release.wait_rolled_out()
     assert list(release.events("Removed")) == [TWO]
     assert "this node holds leases" in release.events("RemovalRefused")[ONE]

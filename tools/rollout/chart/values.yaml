@@ -23,6 +23,9 @@ kubeconfig: ""
 remove: false
 removeFrom: []
 
+# How often the kubelet asks a new pod whether its node is done. Each time, it starts a process.
+probeSeconds: 10
+
 nodeSelector: {}
 # A node without the gate would mount any volume, so the pod tolerates every taint.
 tolerations:

@@ -59,7 +59,7 @@ spec:
                 - /opt/mount-enforcer-chart/current/bin/python3
                 - -ISc
                 - import os, sys; os.path.exists("/pod/state/ready") or sys.exit("not installed yet; see the Events of the Node")
-            periodSeconds: 10
+            periodSeconds: {{ .Values.probeSeconds }}
             timeoutSeconds: 30
             failureThreshold: 1000000
           volumeMounts:
