@@ -51,7 +51,12 @@
   block:
     - name: Restore the old files
       ansible.builtin.command:
-        argv: [cp, --archive, --remove-destination, "{{ _mount_enforcer_stage.path }}/old{{ item }}", "{{ item }}"]
+        argv:
+          - cp
+          - --archive
+          - --remove-destination
+          - "{{ _mount_enforcer_stage.path }}/old/{{ item | relpath('/etc/enforcer') }}"
+          - "{{ item }}"
       loop: "{{ (_mount_enforcer_differing + _mount_enforcer_surplus) | select('in', _mount_enforcer_there) | list }}"
       changed_when: true
 
