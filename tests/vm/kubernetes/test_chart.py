@@ -216,8 +216,9 @@ def test_removal_is_refused_under_a_lease_and_then_leaves_only_the_documented_fi
     for node in site.nodes:
         changed = site.sh(node, f"{ALL_FILES} | diff /root/files - | grep '^[<>]'").splitlines()
         documented = ("", "/enforcer.toml", "/kubernetes-ca.pem", "/policy.d", "/policy.d/70-kubernetes.toml")
-        ours = [line for line in changed if "enforcer" in line or "/opt" in line or "/systemd" in line]
-        assert ours == [f"> /etc/enforcer{path}" for path in documented]
+        empty = ["> /etc/systemd/system-generators", "> /etc/sysusers.d"]
+        ours = [line for line in changed if "/containerd" not in line and "/multipath/" not in line]
+        assert ours == [*(f"> /etc/enforcer{path}" for path in documented), *empty]
         others = site.sh(
             node, "ls -d /var/lib/*enforcer* /var/log/*enforcer* /run/*enforcer* /sys/fs/bpf/*enforcer* 2>&-; :"
         )
