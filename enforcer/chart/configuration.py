@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import tempfile
 from dataclasses import dataclass
@@ -11,12 +12,13 @@ from pathlib import Path
 from enforcer import settings
 from enforcer.chart.values import Values
 from enforcer.install import layout
-from enforcer.install.kubernetes.files import Planned
+from enforcer.install.kubernetes.files import Planned, first_rule
 from enforcer.install.node import Root
 from enforcer.install.pair import settings_file
 from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
-from enforcer.policy.rules import Policy, RuleMode
+from enforcer.policy.document import parse_bytes
+from enforcer.policy.rules import Implicit, Policy, RuleMode
 from enforcer.settings import Settings
 
 _NO_RULE = "# This node had a policy before the Helm chart came, so the chart has added no rule.\n"
@@ -30,6 +32,12 @@ class Configuration:
     policy: Policy
     settings: Planned
     rule: Planned | None
+    before: Policy | None  # the node's policy so far, unless it has a mistake
+
+    @property
+    def lacks_rule(self) -> bool:
+        """True if the node's own policy has kept the first rule out."""
+        return self.rule is not None and self.rule.content == _NO_RULE.encode()
 
 
 def plan(root: Root, values: Values) -> Configuration:
@@ -49,12 +57,21 @@ def plan(root: Root, values: Values) -> Configuration:
     policy = _with_rule(directories, path.name, values.policy)
     rule: Planned | None
     if values.policy:
+        if not parse_bytes(values.policy.encode(), "policy").data:
+            hint = "correct that; the node keeps the policy that it has"
+            raise BadConfiguration("policy has no rule and no [defaults]", hint=hint)
         rule = Planned(path, values.policy.encode())
     elif path.exists():
         rule = Planned(path, path.read_bytes())
-    else:  # a first rule in mode audit would come before the node's own, and its [defaults] too
-        rule = Planned(path, _NO_RULE.encode()) if _decides(policy) else None
-    return Configuration(chosen, policy, Planned(file, text.encode()), rule)
+    elif _is_overruled(policy, parse.parse(first_rule(audit=True))):
+        rule = Planned(path, _NO_RULE.encode())
+    else:
+        rule = None
+        policy = _with_rule(directories, path.name, first_rule(audit=True))
+    before = None
+    with contextlib.suppress(parse.PolicyErrors):
+        before = parse.load(directories)
+    return Configuration(chosen, policy, Planned(file, text.encode()), rule, before)
 
 
 def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
@@ -70,6 +87,17 @@ def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
             raise BadConfiguration(said, hint="correct that; the node keeps the policy that it has") from None
 
 
-def _decides(policy: Policy) -> bool:
-    """Rules in mode off only exempt the node's own disks."""
-    return any(rule.mode is not RuleMode.OFF for rule in policy.rules) or policy.defaults != parse.parse("").defaults
+def _is_overruled(own: Policy, first: Policy) -> bool:
+    """True if the first rule or its [defaults] could undo a choice in the node's own policy."""
+    if own.defaults.implicit is Implicit.REFUSE:
+        return True
+    if any(rule.mode is RuleMode.ENFORCE or first.rule(rule.id) for rule in own.rules):
+        return True
+    written = (file for file in own.files if Path(file).name != "90-default.toml")  # a package leaves that one
+    tables = (parse_bytes(Path(file).read_bytes(), file).data.get("defaults") for file in written)
+    stated = {key for table in tables if isinstance(table, dict) for key in table}
+    return any(
+        getattr(own.defaults, key) != getattr(first.defaults, key)
+        for key in ("multi_attached", "unknown")
+        if key in stated or getattr(own.defaults, key) != getattr(Policy().defaults, key)
+    )

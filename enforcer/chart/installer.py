@@ -24,6 +24,10 @@ from enforcer.install.pair.services import Runner
 from enforcer.model.errors import EnforcerError
 
 VALUES = f"{places.RUN}/values.json"
+SAID = f"{places.RUN}/said"
+# The installer makes these for the visit, because systemd-run does not pass on its exit code.
+REFUSED = f"{places.RUN}/refused"  # the node is as it was, and a drain may help
+NO_RULE = f"{places.RUN}/no-rule"
 # What the running daemons have yet to take. A reboot does that too, and so these lie in /run.
 _RESTART = f"{places.RUN}/restart"
 _RELOAD = f"{places.RUN}/reload"
@@ -64,12 +68,20 @@ def install(host: Host, tree: str, wanted: Values) -> None:
         hint = f"upgrade the release again; or drain this node with kubectl, and run there: {_DETACH}"
         raise EnforcerError("this version cannot take over the kernel's tables of a newer one", hint=hint)
     new_rule = [planned.rule] if planned.rule and not planned.rule.is_there() else []
-    if new_rule:
-        has_joined = root.at(files.ORDER).exists()
-        kubernetes.check_new_policy(root.at("/"), planned.chosen, planned.policy, has_joined=has_joined)
     new_settings = [] if planned.settings.is_there() else [planned.settings]
-
     root.at(places.RUN).mkdir(mode=0o700, parents=True, exist_ok=True)
+    has_joined = root.at(files.ORDER).exists()
+    if new_rule or not has_joined:
+        try:
+            kubernetes.check_new_policy(
+                root.at("/"), planned.chosen, planned.policy, before=planned.before, has_joined=has_joined
+            )
+        except kubernetes.MountedReadOnly:
+            root.at(REFUSED).touch()
+            raise
+
+    if planned.lacks_rule:
+        root.at(NO_RULE).touch()
     if new_settings or trees.current() != tree:
         root.at(_RESTART).touch()
     if new_rule:
@@ -102,7 +114,11 @@ def _bring_into_force(host: Host, wanted: Values, *, first_rule: bool) -> None:
 
 def remove(host: Host) -> None:
     """Do what the package's removal does. The trees stay. Raises EnforcerError while the node holds leases, OSError."""
-    host.end_enforcement()
+    try:
+        host.end_enforcement()
+    except EnforcerError:
+        host.root.at(REFUSED).touch()
+        raise
     system_files.remove(host.root)
     host.run("systemctl", "daemon-reload")
     host.runner(("systemctl", "stop", *_STILL_ACTIVE))  # their files are gone, so the stop runs no command
@@ -120,6 +136,9 @@ def explained(error: Exception) -> str:
 def main(node_name: str) -> int:
     """Returns the exit code."""
     os.umask(0o022)
+    with Path(SAID).open("ab") as said:  # SELinux may not let systemd open a file that a container has made
+        os.dup2(said.fileno(), 1)
+        os.dup2(said.fileno(), 2)
     host = Host(Root(Path("/")))
     try:
         wanted = values.parse(Path(VALUES).read_text(encoding="utf-8"), node_name)

@@ -60,7 +60,7 @@ class Trees:
         self._drop_drafts()
 
     def delete_all(self) -> None:
-        """Delete the home of the trees, but no mount point."""
+        """Delete the home of the trees, but no mount point and no link."""
         if not self._home.exists():
             return
         for entry in list(self._home.iterdir()):
@@ -69,7 +69,7 @@ class Trees:
             else:
                 entry.unlink()
         self._drop_drafts()
-        if not self._home.is_mount():
+        if not self._home.is_mount() and not self._home.is_symlink():
             self._home.rmdir()
 
     def _retire(self, tree: Path) -> None:

@@ -28,8 +28,12 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 
 _UNIT = "enforcer-chart.service"
-_SAID = f"{places.RUN}/said"
 _TROUBLES = (EnforcerError, OSError)
+_NO_RULE = "its own policy stays in force, and the chart has added no rule for volumes; give the release a policy"
+
+
+class _Refused(EnforcerError):
+    """The installer has changed nothing, because the node's disks are in use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +63,24 @@ class Visit:
         if not current and (other := obstacles.other_installation(self.root)):
             return _left_alone(other)
         why = self.of_system()
-        if not why and current != self.tree.name and (why := self.of_verifier()) and current:
-            raise EnforcerError(f"{self.tree.name} does not work here, so {current} stays: {why}")
+        fails = bool(why and current) and not self.runner(("systemctl", "-q", "is-active", "enforcerd"))[0]
+        if not why and current != self.tree.name:
+            why = self.of_verifier()
+            fails = bool(why and current)
+        if fails:
+            raise EnforcerError(f"{self.tree.name} cannot be set up here, so {current} stays as it is: {why}")
         if why:
             return Next.REMIND, Event("CannotEnforce", f"this node cannot enforce: {why}", without_gate=not current)
-        self._run_installer()
-        return Next.REST, Event("Installed", f"this node runs mount-enforcer {self.tree.name}", warning=False)
+        try:
+            self._run_installer()
+        except _Refused as error:
+            if current:
+                raise
+            return Next.WAIT, Event("InstallationPostponed", installer.explained(error), without_gate=True)
+        runs = f"this node runs mount-enforcer {self.tree.name}"
+        if self.root.at(installer.NO_RULE).exists():
+            return Next.REST, Event("InstalledWithoutRule", f"{runs}, but {_NO_RULE}")
+        return Next.REST, Event("Installed", runs, warning=False)
 
     def _remove(self) -> tuple[Next, Event]:
         trees = Trees(self.root)
@@ -73,14 +89,16 @@ class Visit:
             if trees.current():
                 self._run_installer()
             trees.delete_all()
-        except _TROUBLES as error:
+        except _Refused as error:
             drain = shlex.join(["kubectl", "drain", "--ignore-daemonsets", self.node])
             said = f"{installer.explained(error)}. The pod tries again; to end the leases of pods, run: {drain}"
             return Next.WAIT, Event("RemovalRefused", said)
+        except _TROUBLES as error:
+            return Next.WAIT, Event("RemovalFailed", installer.explained(error))
         shutil.rmtree(self.root.at(places.RUN), ignore_errors=True)
         if other := obstacles.other_installation(self.root):
             return _left_alone(other)
-        return Next.REST, Event("Removed", "mount-enforcer is removed from this node", warning=False)
+        return Next.REMIND, Event("Removed", "mount-enforcer is removed from this node", warning=False)
 
     def _wait_for_installer(self) -> None:
         """That of an earlier pod may still run."""
@@ -92,14 +110,16 @@ class Visit:
         Trees(self.root).add(self.tree)
         self.root.at(places.RUN).mkdir(mode=0o700, parents=True, exist_ok=True)
         atomic_file.write(self.root.at(installer.VALUES), self.text, mode=0o600)
-        output = self.root.at(_SAID)
+        for mark in (installer.REFUSED, installer.NO_RULE):
+            self.root.at(mark).unlink(missing_ok=True)
+        output = self.root.at(installer.SAID)
         output.write_bytes(b"")
-        unit = (f"--unit={_UNIT}", "--service-type=oneshot", "--collect", f"--property=StandardOutput=file:{_SAID}")
+        unit = (f"--unit={_UNIT}", "--service-type=oneshot", "--collect")
         python = f"{places.HOME}/{self.tree.name}/{places.PYTHON}"
         code, complaint = self.runner(("systemd-run", "-q", *unit, python, "-I", "-m", installer.__name__, self.node))
         said = output.read_text(encoding="utf-8", errors="backslashreplace").strip()
         if code:
-            raise EnforcerError(said or complaint)
+            raise (_Refused if self.root.at(installer.REFUSED).exists() else EnforcerError)(said or complaint)
         for line in said.splitlines():
             print(for_terminal(line, 4096))
 

@@ -18,7 +18,7 @@ from enforcer.cli import confirm_cluster, starting, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
 from enforcer.cli.redaction import LEFT_OUT, Redaction
-from enforcer.install import units
+from enforcer.install import tables, units
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
 from enforcer.linux import mountinfo
@@ -30,6 +30,7 @@ from enforcer.model.errors import (
     UsageError,
 )
 from enforcer.model.escape import for_terminal
+from enforcer.model.resource import Device
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.settings import Settings, Store, StoreKind
@@ -45,6 +46,14 @@ _ONLY_RECORDS = (
 )
 _LIKE_A_SECRET = re.compile(r"[\w+=-]{20,}")
 _NO_SYSTEMD = "systemd does not run, so nothing was started; start enforcer-keeper and enforcerd before the kubelet"
+_OWN_RULE = (
+    "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
+    "otherwise with x-enforcer in fstab"
+)
+
+
+class MountedReadOnly(EnforcerError):
+    """A pod reads a volume that it has mounted before the gate came."""
 
 
 def _ask_server(store: Store, node: str) -> str:
@@ -168,37 +177,60 @@ def _check_rule(root: Path, chosen: Settings, policy: Policy, file: Path, *, aud
     return [_ONLY_RECORDS] if modes.get(RULE) is RuleMode.AUDIT else []
 
 
-def check_new_policy(root: Path, chosen: Settings, policy: Policy, *, has_joined: bool) -> None:
-    """Check a policy of the Helm chart as setup checks its own rule. Raises EnforcerError, OSError."""
-    audit = (rule := policy.rule(RULE)) is None or rule.mode is not RuleMode.ENFORCE
-    list(_check_own_mounts(root, chosen, policy, audit=audit, has_joined=has_joined))
+def check_new_policy(root: Path, chosen: Settings, policy: Policy, *, before: Policy | None, has_joined: bool) -> None:
+    """Check all rules of the Helm chart's policy as setup checks its own. Raises EnforcerError, OSError."""
+    waiting = {os.path.realpath(line.target) for line in tables.read(root / "etc/fstab") if line.ours}
+    for device, there in _mounts(root, chosen):
+        guarding = guards(policy, device)
+        if not guarding.guarded or guarding.default == "unknown":  # that is the state of a device, not a rule
+            continue
+        if targets := _own_targets(there):
+            old = guards(before, device) if before and has_joined else None
+            was_enforced = old and old.guarded and not old.audit
+            if not guarding.audit and not was_enforced and waiting.isdisjoint(targets):
+                raise EnforcerError(_refused_at_boot(device, targets[0]), hint=_OWN_RULE)
+        elif not has_joined:
+            _check_reader(device, there)
 
 
-def _check_own_mounts(
-    root: Path, chosen: Settings, policy: Policy, *, audit: bool, has_joined: bool = False
-) -> Iterator[str]:
+def _check_own_mounts(root: Path, chosen: Settings, policy: Policy, *, audit: bool) -> Iterator[str]:
     """At the next boot, the new rule would refuse a filesystem of the node itself until the API server answers.
 
     In mode audit that is only a note. A reader's exclusive lease is an error there too: it binds the other nodes.
     """
+    for device, there in _mounts(root, chosen):
+        if guards(policy, device).rule != RULE:
+            continue
+        if targets := _own_targets(there):
+            what = _refused_at_boot(device, targets[0])
+            if not audit:
+                raise EnforcerError(what, hint=_OWN_RULE)
+            yield f"{what} after its promotion; {_OWN_RULE}"
+        else:
+            _check_reader(device, there)
+
+
+def _mounts(root: Path, chosen: Settings) -> Iterator[tuple[Device, list[mountinfo.Entry]]]:
+    """Each device that a rule can guard, with its mounts."""
     mounts = [(mount, _source(mount)) for mount in mountinfo.read(root / "proc/self/mountinfo")]
     for device in this_node.devices(root, chosen):
-        if device.system or guards(policy, device).rule != RULE:
-            continue
-        there = [mount for mount, source in mounts if mount.dev == str(device.dev) or source == device.name]
-        if targets := [mount.target for mount in there if not _OF_A_POD.search(mount.target)]:
-            what = f"{device.name} holds {os.fsdecode(targets[0])}, which the new rule would refuse at the next boot"
-            hint = (
-                "give it a rule of its own first (docs/policy.md): in mode off if only this node has it, "
-                "otherwise with x-enforcer in fstab"
-            )
-            if not audit:
-                raise EnforcerError(what, hint=hint)
-            yield f"{what} after its promotion; {hint}"
-        elif not has_joined and any(b"ro" in mount.options.split(b",") for mount in there):
-            # Only a new mount can become a reader.
-            what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
-            raise EnforcerError(what, hint="run kubectl drain for this node first")
+        if not device.system:
+            yield device, [mount for mount, source in mounts if mount.dev == str(device.dev) or source == device.name]
+
+
+def _own_targets(mounts: list[mountinfo.Entry]) -> list[str]:
+    return [os.fsdecode(mount.target) for mount in mounts if not _OF_A_POD.search(mount.target)]
+
+
+def _refused_at_boot(device: Device, target: str) -> str:
+    return f"{device.name} holds {target}, which the new rule would refuse at the next boot"
+
+
+def _check_reader(device: Device, mounts: list[mountinfo.Entry]) -> None:
+    """Only a new mount can become a reader."""
+    if any(b"ro" in mount.options.split(b",") for mount in mounts):
+        what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
+        raise MountedReadOnly(what, hint="run kubectl drain for this node first")
 
 
 def _source(mount: mountinfo.Entry) -> str:

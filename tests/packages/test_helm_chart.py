@@ -69,6 +69,11 @@ def test_the_default_values_ask_for_nothing_and_name_the_image_of_this_version(h
     assert not any("hostPath" in volume for volume in pod["spec"]["volumes"]), "a copy of a mount keeps its lease"
 
 
+def test_a_rollout_can_go_past_nodes_that_are_down(helm: Helm) -> None:
+    daemon_set = next(each for each in rendered(helm, maxUnavailable="10%") if each["kind"] == "DaemonSet")
+    assert daemon_set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] == "10%"
+
+
 @pytest.mark.parametrize(
     "given",
     [

@@ -143,10 +143,13 @@ def _policy(directories: Sequence[str], *, audit: bool) -> tuple[Policy, Planned
         raise BadConfiguration("[paths] policy_dirs is empty, so no rule can be added", hint="remove that line")
     path = Path(directories[-1], layout.KUBERNETES_POLICY.stem)
     policy = parse.load([*directories, *([] if path.exists() else [layout.KUBERNETES_POLICY])])
+    return policy, _unless_there(path, first_rule(audit=audit))
+
+
+def first_rule(*, audit: bool) -> str:
+    """The text of a new policy file. Raises OSError."""
     text = layout.KUBERNETES_POLICY.read_text(encoding="utf-8")
-    if audit:
-        text = text.replace('= "enforce"', '= "audit"') + f"\n{LENIENT_DEFAULTS}"
-    return policy, _unless_there(path, text)
+    return text.replace('= "enforce"', '= "audit"') + f"\n{LENIENT_DEFAULTS}" if audit else text
 
 
 @contextlib.contextmanager

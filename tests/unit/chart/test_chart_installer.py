@@ -33,6 +33,9 @@ ENFORCING = layout.KUBERNETES_POLICY.read_text()
 AUDITING = ENFORCING.replace('"enforce"', '"audit"')
 RULE = f"{layout.POLICY}/70-kubernetes.toml"
 DEFAULTS = {"policy": "", "settings": {}, "kubeconfig": "", "remove": False, "removeFrom": []}
+ETCD = "30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n"
+READER = "31 1 8:49 / /var/lib/kubelet/plugins/kubernetes.io/csi/a/b/globalmount ro - ext4 /dev/sdd1 ro\n"
+SAN = ENFORCING.replace('= "kubernetes"', '= "san"')
 
 
 class Killed(BaseException):
@@ -49,6 +52,7 @@ class Node:
         self.trees = Trees(self.root)
         self.commands: list[str] = []
         self.kill_at = ""
+        self.failing = ""
         self.leases = self.newer_tables = False
         self.obstacle = self.verifier = ""
         self.apart: dict[str, set[bytes]] = {}
@@ -72,6 +76,8 @@ class Node:
         if line == self.kill_at:
             self.kill_at = ""
             raise Killed
+        if line == self.failing:
+            return 1, ""
         if "setup" in command:
             self.put(ORDER, "")
         if "--audit" in command:
@@ -152,11 +158,37 @@ def test_a_new_policy_is_reloaded_and_default_values_keep_it(node: Node) -> None
         assert (node.text(RULE), node.commands[-1]) == (ENFORCING, "enforcer setup --kubernetes")
 
 
-@pytest.mark.parametrize("own", [ENFORCING, '[defaults]\nmulti_attached = "lease"\n'])
+@pytest.mark.parametrize(
+    "own",
+    [
+        ENFORCING,
+        SAN,
+        AUDITING,
+        '[defaults]\nmulti_attached = "lease"\n',
+        '[defaults]\nmulti_attached = "refuse"\n',
+        '[defaults]\nunknown = "refuse"\n',
+        '[defaults]\nimplicit = "refuse"\n',
+    ],
+    ids=lambda own: repr(own[-28:]),
+)
 def test_default_values_do_not_weaken_a_policy_in_another_file(node: Node, own: str) -> None:
     node.put(f"{layout.POLICY}/80-site.toml", own)
-    node.visit()
+    for _ in range(2):
+        assert node.visit()[:2] == (Next.REST, "InstalledWithoutRule")
     assert parse.load([node.root.at(layout.POLICY)]).digest == parse.parse(own).digest
+    assert node.visit(policy=SAN.replace('"san"', '"pods"'))[1] == "Installed"
+
+
+@pytest.mark.parametrize(
+    "own",
+    [SAN.replace('"enforce"', '"audit"'), '[defaults]\ndeadline = "10s"\n', '[defaults]\nunknown = "permit"\n'],
+    ids=["rule", "deadline", "lenient"],
+)
+def test_a_node_whose_own_policy_asks_for_no_refusal_begins_in_mode_audit(node: Node, own: str) -> None:
+    node.put(f"{layout.POLICY}/80-site.toml", own)
+    node.put(f"{layout.POLICY}/90-default.toml", layout.KUBERNETES_POLICY.with_name("90-default.toml").read_text())
+    assert node.visit()[1] == "Installed"
+    assert (node.text(RULE), node.text(f"{layout.POLICY}/80-site.toml")) == (AUDITING, own)
 
 
 def test_a_node_with_only_an_exemption_gets_the_first_rule(node: Node) -> None:
@@ -173,6 +205,7 @@ def test_a_node_with_only_an_exemption_gets_the_first_rule(node: Node) -> None:
         ({"policy": ENFORCING.replace('"enforce"', '"enforse"')}, "policy:9: "),
         ({"settings": {"keeper": {"progres_timeout": "30s"}}}, "progres_timeout"),
         ({"settings": {"keeper": {"progress_timeout": 30.5}}}, "progress_timeout"),
+        ({"policy": "# made from a template\n"}, "no rule"),
         ({"unheard": 1}, "same version"),
     ],
 )
@@ -185,20 +218,50 @@ def test_a_mistake_fails_the_upgrade_and_changes_nothing(node: Node, given: dict
     assert "restart" not in node.commands
 
 
-def test_a_policy_that_would_refuse_a_disk_of_the_node_itself_at_boot_is_not_taken(node: Node) -> None:
-    node.machine.mountinfo("30 1 8:33 / /var/lib/etcd rw - ext4 /dev/sdc1 rw\n")
+@pytest.mark.parametrize("policy", [ENFORCING, SAN, '[defaults]\nimplicit = "refuse"\n'], ids=["ours", "san", "all"])
+def test_a_policy_that_would_refuse_a_disk_of_the_node_itself_at_boot_is_not_taken(node: Node, policy: str) -> None:
+    node.machine.mountinfo(ETCD)
     assert node.visit(policy=AUDITING)[0] is Next.REST
-    assert "sdc1 holds /var/lib/etcd" in node.visit(policy=ENFORCING)[2]
+    assert "sdc1 holds /var/lib/etcd" in node.visit(policy=policy)[2]
     assert node.text(RULE) == AUDITING
 
 
+def test_a_filesystem_that_waits_for_the_gate_keeps_no_policy_out(node: Node) -> None:
+    node.machine.mountinfo(ETCD.replace("/var/lib/etcd", "/srv/db"))
+    node.put("/etc/fstab", "/dev/sdc1 /srv/db/ ext4 x-enforcer,_netdev 0 0\n")
+    assert node.visit(policy=SAN)[1] == "Installed"
+
+
+def test_a_filesystem_that_is_guarded_already_keeps_no_policy_out(node: Node) -> None:
+    node.visit(policy=ENFORCING)
+    node.machine.mountinfo(ETCD)
+    assert node.visit(policy=f"{ENFORCING}# changed\n")[1] == "Installed"
+
+
+@pytest.mark.parametrize(("mount", "said"), [(ETCD, "holds /var/lib/etcd"), (READER, "read-only")], ids=["own", "pod"])
+def test_a_new_installation_checks_the_policy_that_a_removal_has_left(node: Node, mount: str, said: str) -> None:
+    node.visit(policy=ENFORCING)
+    node.visit(remove=True)
+    node.machine.mountinfo(mount)
+    assert said in node.visit()[2]
+    assert node.trees.current() == ""
+
+
+def test_a_reader_postpones_the_first_installation_and_stalls_no_rollout(node: Node) -> None:
+    before = node.files("etc")
+    node.machine.mountinfo(READER)
+    assert node.visit()[:2] == (Next.WAIT, "InstallationPostponed")
+    assert (node.files("etc"), node.trees.current()) == (before, "")
+    node.machine.mountinfo("")
+    assert node.visit()[1] == "Installed"
+
+
 def test_a_reader_keeps_only_a_new_node_from_a_policy(node: Node) -> None:
-    reader = "31 1 8:49 / /var/lib/kubelet/plugins/kubernetes.io/csi/a/b/globalmount ro - ext4 /dev/sdd1 ro\n"
-    node.machine.mountinfo(reader)
+    node.machine.mountinfo(READER)
     assert "kubectl drain" in node.visit(policy=AUDITING)[2]
     node.machine.mountinfo("")
     node.visit(policy=AUDITING)
-    node.machine.mountinfo(reader)
+    node.machine.mountinfo(READER)
     assert node.visit(policy=ENFORCING)[0] is Next.REST
 
 
@@ -254,6 +317,15 @@ def test_programs_that_the_kernel_refuses_fail_only_an_upgrade(node: Node) -> No
     node.visit()
     node.verifier = "the verifier refuses"
     assert (node.visit("2")[0], node.trees.current()) == (Next.RETRY, "1")
+
+
+def test_an_obstacle_fails_a_change_only_while_the_old_daemon_runs(node: Node) -> None:
+    node.visit()
+    node.obstacle = "/etc is read-only"
+    assert node.visit(policy=ENFORCING)[:2] == (Next.RETRY, "InstallationFailed")
+    node.obstacle = "it has booted with enforcer=off"
+    node.failing = "systemctl -q is-active enforcerd"
+    assert node.visit(policy=ENFORCING)[:2] == (Next.REMIND, "CannotEnforce")
 
 
 def test_a_node_that_cannot_enforce_gets_no_file(node: Node) -> None:
@@ -316,9 +388,36 @@ def test_removal_waits_for_the_last_lease_and_leaves_settings_and_policy(node: N
     node.kill_at = "systemctl daemon-reload"
     with pytest.raises(Killed):
         node.visit(removeFrom=["n1"])
-    assert node.visit(removeFrom=["n1"])[:2] == (Next.REST, "Removed")
+    assert node.visit(removeFrom=["n1"])[:2] == (Next.REMIND, "Removed")
     assert node.files().keys() - before.keys() == {layout.SETTINGS, RULE}
     assert not [*node.root.at(system_files.UNITS).iterdir(), *node.root.at("/opt").iterdir()]
+
+
+def test_a_removal_that_fails_after_the_gate_is_gone_asks_for_no_drain(node: Node) -> None:
+    node.visit()
+    node.leases = True
+    node.visit(remove=True)
+    node.leases = False
+    node.failing = "systemctl daemon-reload"
+    step, reason, message = node.visit(remove=True)
+    assert (step, reason) == (Next.WAIT, "RemovalFailed") and "drain" not in message
+
+
+def test_a_home_that_is_a_link_is_emptied(node: Node) -> None:
+    for name in ("/opt", "/data"):
+        node.root.at(name).mkdir(exist_ok=True)
+    node.root.at(places.HOME).symlink_to(node.root.at("/data"))
+    node.visit()
+    assert node.visit(remove=True)[1] == "Removed"
+    assert not list(node.root.at("/data").iterdir())
+
+
+def test_the_installer_opens_the_file_for_its_complaints_itself(tmp_path: Path) -> None:
+    program = (
+        "from enforcer.chart import installer as i; i.SAID = 'said'; i.VALUES = 'missing.json'; exit(i.main('n1'))"
+    )
+    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path).returncode == 1
+    assert "missing.json" in (tmp_path / "said").read_text()
 
 
 @pytest.mark.parametrize(("step", "ready"), [(Next.RETRY, False), (-9, False), (Next.WAIT, True), (Next.REMIND, True)])

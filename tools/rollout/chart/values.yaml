@@ -23,6 +23,9 @@ kubeconfig: ""
 remove: false
 removeFrom: []
 
+# How many nodes a rollout changes at once, as a number or as in 10%. Nodes that are down or have failed count too.
+maxUnavailable: 1
+
 # How often the kubelet asks a new pod whether its node is done. Each time, it starts a process.
 probeSeconds: 10
 

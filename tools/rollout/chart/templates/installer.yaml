@@ -21,7 +21,9 @@ spec:
       app.kubernetes.io/name: mount-enforcer
   updateStrategy:
     type: RollingUpdate
-    rollingUpdate: {maxUnavailable: 1, maxSurge: 0}
+    rollingUpdate:
+      maxUnavailable: {{ .Values.maxUnavailable | toJson }}
+      maxSurge: 0
   template:
     metadata:
       labels:
