@@ -19,9 +19,10 @@
          | difference(_mount_enforcer_marked.files | default([]) | map(attribute='path') | list) }}
   when: _mount_enforcer_foreign | length > 0
 
-- name: Make a private directory in memory
+# enforcer setup takes no credentials from a place that a reboot empties, such as /run.
+- name: Make a private directory
   ansible.builtin.tempfile:
-    path: /run
+    path: /var/cache
     prefix: enforcer-ansible.
     state: directory
   register: _mount_enforcer_stage
