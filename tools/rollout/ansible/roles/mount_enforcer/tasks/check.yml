@@ -39,6 +39,31 @@
   changed_when: false
   when: _mount_enforcer_settings_file in _mount_enforcer_differing
 
+# The next check lays the new keys over the old ones, so it would not miss one that the new file lacks.
+- name: Check that the new settings keep the way to etcd
+  when: _mount_enforcer_is_member and _mount_enforcer_settings_file in _mount_enforcer_differing
+  block:
+    - name: Read the old settings
+      ansible.builtin.command:
+        argv: ["{{ _mount_enforcer_program }}", config, check, --json, "{{ _mount_enforcer_settings_file }}"]
+      register: _mount_enforcer_old
+      check_mode: false
+      changed_when: false
+      failed_when: false
+      no_log: true
+
+    - name: Require each credential of the old settings
+      ansible.builtin.fail:
+        msg: >-
+          The new settings lack {{ _mount_enforcer_lost | join(', ') }} in [store]. Set the variables for them.
+          If etcd no longer wants them, first remove them from {{ _mount_enforcer_settings_file }}.
+      vars:
+        _mount_enforcer_lost: >-
+          {{ (_mount_enforcer_old.stdout | from_json).settings.store | default({}) | dict2items | selectattr('value')
+             | map(attribute='key') | select('in', _mount_enforcer_access_keys)
+             | reject('in', _mount_enforcer_store | dict2items | selectattr('value') | map(attribute='key') | list) | list }}
+      when: _mount_enforcer_lost | length > 0
+
 # It goes by the old settings, so it refuses another cluster. And a wrong password never reaches a running daemon.
 - name: Check the node, and the way to etcd
   ansible.builtin.command:

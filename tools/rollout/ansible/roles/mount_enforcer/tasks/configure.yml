@@ -30,8 +30,7 @@
 
 - name: Check the new files, and put them in place
   ansible.builtin.include_tasks: files.yml
-  when: (_mount_enforcer_differing + _mount_enforcer_surplus) | length > 0
-    or (_mount_enforcer_is_stale and mount_enforcer_policy | length > 0)
+  when: (_mount_enforcer_differing + _mount_enforcer_surplus) | length > 0 or _mount_enforcer_is_stale
 
 - name: Stop if a node has not taken the files
   ansible.builtin.fail:

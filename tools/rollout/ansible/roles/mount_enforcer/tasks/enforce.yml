@@ -12,7 +12,7 @@
 
     - name: Tell that the rules are not promoted yet
       ansible.builtin.debug:
-        msg: The rules stay in mode audit, because nodes of another batch may not have joined. Run the play again.
+        msg: The rules stay in mode audit, because nodes outside this batch or --limit may not have joined. Run the play again.
       when: _mount_enforcer_is_early
 
     - name: Tell whether a rule is left to promote
@@ -45,3 +45,11 @@
         label: "{{ item.code }}"
       # The trial is there to find such faults, so they do not stop it.
       failed_when: _mount_enforcer_must_enforce and item.code in _mount_enforcer_faults + ['policy-audit', 'daemon-audit']
+
+    # An earlier play may have stopped at this node's upgrade. Neither the next batch nor a green play may follow that.
+    - name: Check a node that had the wanted version already
+      ansible.builtin.include_tasks: healthy.yml
+      when:
+        - _mount_enforcer_installed | length > 0 and _mount_enforcer_wanted_version is match('[0-9]')
+        - _mount_enforcer_is_serial
+          or (_mount_enforcer_status.stdout | from_json).version | default('') != _mount_enforcer_daemon_version

@@ -11,8 +11,6 @@
   delay: 5
   until:
     - _mount_enforcer_health.rc == 0
-    - (_mount_enforcer_health.stdout | from_json).version | default('')
-      == _mount_enforcer_wanted_version | regex_replace('^[0-9]+:|[-+~].*$', '')
+    - (_mount_enforcer_health.stdout | from_json).version | default('') == _mount_enforcer_daemon_version
     - (_mount_enforcer_health.stdout | from_json).findings | default([]) | rejectattr('accepted')
       | selectattr('code', 'in', _mount_enforcer_faults) | list | length == 0
-  when: _mount_enforcer_enabled.stat.exists

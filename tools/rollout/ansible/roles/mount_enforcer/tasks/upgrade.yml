@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 ---
-- name: Ask whether the daemon is meant to run
-  ansible.builtin.stat:
-    path: /etc/systemd/system/sysinit.target.wants/enforcerd.service
-    get_checksum: false
-    get_mime: false
-    get_attributes: false
-  register: _mount_enforcer_enabled
+- name: Ask whether the daemon is meant to run # noqa: command-instead-of-module
+  ansible.builtin.command:
+    argv: [systemctl, show, --value, --property=UnitFileState, --property=ActiveState, enforcerd]
+  register: _mount_enforcer_unit
+  check_mode: false
+  changed_when: false
 
 # Otherwise a second run would go on behind the node at which the first one has stopped.
 - name: Check the nodes that have the new version
   ansible.builtin.include_tasks: healthy.yml
-  when: _mount_enforcer_installed | length > 0 and not _mount_enforcer_is_older
+  when: _mount_enforcer_installed | length > 0 and not _mount_enforcer_is_older and _mount_enforcer_must_run
 
 # Ansible runs two includes with different items one after the other. throttle would do that only for a single task.
 - name: Upgrade one node at a time

@@ -5,4 +5,4 @@
 
 - name: Check the upgraded node
   ansible.builtin.import_tasks: healthy.yml
-  when: not ansible_check_mode
+  when: not ansible_check_mode and _mount_enforcer_must_run

@@ -33,6 +33,16 @@
           {{ _mount_enforcer_site_policy | map('basename') | reject('eq', _mount_enforcer_audit_file | basename)
              | select('match', '[0-9][0-9]-.+[.]toml$') | list | length != mount_enforcer_policy | length }}
         say: Give each file of mount_enforcer_policy a name of its own, as NN-name.toml or NN-name.toml.j2.
+      - found: "{{ _mount_enforcer_site_policy.values() | reject('search', _mount_enforcer_content) | list | length > 0 }}"
+        say: A file of mount_enforcer_policy is empty. Fill it, or take it off the list.
+      - found: >-
+          {{ mount_enforcer_policy | length > 0
+             and _mount_enforcer_site_policy.values() | select('search', _mount_enforcer_rule) | list | length == 0 }}
+        say: mount_enforcer_policy has no rule, so shared disks would be refused or unguarded. Give each a rule.
+      - found: "{{ _mount_enforcer_dpkg.stdout | default('') is search('mount-enforcer (half-|unpacked)') }}"
+        say: >-
+          The installation of mount-enforcer was interrupted. If dpkg calls it half-installed, install it again by hand.
+          Otherwise run on this node: dpkg --configure -a
       - found: "{{ mount_enforcer_policy | length > 0 and mount_enforcer_settings.paths.policy_dirs is defined }}"
         say: mount_enforcer_policy goes to {{ _mount_enforcer_policy_dir }}. Remove policy_dirs from the settings.
       - found: "{{ mount_enforcer_settings.values() | reject('mapping') | list | length > 0 }}"

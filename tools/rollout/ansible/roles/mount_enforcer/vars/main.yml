@@ -8,21 +8,29 @@ _mount_enforcer_audit_file: /etc/enforcer/policy.d/00-ansible-audit.toml
 # It ends each policy file, so that the lines keep their numbers.
 _mount_enforcer_mark: "# The Ansible role mount_enforcer has written this file."
 _mount_enforcer_newline: "\n"
+# Patterns for a line of TOML that is no comment, and for one that begins a rule.
+_mount_enforcer_content: '(?m)^\s*[^#\s]'
+_mount_enforcer_rule: '(?m)^[^#\w\n]*rule\W*(\]\]|=\s*\[\s*[^\]\s])'
 
 _mount_enforcer_wanted_version: >-
   {{ mount_enforcer_package | basename | regex_replace('^mount-enforcer[_-]|[_-].*$', '')
      if mount_enforcer_package else mount_enforcer_version }}
+_mount_enforcer_daemon_version: "{{ _mount_enforcer_wanted_version | regex_replace('^[0-9]+:|[-+~].*$', '') }}"
 _mount_enforcer_has_apt: "{{ _mount_enforcer_dpkg.stdout | default('') is match('dpkg ') }}"
 _mount_enforcer_is_removed: >-
   {{ _mount_enforcer_installed | length > 0
      or (mount_enforcer_purge | bool and 'mount-enforcer config-files' in _mount_enforcer_dpkg.stdout | default('')) }}
-_mount_enforcer_is_one_batch: "{{ ansible_play_batch | length == ansible_play_hosts_all | length }}"
+_mount_enforcer_must_run: >-
+  {{ 'enabled' in _mount_enforcer_unit.stdout_lines or 'inactive' not in _mount_enforcer_unit.stdout_lines }}
+_mount_enforcer_is_serial: "{{ ansible_play_batch | length < ansible_play_hosts_all | length }}"
+_mount_enforcer_is_one_batch: "{{ not (_mount_enforcer_is_serial or ansible_limit | default('')) }}"
 # A disk that looks local is known as shared only once a second node reports it.
 _mount_enforcer_is_early: "{{ not (mount_enforcer_policy or _mount_enforcer_is_member or _mount_enforcer_is_one_batch) }}"
 _mount_enforcer_failed: >-
   {{ ansible_play_batch | map('extract', hostvars) | selectattr('_mount_enforcer_has_failed', 'true')
      | map(attribute='inventory_hostname') | list + ansible_play_hosts_all | difference(ansible_play_hosts) }}
 
+_mount_enforcer_access_keys: [ca, cert, key, server_name, username, password_file]
 # By the key of [store] that names the file.
 _mount_enforcer_credentials:
   - {key: ca, path: /etc/enforcer/ansible-ca.pem, text: "{{ mount_enforcer_ca | string }}"}
@@ -51,7 +59,7 @@ _mount_enforcer_texts: "{{ _mount_enforcer_secrets | combine(_mount_enforcer_pol
 _mount_enforcer_setup_command: >-
   {%- set words = [_mount_enforcer_program, 'setup', '--json', '--etcd=' ~ _mount_enforcer_urls | join(',')] -%}
   {%- for key, value in _mount_enforcer_store.items() if value -%}
-  {%-   if key in ['cluster', 'ca', 'cert', 'key', 'server_name', 'username', 'password_file'] -%}
+  {%-   if key in ['cluster'] + _mount_enforcer_access_keys -%}
   {%-     set _ = words.append('--' ~ key | replace('_', '-') ~ '=' ~ _mount_enforcer_moved.get(value, value)) -%}
   {%-   endif -%}
   {%- endfor -%}
@@ -64,6 +72,8 @@ _mount_enforcer_faults:
   - cut-failed
   - cut-off
   - unleased-use
+  - wrong-path
+  - reservation-missing
   - store-stopped
   - revoker-down
   - keeper-down
