@@ -3,6 +3,7 @@
 
 The cases run in their order. node-1 writes to the shared disk from before the installation until the removal.
 etcd wants a certificate and a login. Each play runs with -vvv and --diff, and fails its case if it shows a secret.
+A play takes minutes here, so test_ansible_decisions.py has the cases that need no machine.
 """
 
 from __future__ import annotations
@@ -55,10 +56,15 @@ match = { fstype = "nfs" }
 verdict = "refuse"
 """
 WRITER = "while date >> /san/lines && sync /san/lines; do sleep 1; done"
-FILES = "find /etc/enforcer -type f ! -name '*~' | sort | xargs -r sha256sum; ls -d /run/enforcer-ansible.* || true"
+FILES = (
+    "find /etc/enforcer -type f ! -name '*~' | sort | xargs -r sha256sum; ls -d /var/cache/enforcer-ansible.* || true"
+)
 # An emulated CPU needs minutes to compile the package. The upgrade changes one file, so the others' results will do.
 KEEP_COMPILED = """tar -cf /root/compiled.tar $(find /usr/lib/python3/dist-packages/enforcer -name __pycache__)
 printf '#!/bin/sh\\ntar -xf /root/compiled.tar -C /\\n' | install /dev/stdin /usr/local/sbin/py3compile"""
+# The lab's disk with the kernel's modules has got a lease in mode audit. udev keeps files on it open.
+END_USES = """systemctl stop writer; umount --lazy /usr/lib/modules/$(uname -r); systemctl restart systemd-udevd
+enforcer drain --wait 180"""
 CONFIG = f"""[defaults]
 interpreter_python = {warm_python.INTERPRETER}
 vault_password_file = vault.txt
@@ -170,6 +176,8 @@ def write_project(place: Path, authority: trustme.CA) -> list[str]:
     own.cert_chain_pems[0].write_to_path(str(place / "node.pem"))
     own.private_key_pem.write_to_path(str(place / "node.key"))
     (place / "ansible.cfg").write_text(CONFIG)
+    (place / "10-site.toml").write_text(SAN)
+    (place / "20-backup.toml.j2").write_text(BACKUP)
     (place / "vault.txt").write_text("vault")
     vault = ansible.run(place, "ansible-vault", "encrypt_string", "--name=vault_etcd_password", PASSWORD).stdout
     (place / "group_vars").mkdir()
@@ -204,8 +212,8 @@ def running_site(kernel: str, place: Path) -> Iterator[Site]:
         (place / "hosts").write_text("[san]\n" + "".join(hosts))
         (place / "known_hosts").write_text("".join(keys))
         nodes["node-1"].run(f"mount /dev/sda1 /san && systemd-run -u writer sh -c '{WRITER}'", 120, check=True)
-        own = {"mount_enforcer_package": package(place, __version__), "mount_enforcer_etcd": [f"https://{address}"]}
-        yield Site(list(nodes.values()), place, secrets, FIRST | SETTINGS | own)
+        own = {"mount_enforcer_package": "", "mount_enforcer_etcd": [f"https://{address}"]}
+        yield Site(list(nodes.values()), place, secrets, FIRST | SETTINGS | own | {"mount_enforcer_enforce": True})
     finally:
         lab.stop()  # ssh's master connections end with the machines
 
@@ -220,89 +228,32 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield made
 
 
-@pytest.mark.parametrize(
-    ("member", "serial", "limit", "founds"),
-    [
-        ("", 0, "", True),
-        ("node-1", 0, "", False),
-        ("node-2", 0, "", False),
-        ("", 1, "", False),
-        ("", 0, "node-1", False),
-    ],
-)
-def test_only_a_play_that_sees_all_hosts_without_a_cluster_founds_one(
-    tmp_path: Path, member: str, serial: int, limit: str, founds: bool
-) -> None:
-    """The decision needs no machine."""
-    shutil.copytree(ansible.PROJECT, tmp_path, dirs_exist_ok=True)
-    tasks = [
-        {"set_fact": {"_mount_enforcer_is_member": f"{{{{ inventory_hostname == '{member}' }}}}"}},
-        {"import_role": {"name": "mount_enforcer", "tasks_from": "founding"}},
-        {"assert": {"that": f"_mount_enforcer_founds is {str(founds).lower()}"}},
-    ]
-    play = {"hosts": "all", "gather_facts": False, "serial": serial, "tasks": tasks}
-    (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
-    options = ("-i", "node-1,node-2", "-c", "local", "-e", "mount_enforcer_founder=node-1", f"--limit={limit}")
-    done = ansible.run(tmp_path, "ansible-playbook", *options, "play.yml")
-    assert done.returncode == 0 and "All assertions passed" in done.stdout, done.stdout
-
-
-def test_check_mode_tells_that_fresh_nodes_would_change_and_installs_nothing(site: Site) -> None:
-    play = site.play("--check")
-    assert play.ok and play.changed == [1, 1]
+def test_one_play_takes_both_nodes_from_nothing_to_enforcing_and_the_writer_goes_on(site: Site) -> None:
     assert site.versions() == ["", ""]
-
-
-def test_the_first_run_sets_both_nodes_up_in_mode_audit(site: Site) -> None:
-    assert site.play().ok
-    assert [(each["enforce"], each["audit"] > 0) for each in site.told("guarded")] == [(0, True)] * 2
+    assert site.play(package=package(site.place, __version__)).ok
+    assert [(each["enforce"] > 0, each["audit"]) for each in site.told("guarded")] == [(True, 0)] * 2
     assert site.on_both("stat -c %a /etc/enforcer/ansible-node.key /etc/enforcer/*.password") == ["600\n600"] * 2
-
-
-def test_one_variable_enforces_and_the_writer_goes_on(site: Site) -> None:
-    site.variables["mount_enforcer_enforce"] = True
-    assert site.play().changed == [1, 1]
     assert site.is_protected()
 
 
 def test_a_second_run_changes_nothing(site: Site) -> None:
     before = site.on_both(FILES), site.told("policy_digest")
-    play = site.play()
+    play = site.play(package=package(site.place, __version__))
     assert play.ok and play.changed == [0, 0]
     assert (site.on_both(FILES), site.told("policy_digest")) == before
 
 
 def test_a_broken_policy_fails_the_play_and_the_old_one_stays(site: Site) -> None:
-    site.variables |= POLICY
-    (site.place / "10-site.toml").write_text(SAN)
-    (site.place / "20-backup.toml.j2").write_text(SAN)  # each file alone is in order
+    (site.place / "20-twice.toml").write_text(SAN)  # each file alone is in order
     before = site.on_both(FILES), site.told("policy_digest")
-    play = site.play()
-    assert not play.ok and "20-backup.toml:2" in play.output
-    assert (site.on_both(FILES), site.told("policy_digest")) == before
-    (site.place / "20-backup.toml.j2").write_text(BACKUP)
-
-
-def test_check_mode_shows_a_new_policy_and_leaves_the_old_one(site: Site) -> None:
-    before = site.on_both(FILES)
-    play = site.play("--check")
-    assert play.ok and play.changed == [1, 1] and '+id = "backup-san-1"' in play.output
-    assert site.on_both(FILES) == before
-
-
-def test_a_reload_that_fails_on_one_node_brings_the_old_policy_back_on_both(site: Site) -> None:
-    once = "[Service]\nExecReload=sh -c '! rm /run/fail'\n"
-    site.nodes[1].put("/run/systemd/system/enforcerd.service.d/fail.conf", once)
-    site.nodes[1].run("touch /run/fail && systemctl daemon-reload", 120, check=True)
-    before = site.on_both(FILES), site.told("policy_digest")
-    play = site.play()
-    assert not play.ok and "node-2 did not take the new files" in play.output
+    play = site.play(policy=["10-site.toml", "20-twice.toml"])
+    assert not play.ok and "20-twice.toml:2" in play.output
     assert (site.on_both(FILES), site.told("policy_digest")) == before
 
 
 def test_a_good_policy_arrives_and_a_pending_setting_is_named_and_a_lost_variable_ends_nothing(site: Site) -> None:
     fencing = {"node-3": {"agent": "/usr/bin/true", "options": {"password": FENCE_PASSWORD}}}
-    site.variables["mount_enforcer_settings"] = SETTINGS["mount_enforcer_settings"] | {"fencing": fencing}
+    site.variables |= POLICY | {"mount_enforcer_settings": SETTINGS["mount_enforcer_settings"] | {"fencing": fencing}}
     daemons = site.on_both("systemctl show -p MainPID enforcerd enforcer-keeper")
     play = site.play(enforce=False)
     assert play.ok and "fencing.node-3 is changed in the file, but not in force; systemctl restart" in play.output
@@ -313,52 +264,45 @@ def test_a_good_policy_arrives_and_a_pending_setting_is_named_and_a_lost_variabl
     assert site.is_protected()
 
 
-@pytest.mark.parametrize(
-    ("mistake", "said"), [({"password": "Tr0ub4dor?"}, "password"), ({"cluster": "san-l"}, "has chosen the cluster")]
-)
-def test_a_wrong_password_or_name_replaces_nothing(site: Site, mistake: dict[str, str], said: str) -> None:
-    before = site.on_both(FILES)
-    play = site.play(**mistake)
-    assert not play.ok and re.search(f'"stderr": "enforcer: .*{said}', play.output)
-    assert site.on_both(FILES) == before
-
-
-def test_an_upgrade_stops_at_the_first_node_that_does_not_come_back_and_so_does_the_next_run(site: Site) -> None:
-    site.variables["mount_enforcer_package"] = package(site.place, NEXT)
+def test_an_upgrade_costs_the_writer_nothing(site: Site) -> None:
     site.on_both(KEEP_COMPILED)
-    site.on_both(f"echo nonsense > {RULES}/50-broken.toml")  # the package then leaves the old daemons running
-    try:
-        for _ in range(2):
-            assert not site.play(wait=5).ok
-            assert sorted(site.versions()) == [__version__, NEXT]
-    finally:
-        site.on_both(f"rm {RULES}/50-broken.toml")
-
-
-def test_the_upgrade_goes_on_once_that_node_is_mended_and_costs_the_writer_nothing(site: Site) -> None:
-    upgraded = site.nodes[site.versions().index(NEXT)]
-    upgraded.run("systemctl restart enforcer-keeper enforcerd", 600, check=True)
-    assert site.play(policy=["10-site.toml"]).ok
+    assert site.play(package=package(site.place, NEXT)).ok
     assert site.told("version") == [NEXT, NEXT]
-    assert site.on_both(f"cd {RULES}; ls *.toml") == ["10-site.toml"] * 2
     assert site.is_protected()
 
 
 def test_no_node_loses_the_package_while_one_holds_a_lease(site: Site) -> None:
+    before = site.versions()
     play = site.play(state="absent")
-    assert not play.ok and "enforcer drain" in play.output
-    assert site.versions() == [NEXT, NEXT] and site.is_protected()
+    assert not play.ok and "This node holds" in play.output
+    assert site.versions() == before and site.is_protected()
+
+
+def test_a_wrong_password_for_one_node_replaces_nothing_on_either(site: Site) -> None:
+    before = site.on_both(FILES)
+    password = "{{ 'Tr0ub4dor?' if inventory_hostname == 'node-2' else vault_etcd_password }}"
+    play = site.play(password=password, policy=["10-site.toml"])
+    assert not play.ok and "etcd does not take the password" in play.output
+    assert site.on_both(FILES) == before
+
+
+def test_check_mode_shows_a_new_policy_and_leaves_the_old_one(site: Site) -> None:
+    (site.place / "30-more.toml.j2").write_text(BACKUP.replace("backup", "more").replace("nfs", "cifs"))
+    before = site.on_both(FILES)
+    play = site.play("--check", policy=[*POLICY["mount_enforcer_policy"], "30-more.toml.j2"])
+    assert play.ok and play.changed == [1, 1] and '+id = "more-san-1"' in play.output
+    assert site.on_both(FILES) == before
 
 
 def test_the_journals_hold_no_secret(site: Site) -> None:
     journals = "".join(site.on_both("journalctl -o cat --no-pager"))
-    assert "ansible-" in journals and [secret for secret in site.secrets if secret in journals] == []
+    assert "Invoked with" in journals and [secret for secret in site.secrets if secret in journals] == []
 
 
 def test_after_a_drain_the_removal_leaves_only_the_policy(site: Site) -> None:
-    site.nodes[0].run("systemctl stop writer && enforcer drain", 300, check=True)
+    site.on_both(END_USES)
     assert site.play(state="absent", purge=True).ok
     assert site.versions() == ["", ""]
     left = site.on_both("find /etc/enforcer /var/{lib,log}/enforcer /sys/fs/bpf/enforcer -type f 2> /dev/null || true")
-    assert [path for path in " ".join(left).split() if not path.startswith(f"{RULES}/10-site.toml")] == []
+    assert [path for path in " ".join(left).split() if not path.startswith(f"{RULES}/")] == []
     site.nodes[1].run("mount /dev/sda1 /san && test -s /san/lines", 120, check=True)

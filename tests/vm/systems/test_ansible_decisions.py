@@ -1,0 +1,232 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The decisions of the Ansible role, with the real ansible-playbook and no machine. test_ansible.py has real nodes.
+
+A node is a directory. Its modules run there, and a copy of the role finds its files through /proc/self/cwd.
+Scripts stand in for the daemon, systemd and the package manager, and answer from files of that directory.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tools.lab import ansible
+
+NODES = ("node-1", "node-2")
+PASSWORD = "Tr0ub4dor"
+RULE = '[[rule]]\nid = "san"\n'
+NEWER = "mount-enforcer_2.0_all.deb"
+SCRIPTS = {
+    "enforcer": f"""case $1 in
+status | who) cat $1.json;;
+config) exec {Path(sys.executable).with_name("enforcer")} "$@";;
+setup) echo '{{"changed": false, "done": []}}';;
+policy) echo '{{}}'; ! test -e objects;;
+esac""",
+    "systemctl": "if [ $1 = show ]; then cat unit; else ! rm reload-fails; fi",
+    "dpkg-query": "echo dpkg installed 1; cat package",
+    "install": 'exec /usr/bin/install $1 $2 $3 "${4#/proc/self/cwd/}"',  # it changes its directory
+    "package": "echo mount-enforcer installed 2.0 > package; sed -i s/1[.]0/2.0/ status.json",
+}
+PACKAGE_MODULE = """from ansible.module_utils import basic
+import os
+os.system("package")
+print('{"changed": true}')
+raise SystemExit
+"""
+STATUS = {"version": "1.0", "store": {"kind": "etcd"}, "guarded": {"enforce": 1, "audit": 0}, "findings": []}
+VARIABLES = {"cluster": "san-1", "founder": "node-1", "etcd": ["https://127.0.0.1:1"], "wait": 0}
+LOGIN = {"ca": "pem", "username": "node", "password": PASSWORD, "settings": {"store": {"ttl": "60s"}}}
+
+
+@dataclass(slots=True)
+class Site:
+    """The controller's directory, with one for each node. Both nodes begin as healthy members with version 1.0."""
+
+    place: Path
+    output: str = ""
+
+    def put(self, node: str, name: str, text: str = "") -> None:
+        path = self.place / node / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+    def tell(self, node: str, **status: object) -> None:
+        self.put(node, "status.json", json.dumps(STATUS | status))
+
+    def leave_cluster(self, node: str) -> None:
+        self.tell(node, store={"kind": "sqlite"}, guarded={})
+        (self.place / node / "var/lib/enforcer/etcd-cluster.json").unlink()
+
+    def files(self) -> dict[str, str]:
+        found = (path for node in NODES for path in (self.place / node / "etc").rglob("*[!~]") if path.is_file())
+        return {str(path.relative_to(self.place)): path.read_text() for path in found}
+
+    def ran(self, pattern: str) -> list[str]:
+        """List the node of each command of the last play that fits."""
+        return re.findall(f"^(node-.) {pattern}", (self.place / "calls").read_text(), re.MULTILINE)
+
+    def play(self, *options: str, serial: int = 0, **variables: object) -> bool:
+        (self.place / "calls").write_text("")
+        named = {f"mount_enforcer_{key}": value for key, value in (VARIABLES | variables).items()}
+        named["ansible_python_interpreter"] = f"{self.place}/{{{{ inventory_hostname }}}}/python"
+        play = {"hosts": "all", "gather_facts": False, "serial": serial, "vars": named, "roles": ["mount_enforcer"]}
+        (self.place / "play.yml").write_text(yaml.safe_dump([play]))
+        words = ("-i", ",".join(NODES), "-c", "local", "-vvv", "--diff", *options, "play.yml")
+        done = ansible.run(self.place, "ansible-playbook", *words)
+        self.output = done.stdout
+        print(done.stdout)
+        assert PASSWORD not in done.stdout
+        return done.returncode == 0
+
+
+def copy_role(place: Path) -> None:
+    shutil.copytree(ansible.PROJECT, place, dirs_exist_ok=True)
+    for path in place.glob("roles/*/[tv]*/*.yml"):
+        text = re.sub(r"(?<=[ '\[])/(etc|var|run|usr/sbin)\b", r"/proc/self/cwd\g<0>", path.read_text())
+        text = re.sub(r"ansible\.builtin\.(apt|package):", "stand_in:", text).replace("delay: 5", "delay: 0")
+        path.write_text(text.replace("owner: root", f"owner: '{os.getuid()}'").replace(": root", f": '{os.getgid()}'"))
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    made = Site(tmp_path)
+    copy_role(tmp_path)
+    made.put("library", "stand_in.py", PACKAGE_MODULE)
+    made.put(".", "ansible.cfg", "[connection]\npipelining = true\n")
+    made.put(".", "10-site.toml", RULE)
+    made.put(".", NEWER)
+    for node in NODES:
+        home = tmp_path / node
+        scripts = {f"usr/sbin/{name}": f'echo {node} {name} "$@" >> ../calls\n{SCRIPTS[name]}' for name in SCRIPTS}
+        scripts["python"] = f'cd {home}; PATH={home}/usr/sbin:$PATH exec {sys.executable} -S "$@"'
+        for name, text in scripts.items():
+            made.put(node, name, f"#!/bin/sh\n{text}\n")
+            (home / name).chmod(0o755)
+        (home / "var/cache").mkdir(parents=True)
+        made.put(node, "var/lib/enforcer/etcd-cluster.json")
+        made.put(node, "etc/enforcer/enforcer.toml")
+        made.put(node, "etc/enforcer/policy.d/10-site.toml", "# generated\n")
+        made.put(node, "package", "mount-enforcer installed 1.0\n")
+        made.put(node, "unit", "active\ndisabled\n")
+        made.put(node, "who.json", '{"boot_id": "b", "leases": [], "trouble": ""}')
+        made.tell(node)
+    return made
+
+
+def fault(code: str) -> list[dict[str, object]]:
+    return [{"code": code, "accepted": False, "severity": "critical", "message": "", "remedy": ""}]
+
+
+@pytest.mark.parametrize(("serial", "limit", "founds"), [(0, "", True), (1, "", False), (0, "node-1", False)])
+def test_only_a_play_that_sees_all_hosts_founds_a_cluster_and_promotes_at_once(
+    site: Site, serial: int, limit: str, founds: bool
+) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+    assert site.play(f"--limit={limit}", serial=serial, enforce=True)
+    assert site.ran("enforcer setup .*--new") == ["node-1"] * founds
+    assert len(site.ran("enforcer policy promote")) == 2 * founds
+
+
+@pytest.mark.parametrize(("member", "new"), [NODES, NODES[::-1]])
+def test_a_member_whose_daemon_is_down_keeps_the_founder_from_founding(site: Site, member: str, new: str) -> None:
+    site.leave_cluster(new)
+    (site.place / member / "status.json").unlink()
+    site.play()
+    assert len(site.ran("enforcer setup")) == 2 and site.ran("enforcer setup .*--new") == []
+
+
+def test_an_own_policy_only_records_until_the_variable_enforces(site: Site) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+    assert site.play(policy=["10-site.toml"], **LOGIN)
+    assert sum('mode = "audit"' in text for text in site.files().values()) == 2
+    assert site.play(policy=["10-site.toml"], enforce=True, **LOGIN)
+    assert sum('mode = "audit"' in text for text in site.files().values()) == 0
+
+
+@pytest.mark.parametrize(("trouble", "reloads"), [("objects", 0), ("reload-fails", 4)])
+def test_both_nodes_keep_the_old_policy_if_one_does_not_take_the_new(site: Site, trouble: str, reloads: int) -> None:
+    site.put("node-2", trouble)
+    site.put(".", "20-more.toml", RULE)
+    before = site.files()
+    assert not site.play(policy=["10-site.toml", "20-more.toml"])
+    assert '"node-2 did not take' in site.output
+    assert site.files() == before and len(site.ran("systemctl reload")) == reloads
+    assert list(site.place.glob("node-*/var/cache/*")) == []
+
+
+def test_a_lost_login_replaces_no_settings(site: Site) -> None:
+    old = 'kind = "etcd"\nendpoints = ["https://127.0.0.1:1"]\nca = "/ca"\nusername = "node"\npassword_file = "/word"\n'
+    for node in NODES:
+        site.put(node, "etc/enforcer/enforcer.toml", f"[store]\n{old}")
+    before = site.files()
+    assert not site.play(**LOGIN | {"username": "", "password": ""})
+    assert "lack username, password_file in" in site.output and site.files() == before
+
+
+def test_settings_that_are_written_but_not_in_force_are_reloaded(site: Site) -> None:
+    assert site.play(**LOGIN)
+    site.tell("node-2", files={"not_reloaded": ["findings.accept"]})
+    assert site.play(**LOGIN) and site.ran("systemctl reload") == ["node-2"]
+
+
+def test_an_empty_policy_and_an_interrupted_installation_are_named(site: Site) -> None:
+    site.put(".", "10-site.toml", "# [[rule]]\n")
+    site.put("node-2", "package", "mount-enforcer half-configured 1.0\n")
+    assert not site.play(policy=["10-site.toml"]) and site.ran("enforcer") == []
+    assert re.search('"msg": .*is empty.*has no rule.*dpkg --configure -a', site.output)
+
+
+def test_an_upgrade_takes_one_node_at_a_time(site: Site) -> None:
+    assert site.play(package=NEWER)
+    first, checked, second = site.ran("(?:package|enforcer status)")[:3]
+    assert first == checked != second and len(site.ran("package")) == 2
+
+
+@pytest.mark.parametrize("serial", [0, 1])
+def test_an_upgrade_stops_at_a_node_with_a_fault_and_so_does_the_next_run(site: Site, serial: int) -> None:
+    for node in NODES:
+        site.tell(node, findings=fault("reservation-missing"))
+    assert not site.play(serial=serial, package=NEWER) and len(site.ran("package")) == 1
+    assert not site.play(serial=serial, package=NEWER) and site.ran("package") == []
+
+
+def test_an_old_daemon_under_the_new_package_fails_the_play(site: Site) -> None:
+    for node in NODES:
+        site.put(node, "package", "mount-enforcer installed 2.0\n")
+    assert not site.play(package=NEWER) and "RETRYING" in site.output
+
+
+@pytest.mark.parametrize("who", ["", '{"boot_id": "b", "leases": [], "trouble": "etcd is silent"}'])
+def test_no_node_loses_the_package_while_one_cannot_tell_its_leases(site: Site, who: str) -> None:
+    site.put("node-1", "who.json", who)
+    if not who:
+        (site.place / "node-1/who.json").unlink()
+    assert not site.play(state="absent") and "may hold leases" in site.output and site.ran("package") == []
+
+
+def test_a_removal_in_batches_is_refused(site: Site) -> None:
+    assert not site.play(state="absent", serial=1) and "without serial" in site.output and site.ran("package") == []
+
+
+def test_an_installation_that_is_not_the_package_is_not_removed(site: Site) -> None:
+    site.put("node-1", "package")
+    assert not site.play(state="absent") and "not from the package" in site.output and site.ran("package") == []
+
+
+def test_a_purge_deletes_only_the_credentials_of_the_role_and_the_old_settings(site: Site) -> None:
+    for name in ("ansible-node.key", "ansible-mine", "enforcer.toml.1~"):
+        site.put("node-1", f"etc/enforcer/{name}")
+    assert site.play(state="absent", purge=True) and len(site.ran("package")) == 2
+    left = sorted(path.name for path in (site.place / "node-1/etc/enforcer").iterdir())
+    assert left == ["ansible-mine", "enforcer.toml", "policy.d"]
