@@ -4,7 +4,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,9 +15,11 @@ from enforcer.cluster.etcd.records import utc_now
 from enforcer.cluster.kubernetes import events, node_label
 from enforcer.cluster.kubernetes.api import Api
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
+from enforcer.model.errors import StoreUnavailable
 from enforcer.settings import Store, StoreKind
 
 _EVENTS = "/api/v1/namespaces/default/events"  # the place for those of a Node
+_PAUSES_S = (2, 4, 8, 16, 32)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +39,16 @@ def send(event: Event, node: str, file: str = "") -> None:
     access = kubeconfig.read(found, process.environment)
     store = Store(StoreKind.KUBERNETES, endpoints=(access.endpoint,), server_name=access.server_name)
     with files.on_trial(store, access) as tried:
-        asyncio.run(_send(tried, event, node))
+        insist(lambda: asyncio.run(_send(tried, event, node)))
+
+
+def insist(write: Callable[[], None], sleep: Callable[[float], None] = time.sleep) -> None:
+    """Try for about a minute. A node that has just started its daemons is busy, and no later visit may come."""
+    for pause_s in _PAUSES_S:
+        with contextlib.suppress(StoreUnavailable):
+            return write()
+        sleep(pause_s)
+    return write()
 
 
 async def _send(store: Store, event: Event, node: str) -> None:

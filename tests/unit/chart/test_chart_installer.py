@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from lab_day import enforcer
@@ -17,14 +18,14 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from lab_machine import three_luns
 
 from enforcer import settings
-from enforcer.chart import installer, places, pod, system_files, values
+from enforcer.chart import event, installer, places, pod, system_files, values
 from enforcer.chart.pod import Next
 from enforcer.chart.trees import Trees
 from enforcer.chart.visit import Visit
 from enforcer.install import layout
 from enforcer.install.kubernetes.files import ORDER
 from enforcer.install.node import Root
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.policy import parse
 from tools.packaging import deb, tree
 from tools.rig.machine import Machine
@@ -65,8 +66,8 @@ class Node:
         visit = Visit(
             self.root, "n1", self.images / name, text, self._run, lambda: self.obstacle, lambda: self.verifier
         )
-        step, event = visit.run()
-        return step, event.reason, event.message
+        step, told = visit.run()
+        return step, told.reason, told.message
 
     def _run(self, command: Sequence[str]) -> tuple[int, str]:
         if command[0] == "systemd-run":
@@ -428,3 +429,16 @@ def test_only_a_failure_leaves_the_pod_unready_and_it_tries_again(tmp_path: Path
     seen = []
     pod.serve(lambda: next(steps), file, lambda _: seen.append(file.exists()))
     assert (seen, file.exists()) == ([ready], True)
+
+
+def test_an_event_is_written_again_while_the_api_server_does_not_answer() -> None:
+    write = Mock(side_effect=[StoreUnavailable("no answer"), StoreUnavailable("no answer"), None])
+    event.insist(write, lambda _: None)
+    assert write.call_count == 3
+
+
+def test_an_api_server_that_stays_silent_holds_the_pod_up_for_a_minute() -> None:
+    pauses: list[float] = []
+    with pytest.raises(StoreUnavailable):
+        event.insist(Mock(side_effect=StoreUnavailable("no answer")), pauses.append)
+    assert 30 < sum(pauses) < 90
