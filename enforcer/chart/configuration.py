@@ -17,7 +17,7 @@ from enforcer.install.node import Root
 from enforcer.install.pair import settings_file
 from enforcer.model.errors import BadConfiguration
 from enforcer.policy import parse
-from enforcer.policy.document import parse_bytes
+from enforcer.policy.document import LocatedErrors, parse_bytes
 from enforcer.policy.rules import Implicit, Policy, RuleMode
 from enforcer.settings import Settings
 
@@ -49,7 +49,12 @@ def plan(root: Root, values: Values) -> Configuration:
     given = {place: value for place, value in given.items() if value is not None}  # in Helm, null takes a key out
     if given:
         text = settings_file.with_values(file, text, given).text
-    chosen = settings.parse(text, str(file), private=there and not file.stat().st_mode & 0o077)
+    try:
+        chosen = settings.parse(text, str(file), private=there and not file.stat().st_mode & 0o077)
+    except LocatedErrors as error:
+        if there:
+            raise
+        raise BadConfiguration(str(error), hint="correct the chart's settings") from None  # no file has a secret yet
     if not chosen.paths.policy_dirs:
         raise BadConfiguration(f"{file} has no policy_dirs, so no rule can be added", hint="remove that line")
     directories = [root.at(each) for each in chosen.paths.policy_dirs]
@@ -80,6 +85,8 @@ def _with_rule(directories: list[Path], name: str, text: str) -> Policy:
         draft = Path(place, name)
         if text:
             draft.write_bytes(text.encode())
+            for path in (draft, draft.parent):
+                path.chmod(0o755)  # the text stands in the pod, so it is no secret, and an Event may quote it
         try:
             return parse.load([*directories, place])
         except parse.PolicyErrors as error:

@@ -442,3 +442,9 @@ def test_an_api_server_that_stays_silent_holds_the_pod_up_for_a_minute() -> None
     with pytest.raises(StoreUnavailable):
         event.insist(Mock(side_effect=StoreUnavailable("no answer")), pauses.append)
     assert 30 < sum(pauses) < 90
+
+
+def test_the_event_quotes_a_mistake_in_the_values_although_a_unit_prints_it(node: Node, monkeypatch) -> None:
+    monkeypatch.setenv("JOURNAL_STREAM", "8:1")
+    assert '"enforse"' in node.visit(policy=ENFORCING.replace('"enforce"', '"enforse"'))[2]
+    assert "progres_timeout" in node.visit(settings={"keeper": {"progres_timeout": "30s"}})[2]
