@@ -366,6 +366,7 @@ def test_make_help_names_every_target() -> None:
         "test",
         "soak",
         "lint",
+        "image",
         "unit",
         "vm",
         "model",
