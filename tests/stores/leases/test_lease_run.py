@@ -10,10 +10,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
-from lab_lease_nodes import Node, until
+from lab_lease_nodes import SETTINGS, Node, until
 
 from enforcer.cli.client import Client
 from enforcer.model.errors import EnforcerError
@@ -89,7 +90,8 @@ def test_and_so_it_is_every_time(boot: Boot, pytestconfig: pytest.Config) -> Non
 
 
 def test_what_leaves_the_session_alive_ends_no_command_and_lets_nobody_else_begin(boot: Boot) -> None:
-    one, two = both(boot)
+    # With the short ttl of the other cases, the session would not outlive the start of a keeper on a busy machine.
+    one, two = both(partial(boot, settings=SETTINGS.replace("{ttl}", "40")))
     for program in ("daemon", "revoker", "keeper"):
         one.hurt(program, KILL)
         assert one.writes(), program
