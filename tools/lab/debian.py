@@ -29,7 +29,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tools.lab import images, initramfs, kernels, pace, prerequisites
+from tools.lab import images, initramfs, kernels, kvm, pace, prerequisites
 from tools.lab.disk import SharedDisk
 from tools.lab.images import CHECKOUT, ImageError, digest, forget, hold
 from tools.lab.kernels import Kernel
@@ -274,6 +274,7 @@ def switched_off(lab: Lab, installed: Path, name: str, networks: tuple[Network, 
         networks=networks,
         images={"modules": images.modules(lab.kernel)},
         memory_mib=2048,
+        accel=kvm.accelerator(lab.kernel),
         qemu=(*root, "-device", f"virtio-blk-pci,drive=root,serial=root.{name}"),
     )
 

@@ -2,9 +2,7 @@
 """The whole lab as one context manager: disks, etcd and nodes come up together and go away together.
 
 With emulated CPUs the boot is what costs, so all nodes boot at the same time and a test module should share
-one lab. ``LAB_KVM=1`` asks for hardware virtualisation: it is believed only after a guest has booted with it
-(there are machines with a /dev/kvm on which stock kernels hang), and the outcome is remembered for this boot
-of the host.
+one lab.
 """
 
 from __future__ import annotations
@@ -24,13 +22,11 @@ from typing import IO
 from tools.lab import images, initramfs, network, ways
 from tools.lab.disk import SharedDisk
 from tools.lab.etcd import EtcdServer
-from tools.lab.kernels import Kernel, cache_dir, newest
+from tools.lab.kernels import Kernel, newest
+from tools.lab.kvm import TCG, accelerator
 from tools.lab.network import Network
 from tools.lab.saved import SavedState
-from tools.lab.vm import LostVM, Node
-
-TCG = "tcg,thread=multi"
-KVM_PATIENCE_S = 25.0
+from tools.lab.vm import Node
 
 
 class Lab:
@@ -116,7 +112,7 @@ class Lab:
         programs, checkout = images.programs(self.say), images.checkout()
         for node in self.nodes:
             node.images = {"programs": programs, "modules": images.modules(node.kernel), "checkout": checkout}
-            node.accel = accelerator(node)
+            node.accel = TCG if "-icount" in node.qemu else accelerator(node.kernel)  # KVM counts no instructions
 
     def start(self) -> None:
         """Bring everything up; raises LostVM if a node does not come."""
@@ -205,23 +201,3 @@ def _new_workdir() -> Path:
             if "LAB_KEEP" not in os.environ:
                 shutil.rmtree(lock.parent, ignore_errors=True)
     return Path(tempfile.mkdtemp(prefix="lab-", dir=base))
-
-
-def accelerator(model: Node) -> str:
-    """QEMU's -accel: TCG, or KVM where it was asked for and a guest has booted with it."""
-    if os.environ.get("LAB_KVM") != "1" or not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        return TCG
-    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    verdict = cache_dir() / f"kvm-{boot_id}"
-    if not verdict.exists():
-        probe = Node("kvm-probe", model.kernel, model.initramfs, model.workdir, images=model.images, accel="kvm")
-        try:
-            probe.start(timeout_s=KVM_PATIENCE_S)
-            outcome = "kvm"
-        except LostVM:
-            outcome = TCG
-        finally:
-            probe.kill()
-        verdict.parent.mkdir(parents=True, exist_ok=True)
-        verdict.write_text(outcome)
-    return verdict.read_text().strip()
