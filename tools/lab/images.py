@@ -103,6 +103,7 @@ def checkout() -> Path:
         inside = site.relative_to(CHECKOUT)
         leave += [f"{inside}/{path.name}" for path in site.iterdir() if path.name not in VENV_PACKAGES]
     leave += [path.name for path in CHECKOUT.glob(".*_cache")] + [path.name for path in CHECKOUT.glob(".cache-*")]
+    leave += sorted(path.name for path in CHECKOUT.iterdir() if path.suffix == ".md")  # or a page would cost six boots
     key = digest([str(CHECKOUT), listing(CHECKOUT, leave)])
     return _image("checkout", key, {"": CHECKOUT}, leave)
 

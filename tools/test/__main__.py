@@ -53,25 +53,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
     tier = next((tier for tier, suites in tiers.TIERS.items() if names == list(suites)), "")
     if tier in ("all", "soak"):
         os.environ.setdefault(EXAMPLES, "all")
-    record = soak.begin(names, more) if tier == "soak" else None
+    recorded = tier == "soak" and soak.can_record(more)
     limit_s = max(1, ALL_MINUTES * 60 - options.spent) if tier == "all" else 0
-    return run(record.left() if record else names, more, record, limit_s)
+    return run(names, more, recorded, limit_s)
 
 
-def run(names: Sequence[str], more: Sequence[str], record: soak.Record | None, limit_s: int) -> int:
+def run(names: Sequence[str], more: Sequence[str], recorded: bool, limit_s: int) -> int:
     """Run the suites and print the summary. Returns the exit code. A ``limit_s`` of 0 is no limit."""
     outcomes, began = dict[str, Outcome](), time.monotonic()
 
     def ended(outcome: Outcome) -> None:
         outcomes[outcome.suite] = outcome
-        if record:
-            record.add(outcome)
 
     if limit_s:
         signal.signal(signal.SIGALRM, _out_of_time)
         signal.alarm(limit_s)
     try:
-        schedule.run(names, more, ended)
+        schedule.run(names, more, ended, recorded)
     except KeyboardInterrupt:
         print(f"\ninterrupted; not finished: {', '.join(n for n in names if n not in outcomes)}", file=sys.stderr)
         return 130
@@ -80,8 +78,6 @@ def run(names: Sequence[str], more: Sequence[str], record: soak.Record | None, l
     finally:
         if limit_s:
             signal.alarm(0)
-        if record:
-            record.tell()
     unfinished = (f"not finished after {ALL_MINUTES} minutes",)
     whole = [outcomes.get(name, Outcome(name, 0, unfinished, (), 0.0)) for name in names]
     print(f"\n{summary(whole, time.monotonic() - began)}", flush=True)

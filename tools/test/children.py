@@ -127,6 +127,7 @@ class Terminal:
     children: Children = field(default_factory=Children)
     label: str = ""
     abrupt: bool = False  # the child has nothing to switch off: Ctrl-C is repeated, and its last words are not shown
+    recorded: str = ""  # the suite's name, if the record of make soak is used
 
     def say(self, text: str) -> None:
         """One line, written at once: another suite writes too."""

@@ -1,28 +1,27 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Runs suites, so that a slow machine fails no case.
 
-Each pair of nodes has a core, and on slow cores only one pair runs at a time. If something came late, or was refused
+Each pair of nodes has a core, and on slow cores fewer pairs run at a time. If something came late, or was refused
 without need, while the nodes were waiting for a CPU, the file runs once more after everything else. It then has the
 machine to itself, and that result counts.
 """
 
 from __future__ import annotations
 
-import os
 import statistics
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
 from tools.lab import pace
-from tools.test import tiers
+from tools.test import lanes, tiers
 from tools.test.children import Children, Terminal
 from tools.test.suites import case_of
 from tools.test.summary import Outcome
 
-CORES_FOR_TWO_PAIRS = 1.4  # quick ones; with less, two pairs starve each other and do not reach etcd in time
 QUICK_START_S = 8.5 * 60  # what the suites that run alone take in a fresh clone on quick cores
 SAMPLES = 60  # of the speed of a core: 1.3 s on a quick one
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
@@ -75,22 +74,24 @@ def _files(cases: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted(set(map(_file, cases))))
 
 
-def too_slow_for_two_pairs(start_s: float) -> bool:
+def pairs_at_a_time(start_s: float) -> int:
     """``start_s``: what the earlier suites took. A shared machine changes, so its speed now is measured too."""
     slower = max(start_s / QUICK_START_S, statistics.median(pace.slower_here() for _ in range(SAMPLES)))
-    return len(os.sched_getaffinity(0)) / slower < CORES_FOR_TWO_PAIRS
+    return lanes.pairs(slower)
 
 
-def _in_lanes(children: Children, lanes: Sequence[Sequence[Job]], ended: Callable[[Outcome], None]) -> None:
-    """Run one list of jobs two at a time, or two lists side by side. Any exception ends them all, and is raised again.
+def _in_lanes(
+    children: Children, queues: Sequence[tuple[int, Sequence[Job]]], ended: Callable[[Outcome], None]
+) -> None:
+    """Run the queues side by side, each with its number of lanes. Any exception ends them all, and is raised again.
 
     No job runs in the main thread. Ctrl-C arrives there, and has to find each child still running.
     """
     begun = list[Future[Outcome]]()
-    with ThreadPoolExecutor(tiers.AT_A_TIME // len(lanes)) as first, ThreadPoolExecutor(1) as second:
+    with ExitStack() as pools:
         try:
-            for pool, jobs in zip((first, second), lanes, strict=False):
-                begun.extend(map(pool.submit, jobs))
+            for width, jobs in queues:
+                begun.extend(map(pools.enter_context(ThreadPoolExecutor(width)).submit, jobs))
             left = set(begun)
             while left:  # Python can miss a signal that comes just as a wait begins, so no wait is long
                 done, left = wait(left, 0.5, FIRST_COMPLETED)
@@ -103,26 +104,34 @@ def _in_lanes(children: Children, lanes: Sequence[Sequence[Job]], ended: Callabl
             raise
 
 
-def run(names: Sequence[str], more: Sequence[str], ended: Callable[[Outcome], None]) -> None:
-    """Run the suites. ``ended`` gets each outcome, and a second one after a repeat. Raises what a suite raises."""
+def run(names: Sequence[str], more: Sequence[str], ended: Callable[[Outcome], None], recorded: bool = False) -> None:
+    """Run the suites. Raises what a suite raises.
+
+    ``ended`` gets each outcome, and a second one after a repeat. ``recorded``: the record of make soak is used.
+    """
     began, children, done = time.monotonic(), Children(), list[Outcome]()
 
     def note(found: Outcome) -> None:
         done.append(found)
         ended(found)
 
+    def terminal(name: str, label: str = "") -> Terminal:
+        return Terminal(children, label, recorded=name if recorded else "")
+
     for name in names:
         if name not in tiers.SIDE_BY_SIDE:
-            _in_lanes(children, [[partial(outcome, name, Terminal(children), more)]], note)
+            _in_lanes(children, [(1, [partial(outcome, name, terminal(name), more)])], note)
     beside = [name for name in names if name in tiers.SIDE_BY_SIDE]
-    jobs = {name: partial(outcome, name, Terminal(children, name if len(beside) > 1 else ""), more) for name in beside}
-    lanes = [beside]
-    if len(tiers.WITH_MACHINES.intersection(beside)) > 1 and too_slow_for_two_pairs(time.monotonic() - began):
-        print("\nthis machine is slow or busy, so only one pair of nodes runs at a time", flush=True)
-        lanes = [[name for name in beside if (name in tiers.WITH_MACHINES) is has] for has in (True, False)]
-    _in_lanes(children, [[jobs[name] for name in lane] for lane in lanes], note)
+    jobs = {name: partial(outcome, name, terminal(name, name if len(beside) > 1 else ""), more) for name in beside}
+    machines = [jobs[name] for name in beside if name in tiers.WITH_MACHINES]
+    width = lanes.suites()
+    queues = [(width, list(jobs.values()))]
+    if len(machines) > 1 and (pairs := pairs_at_a_time(time.monotonic() - began)) < width:
+        print(f"\nthis machine is small, slow or busy; pairs of nodes at a time: {pairs}", flush=True)
+        queues = [(pairs, machines), (1, [job for job in jobs.values() if job not in machines])]
+    _in_lanes(children, queues, note)
     if more:
         return  # single cases were chosen: who chose them sees how they end
     for found in done:
         if 0 < len(_files(found.starved)) <= SECOND_LOOKS:
-            _in_lanes(children, [[partial(alone, found, Terminal(children))]], ended)
+            _in_lanes(children, [(1, [partial(alone, found, terminal(found.suite))])], ended)

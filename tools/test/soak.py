@@ -1,107 +1,111 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The record that lets ``make soak`` go on where it was stopped: the parts that have passed for one tree."""
+"""The record of ``make soak``: the files that have passed, each with the digest of its inputs and its time.
+
+Several suites add to it at a time, so it is a file of JSON lines that only grows.
+"""
 
 from __future__ import annotations
 
-import hashlib
+import dataclasses
 import json
 import os
 import subprocess
-import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from tools.test.children import ROOT
-from tools.test.summary import Outcome
+from tools.test.inputs import Tree
 
 
-def tree(root: Path) -> str:
-    """A digest of the files that git tracks or would take, committed or not. Raises OSError, CalledProcessError."""
-    with tempfile.TemporaryDirectory() as empty:
-        repository = root / ".git"
-        if not repository.exists():  # git reads .gitignore for an empty repository as well
-            repository = Path(empty)
-            subprocess.run(["git", "init", "--quiet", "--bare", empty], check=True)
-        git = ["git", f"--git-dir={repository}", f"--work-tree={root}"]
-        listed = subprocess.check_output([*git, "ls-files", "-z", "-co", "--exclude-standard"], cwd=root)
-    digest = hashlib.sha256()
-    for name in sorted(set(listed.split(b"\0"))):
-        file = root / os.fsdecode(name)
-        if file.is_symlink():
-            digest.update(repr((name, file.readlink())).encode())
-        elif file.is_file():
-            digest.update(repr((name, os.access(file, os.X_OK), file.read_bytes())).encode())
-    return digest.hexdigest()
+@dataclass(frozen=True, slots=True)
+class Passed:
+    """One line of the record."""
+
+    suite: str
+    file: str
+    inputs: str
+    seconds: float
+    skipped: int  # cases
+    commit: str
 
 
-def _say(text: str) -> None:
-    print(f"soak: {text}", flush=True)
+def _place(root: Path) -> Path:
+    return root / f".cache-{os.geteuid()}/soak.jsonl"
+
+
+def _read(root: Path) -> list[Passed]:
+    """A line that a power cut has damaged counts as none."""
+    try:
+        lines = _place(root).read_bytes().splitlines()
+    except OSError:
+        return []
+    found = []
+    for line in lines:
+        try:
+            found.append(Passed(**json.loads(line)))
+        except (ValueError, TypeError):
+            continue
+    return found
 
 
 class Record:
-    """The parts that have passed for the tree as it is now. Making one raises what ``tree`` raises."""
+    """The files of one suite that have passed. Making one raises OSError, CalledProcessError."""
 
-    def __init__(self, parts: Sequence[str]) -> None:
-        self._parts, self._tree, self._file = parts, tree(ROOT), ROOT / f".cache-{os.geteuid()}/soak.json"
-        self._passed, self._changed = self._read(), False
+    def __init__(self, root: Path, suite: str, *, only_imports: bool = False) -> None:
+        self._root = root
+        self._suite = suite
+        self._only_imports = only_imports
+        self._tree = Tree(root)
+        self._passed = [each for each in _read(root) if each.suite == suite]
+        described = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=root, capture_output=True, text=True)
+        self._commit = described.stdout.strip()
 
-    def _read(self) -> set[str]:
+    def _digest(self, file: str, *, now: bool = False) -> str:
+        return self._tree.digest(file, only_imports=self._only_imports, now=now)
+
+    def passed(self, file: str) -> Passed | None:
+        """Find the run in which a file has passed with today's inputs."""
+        earlier = [each for each in self._passed if each.file == file]
+        inputs = self._digest(file) if earlier else ""
+        return next((each for each in earlier if each.inputs == inputs), None)
+
+    def add(self, file: str, seconds: float, skipped: int, say: Callable[[str], None]) -> None:
+        """Record a file that has passed, or say why it is not recorded."""
         try:
-            content = json.loads(self._file.read_bytes())
-        except FileNotFoundError:
-            return set()
-        except (OSError, ValueError):
-            content = None
-        match content:
-            case {"tree": str(known)} if known != self._tree:
-                _say("the tree has changed, so the run begins anew")
-            case {"tree": str(), "passed": list(passed)} if all(part in self._parts for part in passed):
-                return set(passed)
-            case _:
-                _say(f"the record {self._file} is damaged, so the run begins anew")
-        return set()
-
-    def left(self) -> list[str]:
-        """The parts that have not passed."""
-        return [part for part in self._parts if part not in self._passed]
-
-    def add(self, outcome: Outcome) -> None:
-        """Record a part if it has passed and was judged whole. A power cut leaves the old record or the new one."""
-        if outcome.failed or outcome.unjudged:
-            return
-        try:
-            self._changed = self._changed or tree(ROOT) != self._tree
-            if self._changed:
-                _say(f"{outcome.suite} is not recorded: the tree has changed during this run")
+            inputs = self._digest(file)
+            if inputs != self._digest(file, now=True):
+                say(f"soak: {file} is not recorded: its inputs have changed during this run")
                 return
-            self._file.parent.mkdir(exist_ok=True)
-            with (new := self._file.with_suffix(".new")).open("w") as file:
-                json.dump({"tree": self._tree, "passed": sorted({*self._passed, outcome.suite})}, file)
-                file.flush()
-                os.fsync(file.fileno())
-            new.replace(self._file)
-            self._passed.add(outcome.suite)
+            passed = Passed(self._suite, file, inputs, round(seconds, 1), skipped, self._commit)
+            _place(self._root).parent.mkdir(exist_ok=True)
+            with _place(self._root).open("a+b", buffering=0) as record:
+                torn = record.tell() and os.pread(record.fileno(), 1, record.tell() - 1) != b"\n"
+                record.write(b"\n" * bool(torn) + json.dumps(dataclasses.asdict(passed)).encode() + b"\n")
         except (OSError, subprocess.CalledProcessError) as error:
-            _say(f"{outcome.suite} is not recorded: {error}")
-
-    def tell(self) -> None:
-        """Print which parts have passed, and which are left."""
-        passed = [part for part in self._parts if part in self._passed]
-        _say(f"{len(passed)} of {len(self._parts)} parts have passed: {', '.join(passed) or 'none'}")
-        _say(f"left: {', '.join(self.left()) or 'none'}")
-        if passed:
-            _say(f"to begin anew: rm {self._file}")
+            say(f"soak: {file} is not recorded: {error}")
 
 
-def begin(parts: Sequence[str], more: Sequence[str]) -> Record | None:
-    """Read the record and print it. Returns None, and says why, if this run can have none."""
+def spared(runs: Sequence[Passed]) -> str:
+    """Say what need not run again."""
+    files = runs[0].file if len(runs) == 1 else f"{len(runs)} files"
+    minutes = sum(each.seconds for each in runs) / 60
+    skipped = sum(each.skipped for each in runs)
+    cases = f"; skipped cases: {skipped}" if skipped else ""
+    return f"soak: {files} passed before with the same inputs ({minutes:.0f} min{cases})"
+
+
+def can_record(more: Sequence[str]) -> bool:
+    """Say whether this run uses the record, and print why not."""
     if more or os.environ.get("PYTEST_ADDOPTS", "").strip() or os.environ.get("HYPOTHESIS_PROFILE") == "quick":
-        _say("pytest has extra options, so every part runs and none is recorded")
-        return None
+        print("soak: pytest has extra options, so every file runs and none is recorded", flush=True)
+        return False
     try:
-        record = Record(parts)
+        Tree(ROOT)
     except (OSError, subprocess.CalledProcessError) as error:
-        _say(f"the files of the tree cannot be read, so every part runs and none is recorded: {error}")
-        return None
-    record.tell()
-    return record
+        print(f"soak: the checkout cannot be read, so every file runs and none is recorded: {error}", flush=True)
+        return False
+    print(
+        f"soak: files that have passed with the same inputs are left out; to begin anew: rm {_place(ROOT)}", flush=True
+    )
+    return True

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Suites that pytest runs, and what they count."""
+"""Suites that pytest or a program runs, and what they count."""
 
 from __future__ import annotations
 
 import tempfile
+import time
 import xml.etree.ElementTree as ElementTree
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -12,7 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from tools.test.children import Terminal
+from tools.test import soak
+from tools.test.children import ROOT, Terminal
 
 STARVED = "starved"  # the property of a failed case whose nodes waited for a CPU
 UNJUDGED = "unjudged"  # the property of a case that passed while a promised time could not be judged; it says which
@@ -68,6 +70,26 @@ def pytest(*what: str) -> Suite:
     return lambda terminal, more: _whole([_run(terminal, [*what, *more])], " ".join(what))
 
 
+def program(module: str, *words: str, only_imports: bool = False) -> Suite:
+    """A suite of one test, which ``python -m`` runs. With ``only_imports`` it uses no more of the product than that."""
+    path = module.replace(".", "/")
+    file = f"{path}/__main__.py" if (ROOT / path).is_dir() else f"{path}.py"
+
+    def suite(terminal: Terminal, _more: Sequence[str]) -> Counts:
+        record = soak.Record(ROOT, terminal.recorded, only_imports=only_imports) if terminal.recorded else None
+        if record and (passed := record.passed(file)):
+            terminal.say(soak.spared([passed]))
+            return Counts(0, ())
+        began = time.monotonic()
+        if terminal.run(["-m", module, *words]):
+            return Counts(0, (f"python -m {module}",))
+        if record:
+            record.add(file, time.monotonic() - began, 0, terminal.say)
+        return Counts(1, ())
+
+    return suite
+
+
 def in_shares(directory: Path, shares: int, *what: str) -> Suite:
     """A suite of many short tests, whose files are dealt out to several runs of pytest.
 
@@ -94,7 +116,8 @@ def _run(terminal: Terminal, arguments: Sequence[str]) -> tuple[int, Counts]:
     """Exit code and counts of one run. Raises Interrupted."""
     with tempfile.TemporaryDirectory() as place:
         report = Path(place) / "report.xml"
-        code = terminal.run(["-m", "pytest", f"--junitxml={report}", *arguments])
+        record = ("-p", "tools.test.soak_plugin", f"--soak-suite={terminal.recorded}") if terminal.recorded else ()
+        code = terminal.run(["-m", "pytest", f"--junitxml={report}", *record, *arguments])
         try:
             return code, counted(report.read_bytes())
         except (OSError, ElementTree.ParseError):

@@ -3,25 +3,23 @@
 
 A tier is a list of suites: ``quick`` while something is being changed, ``all`` in CI, ``soak`` before a release.
 Lint, the unit tests, those of the stores and the boots of the pairs keep every CPU busy and run alone. A lab of virtual
-machines mostly keeps one busy, so the suites after them run two at a time, in the order of their tier.
+machines mostly keeps one busy, so the suites after them run side by side, in the order of their tier.
 No tier looks at the clock or at the machine's speed to choose its cases.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 
 from tools.chaos.plan import CI_STEPS
 from tools.lab import debian_programs, kernels
 from tools.lab.debian import RELEASES
-from tools.test import areas
+from tools.test import areas, lanes
 from tools.test.children import ROOT, Terminal
-from tools.test.suites import Counts, Suite, in_shares, pytest
+from tools.test.suites import Counts, Suite, in_shares, program, pytest
 
 WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls silent and comes back
 UNIT_WORKERS = 4  # unit tests wait less
-AT_A_TIME = 2
 LINT: dict[str, tuple[str, ...]] = {
     "ruff check": ("-m", "ruff", "check", "--quiet"),
     "ruff format": ("-m", "ruff", "format", "--check", "--quiet"),
@@ -47,14 +45,13 @@ def lint(terminal: Terminal, _more: Sequence[str]) -> Counts:
 def model(terminal: Terminal, more: Sequence[str]) -> Counts:
     """The short searches that the mutants are held against, and the deep search as one test. One CPU is enough."""
     found = pytest("tests/model")(terminal, more)
-    if terminal.run(["-m", "tools.model", "--jobs", "1"]):
-        return found._replace(failed=(*found.failed, "python -m tools.model"))
-    return found._replace(passed=found.passed + 1)
+    deep = program("tools.model", "--jobs", "1", only_imports=True)(terminal, more)
+    return found._replace(passed=found.passed + deep.passed, failed=found.failed + deep.failed)
 
 
-def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
+def boot_pairs(terminal: Terminal, more: Sequence[str]) -> Counts:
     """The suite prepares others, and counts no test."""
-    return Counts(0, ("python -m tools.test.pairs",) if terminal.run(["-m", "tools.test.pairs"]) else ())
+    return program("tools.test.pairs")(terminal, more)._replace(passed=0)
 
 
 def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
@@ -71,7 +68,7 @@ def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
-        share = several if workers > 1 and len(os.sched_getaffinity(0)) > AT_A_TIME else ()
+        share = several if workers > 1 and lanes.pairs() > workers else ()
         return pytest(*what, "--kernel", series, *share)(terminal, more)
 
     return suite
@@ -134,17 +131,30 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
     "model": model,
+    "long-simulation": program("tools.simulation", "--seeds", "500", "--jobs", "1"),
 }
-WITHOUT_MACHINES = ("cluster", "ci-cluster", "model", "ci-model", "simulation", "screens", "packages")
+WITHOUT_MACHINES = (
+    "cluster",
+    "ci-cluster",
+    "model",
+    "ci-model",
+    "simulation",
+    "long-simulation",
+    "screens",
+    "packages",
+)
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(WITHOUT_MACHINES)}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
 FIRST = ("lint", "unit", "stores", "pairs")
+# A run that is cut short has then tried what matters most.
+_SOAKED_FIRST = ("story", "gate", "uses", "failures", "fencing", "disks", "volumes", "operations", "lives", "san")
 TIERS: dict[str, tuple[str, ...]] = {
     "quick": ("lint", *QUICK),
     "all": (*FIRST, *CI),
     "soak": (
-        *(*FIRST, "long-chaos", *SOAK_CASES),
-        *(f"vm-{MAIN}-{area}" for area in areas.names()),
+        *(*FIRST, "long-simulation"),
+        *(f"vm-{MAIN}-{area}" for area in dict.fromkeys((*_SOAKED_FIRST, *areas.names()))),
+        *("long-chaos", *SOAK_CASES),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),
         *("cluster", *(f"cluster-{release}" for release in RELEASES if release != HERE)),
         *("sanlock", "model", "simulation", "packages", "screens"),

@@ -1,149 +1,143 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``make soak`` goes on where it was stopped, as long as the tree is the same."""
+"""``make soak`` runs only the files that have not passed with today's inputs."""
 
 from __future__ import annotations
 
+import json
 import os
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tools.test import soak as record
 from tools.test.children import ROOT
 
 pytestmark = pytest.mark.thorough
 
-# The real runner, for another tree and with three small suites. The suite "b" does what the test asks for.
+# The real runner and the real pytest, on another tree. The last case of the file "b" does what the test asks for.
 RUNNER = """
-import os, pathlib, sys, time
-from tools.test import soak
+import pathlib, sys
 from tools.test import __main__ as test
-from tools.test import tiers
-from tools.test.suites import Counts
+from tools.test import children, soak, suites, tiers
 
-def b(terminal, more):
-    found = eval(sys.argv[2])
-    return found if isinstance(found, Counts) else Counts(1, ())
-
-def stop(number):
-    while not (soak.ROOT / f".cache-{os.geteuid()}/soak.json").exists():
-        time.sleep(0.01)
-    os.kill(os.getpid(), number)
-
-soak.ROOT = pathlib.Path(sys.argv[1])
-tiers.SUITES = {"a": lambda *_: Counts(1, ()), "b": b, "c": lambda *_: Counts(1, ())}
-tiers.TIERS["soak"] = ("a", "b", "c")
+children.ROOT = soak.ROOT = suites.ROOT = pathlib.Path(sys.argv[1])
+tiers.SUITES = {"files": suites.pytest("tests", *sys.argv[2].split()), "program": suites.program("p")}
+tiers.TIERS["soak"] = ("files", "program")
 sys.exit(test.main(["soak", *sys.argv[3:]]))
 """
-FAILS = "Counts(0, ('x: no',))"
+CASES = """
+import os, pathlib, pytest, time
+PAGE = "docs/{name}.md"
 
+def test_first():
+    open("ran", "a").write("{name}")
 
-def git(tree: Path, *words: str) -> None:
-    subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@localhost", *words], cwd=tree, check=True)
+def test_last(request):
+    if "{name}" == "b":
+        exec(os.environ["B"])
+"""
 
 
 @pytest.fixture
 def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A tree without a repository."""
     monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     monkeypatch.delenv("HYPOTHESIS_PROFILE", raising=False)
-    (tmp_path / ".gitignore").write_text("/.cache-*/\n*.o\n")
-    (tmp_path / "source").write_text("one")
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    files = {
+        ".gitignore": "/.cache-*\n__pycache__\nran\n",
+        "pytest.ini": "",
+        "p.py": "open('ran', 'a').write('p')",
+        "docs/b.md": "one",
+        **{f"tests/test_{name}.py": CASES.format(name=name) for name in "abc"},
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
     return tmp_path
 
 
-def soak(tree: Path, b: str = "0", *words: str, code: int = 0) -> tuple[str, str]:
-    """The names of the suites that began, and the whole output."""
-    done = subprocess.run([sys.executable, "-c", RUNNER, tree, b, *words], cwd=ROOT, capture_output=True, text=True)
+def soak(tree: Path, b: str = "", *words: str, code: int = 0, options: str = "") -> tuple[str, str]:
+    """The names of the files that ran, and the whole output."""
+    (tree / "ran").write_text("")
+    command = [sys.executable, "-c", RUNNER, tree, options, *words]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | {"B": b}, capture_output=True, text=True)
     assert done.returncode == code, done.stdout + done.stderr
-    return "".join(name for name in "abc" if f"=== {name}\n" in done.stdout), done.stdout
+    return "".join(sorted((tree / "ran").read_text())), done.stdout
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 130), (signal.SIGKILL, -9)])
-def test_a_run_that_was_stopped_goes_on_with_the_unfinished_parts(tree: Path, number: int, code: int) -> None:
-    began, said = soak(tree, f"stop({number:d}) or {FAILS}", code=code)
-    assert began == "ab" and said.startswith("soak: 0 of 3 parts have passed")
-    assert number == signal.SIGKILL or "1 of 3 parts have passed: a\nsoak: left: b, c\n" in said
-    began, said = soak(tree)
-    assert began == "bc" and said.startswith("soak: 1 of 3 parts have passed: a\n")
-    assert "3 of 3 parts have passed: a, b, c\n" in said and said.endswith("\n2 passed, 0 failed\n")
-
-
-@pytest.mark.parametrize(("b", "code"), [(FAILS, 1), ("Counts(1, (), unjudged=('x: 3 s instead of 2',))", 0)])
-def test_a_part_that_failed_or_was_not_judged_whole_runs_again(tree: Path, b: str, code: int) -> None:
-    assert soak(tree, b, code=code)[0] == "abc"
-    assert soak(tree)[0] == "b"
-
-
-def test_a_part_that_passed_in_its_repeat_has_passed(tree: Path) -> None:
-    soak(tree, "more or Counts(0, ('test_a::x: late',), (), ('test_a::x',))")
-    assert soak(tree)[0] == ""
-
-
-def test_a_finished_run_says_how_to_begin_anew(tree: Path) -> None:
-    soak(tree)
-    began, said = soak(tree)
-    assert began == ""
-    Path(said.partition("to begin anew: rm ")[2].splitlines()[0]).unlink()
-    assert soak(tree)[0] == "abc"
-
-
-def test_a_run_with_options_for_pytest_records_nothing(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "none is recorded" in soak(tree, "0", "--", "-k", "one")[1]
-    monkeypatch.setenv("PYTEST_ADDOPTS", "-k one")
-    assert soak(tree)[0] == "abc"
-    monkeypatch.delenv("PYTEST_ADDOPTS")
-    assert soak(tree)[0] == "abc"
-
-
-@pytest.mark.parametrize("repository", [False, True])
-@pytest.mark.parametrize("change", ["echo two >source", "touch new", "rm source", "mv source other", "chmod +x source"])
-def test_a_changed_tree_begins_anew(tree: Path, change: str, repository: bool) -> None:
-    if repository:
-        git(tree, "init")
-        git(tree, "add", ".")
-    soak(tree)
-    subprocess.run(change, shell=True, cwd=tree, check=True)
-    began, said = soak(tree)
-    assert began == "abc" and "the tree has changed" in said
-
-
-def test_neither_ignored_files_nor_times_nor_a_commit_change_the_tree(tree: Path) -> None:
-    soak(tree)
-    (tree / "built.o").touch()
-    os.utime(tree / "source", (0, 0))
-    assert soak(tree)[0] == ""
-    for words in (["init"], ["add", "."], ["commit", "-m", "One"]):
-        git(tree, *words)
-    assert soak(tree)[0] == ""
-
-
-def test_no_part_is_recorded_after_the_tree_has_changed_during_the_run(tree: Path) -> None:
-    assert "b is not recorded" in soak(tree, "(soak.ROOT / 'source').write_text('two')")[1]
-    (tree / "source").write_text("one")
-    assert soak(tree)[0] == "bc"
+@pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
+def test_a_changed_page_repeats_only_the_file_that_reads_it(tree: Path, options: str) -> None:
+    assert soak(tree, options=options)[0] == "abcp"
+    (tree / "README.md").write_text("new")
+    ran, said = soak(tree, options=options)
+    assert ran == "" and "3 files passed before" in said and said.endswith(" 0 failed\n")
+    (tree / "docs/b.md").write_text("two")
+    assert soak(tree, options=options)[0] == "b"
 
 
 @pytest.mark.parametrize(
-    "damage",
+    ("b", "code", "left"),
     [
-        lambda good: good[:-9],
-        lambda good: b"\xff" * len(good),
-        lambda _: b"[]",
-        lambda good: good.replace(b'"a"', b"[]"),
+        ("os.kill(os.getpid(), 9)", 1, "bc"),
+        ("os.kill(os.getppid(), 15); time.sleep(600)", 130, "bcp"),
+        ("request.addfinalizer(lambda: 1 / 0)", 1, "b"),
+        ("request.node.user_properties.append(('unjudged', '3 s instead of 2'))", 0, "b"),
     ],
 )
-def test_a_damaged_record_counts_as_none(tree: Path, damage) -> None:
-    soak(tree)
-    (record,) = tree.glob(".cache-*/*")
-    record.write_bytes(damage(record.read_bytes()))
-    began, said = soak(tree)
-    assert began == "abc" and f"the record {record} is damaged" in said
+def test_a_file_that_was_stopped_has_failed_or_was_not_judged_runs_again(tree: Path, b, code, left) -> None:
+    soak(tree, b, code=code)
+    assert soak(tree)[0] == left
 
 
-def test_a_record_that_cannot_be_written_does_not_stop_the_run(tree: Path) -> None:
+def test_the_record_has_times_and_skips_and_the_run_says_how_to_remove_it(tree: Path) -> None:
+    said = soak(tree, "time.sleep(0.2); pytest.skip()")[1]
+    lines = Path(said.partition("to begin anew: rm ")[2].splitlines()[0]).read_text().splitlines()
+    passed = json.loads(lines[1])
+    assert (passed["suite"], passed["file"], passed["skipped"]) == ("files", "tests/test_b.py", 1)
+    assert passed["seconds"] >= 0.2
+
+
+def test_a_run_with_options_for_pytest_records_nothing(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "none is recorded" in soak(tree, "", "--", "-k", "first")[1]
+    assert not list(tree.glob(".cache-*/soak*"))
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k first")
+    assert not record.can_record([])
+
+
+def add(tree: Path, file: str) -> None:
+    record.Record(tree, "files").add(file, 1, 0, pytest.fail)
+
+
+def test_a_file_has_passed_only_in_its_own_suite(tree: Path) -> None:
+    add(tree, "p.py")
+    assert record.Record(tree, "files").passed("p.py") and not record.Record(tree, "other").passed("p.py")
+
+
+def test_a_file_whose_inputs_have_changed_during_the_run_is_not_recorded(tree: Path) -> None:
+    running = record.Record(tree, "files")
+    said = []
+    (tree / "docs/b.md").write_text("two")
+    for name in "ab":
+        running.add(f"tests/test_{name}.py", 1, 0, said.append)
+    (tree / "docs/b.md").write_text("one")
+    assert [name for name in "ab" if record.Record(tree, "files").passed(f"tests/test_{name}.py")] == ["a"]
+    assert len(said) == 1 and "tests/test_b.py is not recorded" in said[0]
+
+
+@pytest.mark.parametrize("damage", [b'{"suite": "fi', b"\xff\xff\n", b"[]\n", b'{"suite": 1}\n'])
+def test_a_damaged_line_costs_no_other(tree: Path, damage: bytes) -> None:
+    add(tree, "p.py")
+    (file,) = tree.glob(".cache-*/*")
+    file.write_bytes(file.read_bytes() + damage)
+    add(tree, "tests/test_a.py")
+    assert all(map(record.Record(tree, "files").passed, ("p.py", "tests/test_a.py")))
+
+
+def test_a_record_that_cannot_be_written_is_named(tree: Path) -> None:
     (tree / f".cache-{os.geteuid()}").touch()
-    began, said = soak(tree)
-    assert began == "abc" and "a is not recorded" in said
+    said = []
+    record.Record(tree, "files").add("p.py", 1, 0, said.append)
+    assert "p.py is not recorded" in said[0]

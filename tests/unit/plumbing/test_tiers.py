@@ -17,7 +17,7 @@ from lab_waiting import LONG_S
 
 from tools.lab.vm import CommandFailed
 from tools.test import __main__ as runner
-from tools.test import areas, pairs, schedule, suites, tiers
+from tools.test import areas, lanes, pairs, schedule, suites, tiers
 from tools.test.children import ROOT, Terminal
 from tools.test.suites import Counts
 
@@ -32,16 +32,24 @@ sanlock model chaos long-chaos screens packages quick all soak vm"""
 def two_quick_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: 1.0)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
+    monkeypatch.setattr(lanes, "_memory_bytes", lambda: 16 << 30)
 
 
 @pytest.mark.parametrize(
-    ("cores", "slower", "minutes", "too_slow"),
-    [(2, 1.0, 8, False), (2, 2.0, 8, True), (2, 1.0, 16, True), (4, 2.0, 8, False), (1, 1.0, 0, True)],
+    ("cores", "slower", "minutes", "pairs"),
+    [(2, 1.0, 8, 2), (2, 2.0, 8, 1), (2, 1.0, 16, 1), (4, 2.0, 8, 2), (1, 1.0, 0, 1), (3, 1.0, 8, 3), (64, 1.0, 8, 4)],
 )
-def test_two_pairs_need_cores_that_are_quick_now_and_were_so_before(cores, slower, minutes, too_slow, monkeypatch):
+def test_each_pair_needs_memory_and_a_core_that_is_quick_now_and_was_so(cores, slower, minutes, pairs, monkeypatch):
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
-    assert schedule.too_slow_for_two_pairs(60 * minutes) is too_slow
+    assert schedule.pairs_at_a_time(60 * minutes) == pairs
+
+
+def test_four_quick_cores_run_four_suites_at_a_time(monkeypatch) -> None:
+    together = threading.Barrier(4, timeout=LONG_S)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(4)))
+    monkeypatch.setattr(tiers, "SUITES", dict.fromkeys(tiers.SUITES, lambda *_: Counts(together.wait(), ())))
+    assert runner.main(["vm-6.12", "chaos", "story-6.18", "labs"]) == 0
 
 
 @pytest.mark.parametrize(("slower", "beside"), [(1.0, "chaos"), (2.0, "model")])
@@ -80,17 +88,17 @@ def test_ci_starts_the_same_commands_on_quick_and_on_slow_cores(monkeypatch: pyt
 
 
 def test_soak_runs_each_area_on_each_kernel_but_whole_systems_and_long_cases_on_one(monkeypatch) -> None:
-    monkeypatch.setattr("tools.test.soak.begin", lambda *_: None)
+    monkeypatch.setattr("tools.test.soak.can_record", lambda _: False)
     seen = commands(["soak"], monkeypatch)
     for area in areas.names():
         kernels = [line.split()[-1] for line in seen if line.startswith(f"tests/vm/{area} -m not soak")]
         assert kernels == (["6.12"] if area in ("systems", "servers", "kubernetes") else ["6.12", "6.18", "newest"])
     assert {line.split()[-1] for line in seen if "-m soak" in line} == {"6.12"}
-    assert "-m tools.model --jobs 1" in seen
+    assert {"-m tools.model --jobs 1", "-m tools.simulation --seeds 500 --jobs 1"} < {*seen}
 
 
 def test_each_released_name_of_a_suite_or_tier_still_runs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tools.test.soak.begin", lambda *_: None)
+    monkeypatch.setattr("tools.test.soak.can_record", lambda _: False)
     assert [name for name in RELEASED.split() if not commands([name], monkeypatch)] == []
 
 
