@@ -28,6 +28,8 @@ _MODULE = re.compile(r"\b(?:tools|tests)(?:\.\w+)+")
 
 
 def _is_page(name: str) -> bool:
+    if name.startswith("docs/man/"):  # the wheel and the packages install them
+        return False
     return name.startswith("docs/") or (name.endswith(".md") and "/" not in name)
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.test.pairs``: boot and save the pairs that the suites of CI begin with.
+"""``python -m tools.test.pairs [SERIES]...``: boot and save the pairs that the suites begin with.
 
 They boot one after the other. A pair that boots keeps two cores busy, and on slow cores a pair beside it would not
 reach its lease store in time.
@@ -7,6 +7,7 @@ reach its lease store in time.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
@@ -18,7 +19,6 @@ from tools.lab.san.cluster import San
 from tools.lab.san.reserved import ReservedSan
 from tools.lab.saved import StateError
 from tools.lab.vm import CommandFailed, LostVM
-from tools.test import tiers
 
 
 def _say(line: str) -> None:
@@ -36,8 +36,8 @@ def save(pairs: Mapping[str, Callable[[], AbstractContextManager[object]]]) -> N
 
 
 def main() -> None:
-    """Save the pair of the chaos run, those of the main and of the newer kernels, and both kinds of SAN."""
-    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in (tiers.MAIN, tiers.NEWER)}
+    """Save the pair of the chaos run, one for each kernel series that is named, and both kinds of SAN."""
+    plain = {f"Linux {series}": partial(Cluster, series, say=_say) for series in sys.argv[1:] or kernels.SERIES}
     sans: dict[str, Callable[[], San]] = {"SAN": partial(San, say=_say), "reserved SAN": partial(ReservedSan, say=_say)}
     save({"chaos": partial(session.pair, kernels.SERIES[0], _say), **plain, **sans})
 

@@ -7,6 +7,7 @@ Several suites add to it at a time, so it is a file of JSON lines that only grow
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 import json
 import os
 import subprocess
@@ -17,6 +18,8 @@ from pathlib import Path
 from tools.test.children import ROOT
 from tools.test.inputs import Tree
 
+_VARIABLES = ("LAB_ANSIBLE", "LAB_BOOT", "LAB_ETCD", "LAB_KUBERNETES", "LAB_KVM", "HYPOTHESIS_PROFILE")
+
 
 @dataclass(frozen=True, slots=True)
 class Passed:
@@ -26,7 +29,7 @@ class Passed:
     file: str
     inputs: str
     seconds: float
-    skipped: int  # cases
+    skipped: list[str]  # these cases are tried again, because what they lacked may be there now
     commit: str
 
 
@@ -52,7 +55,9 @@ def _read(root: Path) -> list[Passed]:
 class Record:
     """The files of one suite that have passed. Making one raises OSError, CalledProcessError."""
 
-    def __init__(self, root: Path, suite: str, *, only_imports: bool = False) -> None:
+    def __init__(self, root: Path, suite: str, words: str = "", *, only_imports: bool = False) -> None:
+        """``words`` are the suite's own arguments."""
+        self._given = repr([words, *(os.environ.get(name, "") for name in _VARIABLES)])
         self._root = root
         self._suite = suite
         self._only_imports = only_imports
@@ -62,15 +67,16 @@ class Record:
         self._commit = described.stdout.strip()
 
     def _digest(self, file: str, *, now: bool = False) -> str:
-        return self._tree.digest(file, only_imports=self._only_imports, now=now)
+        files = self._tree.digest(file, only_imports=self._only_imports, now=now)
+        return hashlib.sha256(f"{files} {self._given}".encode()).hexdigest()[:20]
 
     def passed(self, file: str) -> Passed | None:
-        """Find the run in which a file has passed with today's inputs."""
+        """Find the last run in which a file has passed with today's inputs."""
         earlier = [each for each in self._passed if each.file == file]
         inputs = self._digest(file) if earlier else ""
-        return next((each for each in earlier if each.inputs == inputs), None)
+        return next((each for each in reversed(earlier) if each.inputs == inputs), None)
 
-    def add(self, file: str, seconds: float, skipped: int, say: Callable[[str], None]) -> None:
+    def add(self, file: str, seconds: float, skipped: list[str], say: Callable[[str], None]) -> None:
         """Record a file that has passed, or say why it is not recorded."""
         try:
             inputs = self._digest(file)
@@ -90,9 +96,7 @@ def spared(runs: Sequence[Passed]) -> str:
     """Say what need not run again."""
     files = runs[0].file if len(runs) == 1 else f"{len(runs)} files"
     minutes = sum(each.seconds for each in runs) / 60
-    skipped = sum(each.skipped for each in runs)
-    cases = f"; skipped cases: {skipped}" if skipped else ""
-    return f"soak: {files} passed before with the same inputs ({minutes:.0f} min{cases})"
+    return f"soak: {files} passed before with the same inputs ({minutes:.0f} min)"
 
 
 def can_record(more: Sequence[str]) -> bool:

@@ -22,7 +22,7 @@ class _Recorder:
 
     def __init__(self, config: pytest.Config, suite: str) -> None:
         self._config = config
-        self._record = soak.Record(config.rootpath, suite)
+        self._record = soak.Record(config.rootpath, suite, config.getoption("--soak-words"))
         self._spared = list[str]()  # files
         self._left = Counter[str]()  # cases that have not ended, by file
         self._reports = defaultdict[str, list[pytest.TestReport]](list)
@@ -33,9 +33,11 @@ class _Recorder:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        self._spared = sorted(file for file in {_file(item.nodeid) for item in items} if self._record.passed(file))
-        self._config.hook.pytest_deselected(items=[item for item in items if _file(item.nodeid) in self._spared])
-        items[:] = [item for item in items if _file(item.nodeid) not in self._spared]
+        runs = {file: self._record.passed(file) for file in {_file(item.nodeid) for item in items}}
+        done = {item for item in items if (run := runs[_file(item.nodeid)]) and item.nodeid not in run.skipped}
+        self._spared = sorted({_file(item.nodeid) for item in done})
+        self._config.hook.pytest_deselected(items=list(done))
+        items[:] = [item for item in items if item not in done]
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         if hasattr(self._config, "workeroutput"):
@@ -59,8 +61,9 @@ class _Recorder:
         if report.when != "teardown" or self._left[file]:
             return
         if not any(each.failed or UNJUDGED in dict(each.user_properties) for each in reports):
-            seconds = sum(each.duration for each in reports)
-            self._record.add(file, seconds, sum(each.skipped for each in reports), self._notes.append)
+            earlier = self._record.passed(file)
+            seconds = sum(each.duration for each in reports) + (earlier.seconds if earlier else 0)
+            self._record.add(file, seconds, [each.nodeid for each in reports if each.skipped], self._notes.append)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if self._spared and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
@@ -76,6 +79,7 @@ class _Recorder:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """pytest's hook."""
     parser.addoption("--soak-suite", help="the name under which make soak records this run")
+    parser.addoption("--soak-words", default="", help="the suite's own arguments, which count among its inputs")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -67,7 +67,13 @@ def counted(report: bytes) -> Counts:
 
 def pytest(*what: str) -> Suite:
     """A suite that pytest runs. One that could not run, or holds no test at all, has failed."""
-    return lambda terminal, more: _whole([_run(terminal, [*what, *more])], " ".join(what))
+    words = " ".join(what)
+
+    def suite(terminal: Terminal, more: Sequence[str]) -> Counts:
+        record = ("-p", "tools.test.soak_plugin", f"--soak-suite={terminal.recorded}", f"--soak-words={words}")
+        return _whole([_run(terminal, [*what, *more, *(record if terminal.recorded else ())])], words)
+
+    return suite
 
 
 def program(module: str, *words: str, only_imports: bool = False) -> Suite:
@@ -76,7 +82,8 @@ def program(module: str, *words: str, only_imports: bool = False) -> Suite:
     file = f"{path}/__main__.py" if (ROOT / path).is_dir() else f"{path}.py"
 
     def suite(terminal: Terminal, _more: Sequence[str]) -> Counts:
-        record = soak.Record(ROOT, terminal.recorded, only_imports=only_imports) if terminal.recorded else None
+        name = terminal.recorded
+        record = soak.Record(ROOT, name, " ".join(words), only_imports=only_imports) if name else None
         if record and (passed := record.passed(file)):
             terminal.say(soak.spared([passed]))
             return Counts(0, ())
@@ -84,7 +91,7 @@ def program(module: str, *words: str, only_imports: bool = False) -> Suite:
         if terminal.run(["-m", module, *words]):
             return Counts(0, (f"python -m {module}",))
         if record:
-            record.add(file, time.monotonic() - began, 0, terminal.say)
+            record.add(file, time.monotonic() - began, [], terminal.say)
         return Counts(1, ())
 
     return suite
@@ -116,8 +123,7 @@ def _run(terminal: Terminal, arguments: Sequence[str]) -> tuple[int, Counts]:
     """Exit code and counts of one run. Raises Interrupted."""
     with tempfile.TemporaryDirectory() as place:
         report = Path(place) / "report.xml"
-        record = ("-p", "tools.test.soak_plugin", f"--soak-suite={terminal.recorded}") if terminal.recorded else ()
-        code = terminal.run(["-m", "pytest", f"--junitxml={report}", *record, *arguments])
+        code = terminal.run(["-m", "pytest", f"--junitxml={report}", *arguments])
         try:
             return code, counted(report.read_bytes())
         except (OSError, ElementTree.ParseError):

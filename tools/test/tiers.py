@@ -49,15 +49,16 @@ def model(terminal: Terminal, more: Sequence[str]) -> Counts:
     return found._replace(passed=found.passed + deep.passed, failed=found.failed + deep.failed)
 
 
-def boot_pairs(terminal: Terminal, more: Sequence[str]) -> Counts:
-    """The suite prepares others, and counts no test."""
-    return program("tools.test.pairs")(terminal, more)._replace(passed=0)
+def boot_pairs(terminal: Terminal, _more: Sequence[str]) -> Counts:
+    """The suite prepares others, and counts no test. make soak has a pair for each kernel, and CI has fewer."""
+    series = kernels.SERIES if terminal.recorded else (MAIN, NEWER)
+    return Counts(0, ("python -m tools.test.pairs",) if terminal.run(["-m", "tools.test.pairs", *series]) else ())
 
 
 def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
     """The suite that runs in virtual machines with one kernel series; its kernel is fetched first.
 
-    Several ``workers``, each with a pair of nodes, share the files if there are cores for them.
+    Several ``workers``, each with a pair of nodes, share the files if each series could have as many.
     Three pairs on two cores starve each other.
     """
     several = ("-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
@@ -68,7 +69,7 @@ def in_machines(series: str, *what: str, workers: int = 1) -> Suite:
         except (kernels.KernelError, OSError) as error:
             terminal.say(f"  no kernel: {error}")
             return Counts(0, (f"no kernel: {error}",))
-        share = several if workers > 1 and lanes.pairs() > workers else ()
+        share = several if workers > 1 and lanes.pairs() >= workers * len(kernels.SERIES) else ()
         return pytest(*what, "--kernel", series, *share)(terminal, more)
 
     return suite

@@ -25,8 +25,9 @@ run(f"{python} -m tools.chaos --steps 1", "in_guest.py", f"docs/drill-{name}.md"
 }
 INPUTS = """enforcer/daemon.py enforcer/model/near.py bpf/gate.c policy/README.md pyproject.toml tools/lab/agent.py
 tools/test/used.py tools/chaos/plan.py tools/chaos/__main__.py tests/vm/conftest.py tests/vm/gate/in_guest.py
-tests/simulation/records/ext4.json docs/typed.md docs/far.md docs/drill-cut.md docs/monitoring/alerts.yml"""
-OTHERS = """README.md CHANGELOG.md docs/other.md docs/man/enforcer.8 tests/vm/gate/test_other.py tests/vm/seconds.toml
+tests/simulation/records/ext4.json docs/typed.md docs/far.md docs/drill-cut.md docs/monitoring/alerts.yml
+docs/man/enforcer.8"""
+OTHERS = """README.md CHANGELOG.md docs/other.md tests/vm/gate/test_other.py tests/vm/seconds.toml
 tests/vm/san/conftest.py tests/unit/test_docs.py tools/test/tiers.py tools/simulation/etcd.py built.o"""
 
 

@@ -92,12 +92,17 @@ def test_a_file_that_was_stopped_has_failed_or_was_not_judged_runs_again(tree: P
     assert soak(tree)[0] == left
 
 
-def test_the_record_has_times_and_skips_and_the_run_says_how_to_remove_it(tree: Path) -> None:
+def test_the_record_has_times_and_a_skipped_case_is_tried_until_it_passes(tree: Path) -> None:
     said = soak(tree, "time.sleep(0.2); pytest.skip()")[1]
     lines = Path(said.partition("to begin anew: rm ")[2].splitlines()[0]).read_text().splitlines()
     passed = json.loads(lines[1])
-    assert (passed["suite"], passed["file"], passed["skipped"]) == ("files", "tests/test_b.py", 1)
+    assert (passed["suite"], passed["file"], passed["skipped"]) == (
+        "files",
+        "tests/test_b.py",
+        ["tests/test_b.py::test_last"],
+    )
     assert passed["seconds"] >= 0.2
+    assert [soak(tree, "open('ran', 'a').write('s')")[0] for _ in range(2)] == ["s", ""]
 
 
 def test_a_run_with_options_for_pytest_records_nothing(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,12 +113,15 @@ def test_a_run_with_options_for_pytest_records_nothing(tree: Path, monkeypatch: 
 
 
 def add(tree: Path, file: str) -> None:
-    record.Record(tree, "files").add(file, 1, 0, pytest.fail)
+    record.Record(tree, "files").add(file, 1, [], pytest.fail)
 
 
-def test_a_file_has_passed_only_in_its_own_suite(tree: Path) -> None:
+def test_a_file_has_passed_only_in_its_own_suite_with_its_arguments_and_servers(tree: Path, monkeypatch) -> None:
     add(tree, "p.py")
     assert record.Record(tree, "files").passed("p.py") and not record.Record(tree, "other").passed("p.py")
+    assert not record.Record(tree, "files", "--steps 900").passed("p.py")
+    monkeypatch.setenv("LAB_ETCD", "/another/etcd")
+    assert not record.Record(tree, "files").passed("p.py")
 
 
 def test_a_file_whose_inputs_have_changed_during_the_run_is_not_recorded(tree: Path) -> None:
@@ -121,7 +129,7 @@ def test_a_file_whose_inputs_have_changed_during_the_run_is_not_recorded(tree: P
     said = []
     (tree / "docs/b.md").write_text("two")
     for name in "ab":
-        running.add(f"tests/test_{name}.py", 1, 0, said.append)
+        running.add(f"tests/test_{name}.py", 1, [], said.append)
     (tree / "docs/b.md").write_text("one")
     assert [name for name in "ab" if record.Record(tree, "files").passed(f"tests/test_{name}.py")] == ["a"]
     assert len(said) == 1 and "tests/test_b.py is not recorded" in said[0]
@@ -139,5 +147,5 @@ def test_a_damaged_line_costs_no_other(tree: Path, damage: bytes) -> None:
 def test_a_record_that_cannot_be_written_is_named(tree: Path) -> None:
     (tree / f".cache-{os.geteuid()}").touch()
     said = []
-    record.Record(tree, "files").add("p.py", 1, 0, said.append)
+    record.Record(tree, "files").add("p.py", 1, [], said.append)
     assert "p.py is not recorded" in said[0]

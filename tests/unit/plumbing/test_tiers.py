@@ -29,10 +29,11 @@ sanlock model chaos long-chaos screens packages quick all soak vm"""
 
 
 @pytest.fixture(autouse=True)
-def two_quick_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+def two_quick_cores(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(lanes, "_CGROUP", tmp_path)
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: 1.0)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1})
-    monkeypatch.setattr(lanes, "_memory_bytes", lambda: 16 << 30)
+    monkeypatch.setattr(os, "sysconf", {"SC_PHYS_PAGES": 4 << 20, "SC_PAGE_SIZE": 4096}.get)
 
 
 @pytest.mark.parametrize(
@@ -43,6 +44,16 @@ def test_each_pair_needs_memory_and_a_core_that_is_quick_now_and_was_so(cores, s
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
     assert schedule.pairs_at_a_time(60 * minutes) == pairs
+
+
+@pytest.mark.parametrize(
+    ("file", "limit", "pairs"),
+    [("cpu.max", "150000 100000", 2), ("cpu.max", "max 100000", 4), ("memory.max", 13 << 30, 3)],
+)
+def test_the_limits_of_a_container_count(file, limit, pairs, monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)))
+    (tmp_path / file).write_text(f"{limit}\n")
+    assert lanes.pairs() == pairs
 
 
 def test_four_quick_cores_run_four_suites_at_a_time(monkeypatch) -> None:
