@@ -159,7 +159,7 @@ class Neighbours:
         return changed
 
     def all_told(self) -> bool:
-        """Tell whether every other node runs and has listed its disks. One that is away may have got more since."""
+        """Tell whether every other node runs and has listed its disks. A silent one may have more disks by now."""
         return all(each.live and each.policy_digest for each in self._sorted.others)
 
     async def tell_uses(self, used: Callable[[], frozenset[ResourceId]]) -> None:

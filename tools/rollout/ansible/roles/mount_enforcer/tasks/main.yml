@@ -26,6 +26,7 @@
       changed_when: false
       failed_when: _mount_enforcer_dpkg.rc is not defined or 'module_stderr' in _mount_enforcer_dpkg
 
+    # package_facts would read every package of the node.
     - name: Ask rpm for the installed version # noqa: command-instead-of-module
       ansible.builtin.command:
         argv: [rpm, --query, "--queryformat=%{NAME} installed %{VERSION}", mount-enforcer]

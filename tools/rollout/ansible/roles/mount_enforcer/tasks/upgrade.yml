@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 ---
+# service_facts would ask for every unit of the node.
 - name: Ask whether the daemon is meant to run # noqa: command-instead-of-module
   ansible.builtin.command:
     argv: [systemctl, show, --value, --property=UnitFileState, --property=ActiveState, enforcerd]
