@@ -161,13 +161,18 @@ class Use:
             self._kernel.close(file)
 
     def _assemble(self) -> None:
-        """Start the array with whichever members it gets, as ``mdadm --assemble --run`` does, and mount it."""
+        """Start the array with whichever members it gets, as ``mdadm --assemble --run`` does, and mount it.
+
+        The daemon takes over only for an mdadm whose options it can read. So the twists "whole" and "half" show them.
+        With "half", mdadm asks for the step's disk alone. With "pause", it waits after each probe.
+        """
         self._need(not self._boot.assembling, "the array runs")
         self._boot.assembling = True
         array = Device("md0", DevNum(9, 0), None)
         members = list[File]()
+        options = ("--assemble", "--run", "/dev/md0") if self._step.twist in ("whole", "half") else ()
         try:
-            with self._task("mdadm") as task:
+            with self._task("mdadm", *options) as task:
                 refused = self._add_members(task, array, members)
                 if not members:
                     raise Refused(errno.EBUSY) if refused else OSError(errno.ENXIO, "no disks")
@@ -186,6 +191,8 @@ class Use:
         """Probe all disks, and then hand the free ones to md. Returns the working disks that were refused."""
         conditions = self._kernel.conditions
         disks = self._block.disks()[:: -1 if self._step.disk else 1]
+        if self._step.twist == "half":
+            del disks[1:]
         refused = list[Device]()
 
         def leave_out(disk: Device, error: OSError) -> None:
