@@ -80,7 +80,7 @@ class BlockLayer:
         self.devices: dict[DevNum, Device] = {}
         self.files: list[File] = []
 
-    def build(self, stack: str, luns: list[Lun], node: str) -> None:
+    def build(self, stack: str, luns: list[Lun], node: str, volumes: int) -> None:
         """Make the devices that a boot finds."""
         sessions = range(2 if stack == "multipath" else 1)
         disks = [self.add_disk(lun, f"{node},i,0x{session}") for lun in luns for session in sessions]
@@ -88,7 +88,7 @@ class BlockLayer:
         for number, (start, size) in enumerate(luns[0].partitions, 1):
             self.machine.part(disk.name, number, f"8:{number}", start=start, size=size)
             self.add(Device(f"sda{number}", DevNum(8, number), disk.lun, start, size, f"p{number}", below=[disk]))
-        for volume in range(2 if stack == "volumes" else 0):
+        for volume in range(volumes if stack == "volumes" else 0):
             table = Linear(labels.FIRST + labels.EXTENT * volume, labels.EXTENT, disk.dev)
             device = Device(f"dm-{volume}", DevNum(253, volume), disk.lun, table.start, table.size, f"lv-{volume:032}")
             self.mapper.linear[device.dev] = table

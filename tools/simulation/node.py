@@ -113,7 +113,7 @@ class Boot:
         self.host.sync_s = partial(node.conditions.delay_s, "slow-state")
         self.host.servers[PORT] = partial(node.network.connect, node.conditions)
         self.kernel = Kernel(self.host, self.id, node.conditions, node.judges.void_permit)
-        self.kernel.block.build(node.setup.stack, node.luns, node.name)
+        self.kernel.block.build(node.setup.stack, node.luns, node.name, node.setup.volumes)
         own = {"proc/sys/kernel/random/boot_id": self.id, "sys/class/dmi/id/product_uuid": f"abcdef-{node.name}"}
         for path, text in (_FILES | own).items():
             self.kernel.machine.write(path, text)

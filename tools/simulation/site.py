@@ -23,7 +23,7 @@ class Site:
         self.setup = setup
         self.counts = Counter[str]()
         self.guests: dict[File, Thread] = {}  # that run, by their disks
-        self.luns = make_luns(setup.stack)
+        self.luns = make_luns(setup.stack, setup.volumes)
         self.etcd = Etcd(self._changed)
         self.network = Network(self.etcd)
         self.judges = Judges(setup, self.luns, self.etcd)

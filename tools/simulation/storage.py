@@ -27,6 +27,7 @@ class Setup:
     ttl_s: int = 30
     wait_s: int = 0
     install_s: float = 0.0
+    volumes: int = 2  # of the stack "volumes"
 
 
 class Lun:
@@ -60,12 +61,12 @@ class Lun:
         self.labels = {labels.MBR_AT: labels.mbr(*self.partitions)}
 
 
-def make_luns(stack: str) -> list[Lun]:
+def make_luns(stack: str, volumes: int) -> list[Lun]:
     luns = [Lun(number) for number in range(2 if stack in ("disks", *MIRRORS) else 1)]
     if stack == "partitions":
         luns[0].partition(SECTORS // 2)
     elif stack == "volumes":
-        luns[0].labels[0] = labels.lvm_head({0: 0, 1: 1})
+        luns[0].labels[0] = labels.lvm_head({number: number for number in range(volumes)})
     elif stack == "btrfs":
         label_btrfs(luns[:1])
     elif stack == "md":
