@@ -71,6 +71,7 @@ LIMIT_S = {
     Suite.LINT: 300.0,
     Suite.UNIT: 300.0,
     Suite.MODEL: 300.0,
+    Suite.SIMULATION: 300.0,
     Suite.CLUSTER: 600.0,
     Suite.STORES: 600.0,
     Suite.VM: 1200.0,

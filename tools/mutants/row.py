@@ -13,6 +13,7 @@ class Suite(StrEnum):
     CHAOS = "chaos"
     CLUSTER = "cluster"
     MODEL = "model"
+    SIMULATION = "simulation"
     STORES = "stores"
     UNIT = "unit"
 
@@ -34,7 +35,7 @@ class Mutant:
     @property
     def suite(self) -> Suite:
         """Where its test lives."""
-        for suite in (Suite.VM, Suite.CHAOS, Suite.CLUSTER, Suite.MODEL, Suite.STORES, Suite.UNIT):
+        for suite in (Suite.VM, Suite.CHAOS, Suite.CLUSTER, Suite.MODEL, Suite.SIMULATION, Suite.STORES, Suite.UNIT):
             if self.test.startswith(f"tests/{suite}/"):
                 return suite
         return Suite.LINT
