@@ -227,7 +227,7 @@ DEAD_MUTANTS = (
         "            return Denied(Standing.UNKNOWN, reason)\n"
         "        except EnforcerError as error:\n"
         "            return Denied(Standing.UNKNOWN, str(error))\n",
-        f"{DEAD}::test_a_daemon_that_starts_without_its_store_says_so_and_refuses",
+        "tests/simulation/test_restarts.py::test_a_daemon_that_starts_without_its_store_says_so_and_refuses",
     ),
     Mutant(
         "silence-lets-write",

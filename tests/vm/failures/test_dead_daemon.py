@@ -6,12 +6,11 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from enforcer.model.errors import Exit
-from tools.lab import pace, ways
+from tools.lab import ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.ends import DAEMON_KILLED, KEEPER_KILLED
 from tools.lab.story import Story
@@ -124,25 +123,6 @@ def test_a_policy_with_a_mistake_keeps_the_daemon_from_starting_and_the_gate_shu
     assert outcome.rc == Exit.NOT_CONFIGURED, outcome
     assert "enforcerd: /run/policy.d/20-more.toml:3: " in outcome.out and "Traceback" not in outcome.out, outcome
     assert stopped.run(f"/run/attempt open {stopped.device(cluster.xfs)}").rc == 1
-
-
-def test_a_daemon_that_starts_without_its_store_says_so_and_refuses(stopped: Node, cluster: Cluster) -> None:
-    stopped.link(False)
-    try:
-        cluster.start(stopped)
-        limit, status = pace.Limit(60), dict[str, Any]()
-        while not (status.get("enforcing") and status["store"]["detail"]):
-            if limit.over():
-                raise pace.TooLate(status, stopped.run("tail -n 20 /run/enforcerd.log").out)
-            time.sleep(0.2)
-            status = cluster.ask(stopped, "status")
-        assert not status["store"]["reachable"], status
-        before = cluster.now_ns(stopped)
-        assert stopped.run(f"/run/attempt open {stopped.device(cluster.xfs)}").rc == 1
-        record = cluster.only_record(stopped, before)
-        assert record["effect"] == "refuse" and "store" in record["reason"] and record["remedy"], record
-    finally:
-        stopped.link(True)
 
 
 def test_what_is_in_use_when_enforcement_begins_is_leased(story: Story, one: Node, two: Node, cluster: Cluster) -> None:

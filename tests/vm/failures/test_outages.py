@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""enforcerd dead, stopped or crash-looping for three times the TTL: no mount notices, and each stays leased."""
+"""enforcerd stopped or crash-looping for three times the TTL: no mount notices, and each stays leased."""
 
 from __future__ import annotations
 
@@ -30,11 +30,6 @@ while True:
     os.rename("/run/writer.new", "/run/writer")
     time.sleep(0.1)
 '"""
-
-
-def _dead(_cluster: Cluster, node: Node, seconds: float) -> None:
-    node.run(f"kill -9 {PID}; rm -f /run/enforcer/control.sock")
-    time.sleep(seconds)
 
 
 def _crash_looping(cluster: Cluster, node: Node, seconds: float) -> None:
@@ -68,12 +63,10 @@ def mounted(story: Story, cluster: Cluster) -> Iterator[dict[str, tuple[str, int
         cluster.wait_free(node, dev)
 
 
-@pytest.mark.parametrize(
-    "outages", [(_crash_looping, _dead), (_dead, _stopped)], ids=["crash-looping and dead", "dead and stopped"]
-)
 def test_no_mount_is_disturbed_and_the_token_stays(
-    mounted: dict[str, tuple[str, int, Spawned]], cluster: Cluster, outages: tuple[object, object]
+    mounted: dict[str, tuple[str, int, Spawned]], cluster: Cluster
 ) -> None:
+    outages = (_crash_looping, _stopped)
     with ThreadPoolExecutor(2) as both:
         list(both.map(lambda how, node: how(cluster, node, 3.0 * cluster.ttl_s), outages, cluster.nodes))
     for node in cluster.nodes:

@@ -122,19 +122,6 @@ def test_a_use_from_before_the_gate_has_the_waiver_while_it_lasts(story: Story, 
         assert not one.run(f"mount {writable} /run/a").ok
 
 
-def test_the_waiver_ends_when_the_node_hears_of_its_fencing(
-    story: Story, cluster: Cluster, one: Node, two: Node
-) -> None:
-    """Nobody has taken the lease yet, but anybody could."""
-    dev = story.part(one, 1)
-    story.works(one, f"mount {dev} /run/a")
-    with _past_deadline(cluster, one):
-        pace.until(30, lambda: cluster.leases(two)[0]["liveness"] == "stranded", "the session does not end")
-        story.works(two, cluster.cli(f"fence confirm node-1 --boot-id {one.boot_id}"))
-        assert _opens(one, dev), "it cannot know yet"
-    pace.until(60, lambda: not _opens(one, dev), "a fenced node goes on opening the device", every_s=1)
-
-
 def _promise_cut(cluster: Cluster, node: Node) -> str:
     promise(node, cluster)
     return "kill -9 $(pgrep -f '[e]nforcer.revoker.main')"

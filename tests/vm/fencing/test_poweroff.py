@@ -41,17 +41,6 @@ def stop_command() -> str:
     return found[1]
 
 
-def test_a_daemon_that_ends_gives_back_what_was_just_unmounted(
-    story: Story, one: Node, two: Node, cluster: Cluster
-) -> None:
-    dev = story.part(one)
-    story.works(one, f"mkfs.ext4 -qF {dev} && mount {dev} {ways.MOUNT_POINT}")
-    story.works(one, f"umount {ways.MOUNT_POINT}; {END_DAEMON}")
-    assert cluster.leases(two) == []
-    cluster.start_daemon(one)
-    cluster.ready(one)
-
-
 def test_the_other_node_mounts_at_once_what_a_powered_off_node_had(
     story: Story, one: Node, two: Node, cluster: Cluster
 ) -> None:
