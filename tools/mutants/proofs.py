@@ -15,7 +15,7 @@ MUTANTS = (
         "enforcer/cluster/machine.py",
         "(now.hardware and boot.hardware == now.hardware)",
         "now.hardware",
-        "tests/vm/failures/test_same_name.py::test_a_clone_does_not_take_the_disk_of_its_running_original",
+        "tests/simulation/test_node_names.py::test_a_clone_does_not_take_the_disk_of_its_running_original",
     ),
     Mutant(
         "name-proves-a-reboot",

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A name is not a machine: clones and renames."""
+
+import contextlib
+import io
+import shutil
+from unittest import mock
+
+from lab_site import TTL_S, ask, away, check, edit_settings, hold, refusal, restart, works
+
+from enforcer.cli.client import Client
+from enforcer.cli.main import main
+from tools.simulation.node import Boot
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.storage import Lun
+from tools.simulation.tasks import running
+
+
+def _known(node):
+    return {each["node"] for each in ask(node, "node-list")["nodes"]}
+
+
+def _typed(node, *words):
+    """Run ``enforcer node`` against a node's daemon, and return its output."""
+    with (
+        mock.patch.object(Client, "ask", lambda _, verb, request=None: ask(node, verb, **(request or {}))),
+        contextlib.redirect_stdout(io.StringIO()) as out,
+    ):
+        assert main(["--debug", "node", *words]) == 0
+    return out.getvalue()
+
+
+def _remove_rules(node):
+    """Without a rule, a disk is refused if two nodes see it."""
+    (node.place / "policy.d/50-san.toml").write_text("")
+    ask(node, "policy-reload")
+
+
+def test_a_clone_does_not_take_the_disk_of_its_running_original():
+    def story(site):
+        original, clone = site.nodes
+        hold(site, "mount")
+        with away(original):
+            clone.power_off()
+            sleep(TTL_S + 1)
+            shutil.copytree(original.place / "state", clone.place / "state", dirs_exist_ok=True)
+            clone.boot = Boot(clone)
+            edit_settings(clone, 'name = "node-1"', 'name = "node-0"')
+            clone.boot.install()
+            sleep(TTL_S)
+            record = refusal(site, "mount", 1)
+        assert record["holder"]["liveness"] == "stranded" and "two machines may have one name" in record["reason"]
+        assert record["remedy"] == f"enforcer fence confirm node-0 --boot-id {original.boot.id}"
+
+    check(story)
+
+
+def test_a_renamed_node_retires_its_former_name_and_keeps_its_own_disk():
+    def story(site):
+        def open_own():
+            with running("dd") as task:
+                kernel.close(kernel.open(task, disk))
+
+        one, two = site.nodes
+        _remove_rules(two)
+        kernel = two.boot.kernel
+        disk = kernel.block.add_disk(Lun(7), "own")
+        assert until(lambda: disk.lun.name in str(site.etcd.records("seen/node-1")), 30)
+        edit_settings(two, 'name = "node-1"', 'name = "db-2"')
+        restart(site, 1)
+        assert "node-1" in _known(one)
+        two.boot.users.spawn(open_own).join()
+        assert until(lambda: _known(one) == {"node-0", "db-2"}, TTL_S + 30, every_s=1)
+        two.boot.users.spawn(open_own).join()
+
+    check(story)
+
+
+def test_only_a_node_that_is_gone_is_retired_and_its_luns_then_count_as_shared_no_more():
+    def story(site):
+        one, two = site.nodes
+        _remove_rules(one)
+        site.judges.check = lambda: None  # it demands a lease for each writer of these LUNs
+        assert "is live" in str(one.boot.verb("node-retire", node=two.name)["error"])
+        two.power_off()
+        sleep(TTL_S + READY_S)
+        assert not works(site, "open")
+        assert two.name in _typed(one, "list")
+        _typed(one, "retire", two.name)
+        assert until(lambda: works(site, "open"), 30, every_s=1)
+        assert two.name not in _typed(one, "list")
+
+    check(story)
