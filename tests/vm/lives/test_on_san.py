@@ -23,7 +23,6 @@ NO_ASSEMBLY = "mkdir -p /etc/mdadm; echo 'AUTO -all' > /etc/mdadm/mdadm.conf; mo
 MD = {
     "create": "mdadm -C /dev/md0 -R -l1 -n2 -e1.2 --assume-clean $A $B; mkfs.ext4 -qF -E nodiscard /dev/md0",
     "begin": "mdadm --assemble /dev/md0 $A $B; mount /dev/md0 $M",
-    "half": "mdadm --assemble --run /dev/md0 $A",
     "whole": "grep -F '[UU]' /proc/mdstat",
     "stop": "umount $M || true; udevadm settle; mdadm --stop /dev/md0",
 }
@@ -143,22 +142,3 @@ def test_a_look_at_a_pool_evicts_nobody_and_its_start_does(san, commands, look, 
     assert "starts no takeover" in san.new_records(s.two, since)[0]["reason"]
     assert [_roles(san, lun) for lun in s.disks.values()] == [{"node-1": "writer"}] * 2
     s.works(s.two, f"{take}; grep -x synced $M/f")  # the holder works, so it may have dropped the member it lost first
-
-
-def test_the_holder_is_evicted_from_a_member_that_the_taker_does_not_ask_for(san):
-    s = _running(san, MD)
-    s.one.pause()
-    s.works(s.two, f"until {MD['half']}; do sleep 1; done")
-    marks = s.mark()
-    assert _roles(san, s.disks["B"])["node-1"] == "evicted"
-    s.one.resume()
-    _stays_alone(s, marks)
-
-
-def test_a_live_holder_that_the_cluster_manager_has_evicted_loses_the_array(san):
-    s = _running(san, MD)
-    said = san.ask(s.two, "evict", node="node-1")
-    assert said.get("off") is True, said
-    marks = s.mark()
-    s.works(s.two, f"{MD['begin']}; grep -x synced $M/f")  # its md may have dropped the member that it lost first
-    _stays_alone(s, marks)

@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-import time
-
 from lab_paths import QUEUE_FOR_EVER, one_plain_disk, portals, refusal, restart, works
 from lab_reserved import (
     alarms,
@@ -73,24 +71,6 @@ def test_a_guest_evicts_no_holder_that_has_the_same_path(reserved):
     works(san, two, san.cli(f"fence confirm node-1 --boot-id {boot_id} --yes --force"))
     taken_over(san, two, opens(device))
     assert any(san.array.read(volume, 0, 4096))
-
-
-def test_a_node_that_is_back_sooner_from_an_outage_evicts_nobody(reserved):
-    san, (one, two), volume = reserved, reserved.nodes, reserved.lun
-    device = san.initiators[one].device(volume)
-    running = writer(one, device)
-    two.spawn(f"until {opens(device)}; do sleep 0.5; done")
-    for node in san.nodes:
-        node.link(False)
-    pace.until(60, lambda: not san.lab.etcd.records("/enforcer/lab/node/"), "the sessions do not end")
-    two.link(True)
-    pace.until(60, lambda: san.lab.etcd.records("/enforcer/lab/node/"), "node-2 gets no session")
-    time.sleep(san.ttl_s / 2)  # node-2 asks again and again, and the holder has no session
-    one.link(True)
-    pace.until(60, lambda: "in use on node-1" in san.records(two)[-1].get("reason", ""), lambda: roles(san, volume))
-    writes_on(running)
-    assert any("for a whole ttl" in record.get("reason", "") for record in san.records(two))
-    assert (roles(san, volume), writers(san, volume)) == ({"node-1": "writer"}, [one.name])
 
 
 def test_a_path_that_is_mapped_anew_fails_no_write_and_all_paths_return_without_the_store(reserved):

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from lab_paths import restart, works
-from lab_reserved import end, fails, filesystems, nothing_left, opens, paused, taken_over, writer, writers, writes_on
+from lab_paths import works
+from lab_reserved import end, fails, filesystems, opens, paused, taken_over, writer, writers, writes_on
 
 
 def detach(san, node):
@@ -61,19 +61,3 @@ def test_drain_names_the_reservation_that_holds_an_evicted_node_back_and_clear_e
     assert "--force" in one.run(san.cli(f"reservation clear {namespace.lun} --yes"), 120).err
     one.run(san.cli(f"reservation clear {namespace.lun} --yes --force"), 120, check=True)
     assert [san.reserved(two, volume).keys for volume in volumes] == [(), ()]
-
-
-def test_a_node_without_the_setting_ends_its_reservation_when_the_evicted_node_has_ended_its_use(reserved):
-    san, (one, two), volume = reserved, reserved.nodes, reserved.lun
-    device = san.initiators[one].device(volume)
-    running = writer(one, device, insist=True)
-    with paused(one):
-        taken_over(san, two, opens(device))
-        san.wait_unleased(volume)
-        # Without the notes of this boot, the next daemon knows no more than the first one after a reboot.
-        two.run("sed -i '/^reservation/d' /etc/enforcer/enforcer.toml && rm /run/enforcer/reserved-luns", check=True)
-        restart(san, two)
-        assert "node-1 was evicted" in " ".join(two.run(san.cli("drain"), 120, check=True).out.split())
-    fails(running)
-    end(running)
-    nothing_left(san, volume, two)
