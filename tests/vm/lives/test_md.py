@@ -175,19 +175,6 @@ def test_a_command_that_the_kernel_has_refused_the_good_member_does_not_get_the_
     s.works(s.two, f"mdadm -ARc /run/md.conf /dev/md0; {WRITE}; test -e $M/node1")
 
 
-def test_a_member_whose_lease_may_be_taken_over_blocks_nothing(s, spoils):
-    promise(s.one, s.cluster)
-    s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}")
-    s.hold(s.one, "A")
-    s.works(s.one, STOP)
-    pace.until(30, lambda: "B" not in s.holders(), s.holders)
-    s.one.power_off()
-    pace.until(3 * s.cluster.ttl_s + 30, lambda: s.leases()["A"]["liveness"] == "silent", s.leases, every_s=1)
-    marks = s.mark()
-    s.works(s.two, f"mdadm --assemble --run /dev/md0 $B; {WRITE}")
-    assert s.writers(marks) == {s.two}
-
-
 def test_drain_stops_the_array(s):
     s.works(s.one, f"mdadm --assemble /dev/md0 $A $B; {WRITE}; {s.cluster.cli('drain')}")
     assert s.holders() == {}

@@ -146,31 +146,18 @@ def test_only_the_same_guest_gets_the_volume_and_a_failed_migration_leaves_nothi
     assert guest.pauses_s() == []
 
 
-@pytest.mark.parametrize(
-    ("dies", "step"),
-    [
-        ("target", "taken"),
-        *(
-            pytest.param(*case, marks=pytest.mark.soak)
-            for case in (("source", "offered"), ("source", "taken"), ("source", "switched"), ("target", "switched"))
-        ),
-    ],
-)
-def test_a_death_in_a_migration_frees_nothing(vg, cluster, one, two, dies, step):
+@pytest.mark.parametrize("dies", ["source", pytest.param("target", marks=pytest.mark.soak)])
+def test_a_death_in_a_migration_frees_nothing(vg, cluster, one, two, dies):
+    """The node dies after the switch. tests/simulation/test_dead_holders.py tries the earlier moments."""
     guest = Guest(vg, by_itself=False)
     guest.start(one)
-    if step == "offered":
-        assert "guest" in cluster.ask(one, "handover", volume="vg/disk", to="node-2")
-    else:
-        guest.start(two, incoming=True)
-    if step == "switched":
-        guest.switch(one, two)
+    guest.start(two, incoming=True)
+    guest.switch(one, two)
     dead, left = (one, two) if dies == "source" else (two, one)
     dead.power_off()
-    if (left is two) == (step == "switched"):
+    if left is two:
         guest.wait_writing(left)
-    if left.name in guest.qemus:
-        guest.quit(left)
+    guest.quit(left)
     marks = vg.marks()
     pace.until(60, lambda: [x["liveness"] for x in vg.leases(left)] == ["stranded"], "its lease is not stranded")
     for incoming in (False, True):

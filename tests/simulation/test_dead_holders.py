@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A node loses its power while it holds a part of a mirror, or one side of a hand-over."""
+
+import pytest
+from lab_site import TTL_S, ask, check, end, hold, leases, refusal, works, writable
+
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.tasks import running
+
+
+def test_a_member_whose_lease_may_be_taken_over_blocks_nothing():
+    def story(site):
+        one, two = site.nodes
+        mirror = hold(site, "mount")
+        hold(site, "open")
+        end(mirror)
+        assert until(lambda: not site.etcd.records(f"res/{site.luns[1].name}"), 30)
+        one.power_off()
+        assert until(lambda: {lease["liveness"] for lease in leases(two)} == {"silent"}, 60, every_s=1)
+        hold(site, "mount", 1, disk=1, twist="half")
+        assert writable(two) == ["sdb"]
+
+    check(story, stack="md", takeover="cut", ttl_s=30)
+
+
+class _Qemu:
+    """Keeps the first volume open until it quits. Unlike a ``Use``, it leaves the moment of the switch to the test."""
+
+    def __init__(self, node, *options):
+        self.file = None
+        self._kernel = node.boot.kernel
+        self._thread = node.boot.users.spawn(self._run, options)
+        assert until(lambda: self.file, 30)
+
+    def _run(self, options):
+        (volume,) = (each for each in self._kernel.block.devices.values() if each.name == "dm-0")
+        with running("qemu-system-x86", "-uuid", f"guest-{volume.lun.name}{volume.part}", *options) as task:
+            self.file = self._kernel.open(task, volume)
+            self.file.direct = True
+            sleep(1000)
+            self._kernel.close(self.file)
+
+    def quit(self):
+        self._thread.wake()
+        self._thread.join()
+
+
+@pytest.mark.parametrize(("dies", "step"), [("source", "offered"), ("source", "taken"), ("target", "taken")])
+def test_a_death_in_a_migration_frees_nothing(dies, step):
+    def story(site):
+        source, target = site.nodes
+        qemus = {source: _Qemu(source)}
+        qemus[source].file.writes = True
+        if step == "offered":
+            assert "guest" in ask(source, "handover", volume="253:0", to=target.name)
+        else:
+            qemus[target] = _Qemu(target, "-incoming", "tcp:0:4444")
+        assert sum("handover" in lease for lease in leases(source)) == len(qemus)
+        dead, left = (source, target) if dies == "source" else (target, source)
+        dead.power_off()
+        sleep(2)
+        assert writable(left) == (["dm-0"] if left is source else [])
+        if left in qemus:
+            qemus[left].quit()
+        assert until(lambda: [lease["liveness"] for lease in leases(left)] == ["stranded"], 3 * TTL_S, every_s=1)
+        number = site.nodes.index(left)
+        for start in ("guest", "migrate"):
+            assert f"fence confirm {dead.name} --boot-id {dead.boot.id}" in refusal(site, start, number)["remedy"]
+        ask(left, "fence-confirm", node=dead.name, boot_id=dead.boot.id)
+        assert works(site, "guest", number)
+
+    check(story, stack="volumes")
