@@ -32,15 +32,19 @@ def no_secret_is_logged(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     assert "authorization" not in said.lower()
 
 
-def refusal(store: Store, *, budget_s: float = 30.0) -> StoreUnavailable:
-    """What a node reads that asks an etcd which does not let it in; soon, and as a refusal of the device."""
+def refusal(store: Store, *, hangs_up: bool = False) -> StoreUnavailable:
+    """The error of a node that etcd does not let in. It comes soon, and also refuses a device.
+
+    A member that only ``hangs_up`` may be restarting, so the node tries it for its whole budget.
+    """
+    budget_s = 2.0 if hangs_up else 30.0
 
     async def ask() -> StoreUnavailable:
         access = EtcdAccess(store)
         begun = time.monotonic()
         with pytest.raises(StoreUnavailable) as told:
             await Etcd(access).read([get_prefix(ROOT)], budget_s=budget_s)
-        assert time.monotonic() - begun < budget_s, "a refusal needs no patience"
+        assert hangs_up or time.monotonic() - begun < budget_s, "a refusal needs no patience"
         me = Holder("n", "b", "s")
         leases = EtcdStore(access, "test", me, session=lambda: SessionFacts(1, 1, 9), ttl_s=9)
         denied = await leases.acquire(frozenset({Claim(ResourceId("a"))}), {}, budget_s=budget_s)

@@ -78,9 +78,9 @@ def test_an_expired_client_certificate_is_named_with_its_date(etcd_cert: Secured
 
 def test_http_and_https_mistaken_for_each_other_are_told(etcd: EtcdServer, etcd_cert: Secured) -> None:
     plain = Store(kind=StoreKind.ETCD, endpoints=(etcd_cert.server.url.replace("https:", "http:"),))
-    assert "it hung up before any answer; does it want https, or" in str(refusal(plain, budget_s=2))
+    assert "it hung up before any answer; does it want https, or" in str(refusal(plain, hangs_up=True))
     secure = replace(etcd_cert.store, endpoints=(etcd.url.replace("http:", "https:"),))
-    assert "it hung up during the TLS handshake; does it speak TLS?" in str(refusal(secure, budget_s=2))
+    assert "it hung up during the TLS handshake; does it speak TLS?" in str(refusal(secure, hangs_up=True))
 
 
 def test_a_member_that_is_not_trusted_is_passed_over(etcd_cert: Secured, etcd_password: Secured) -> None:
