@@ -4,6 +4,8 @@
 ``daemon``: enforcerd as it is, on a gate that is no kernel's. ``revoker``: enforcer-revoker, but what would reset the
 machine is a file. ``link``: the way to etcd; while it is stopped, packets are lost. ``writer``: a command that writes
 down when it runs.
+
+Each imports only what it needs, because the tests start hundreds of them.
 """
 
 from __future__ import annotations
@@ -15,28 +17,15 @@ import sys
 import time
 from pathlib import Path
 
-from enforcer import settings
-from enforcer.daemon.assembly import Start
-from enforcer.daemon.service import Service
-from enforcer.kernel import abi
-from enforcer.lost.files import read_deadline
-from enforcer.revoker import serving
-from tools.rig.gate import FakeGate
-from tools.rig.tables import DictTable
-
-
-class Deadlines(DictTable):
-    """The kernel's table, from what the keeper tells the revoker at the same time."""
-
-    def __init__(self, run_dir: Path) -> None:
-        self._run_dir = run_dir
-
-    def get(self, _key: int | bytes, _default: object = None) -> abi.Deadline:
-        told = read_deadline(self._run_dir)
-        return abi.Deadline(deadline_ns=told.stop_ns if told else 0)
-
 
 def daemon(file: str) -> None:
+    from lab_deadlines import Deadlines
+
+    from enforcer import settings
+    from enforcer.daemon.assembly import Start
+    from enforcer.daemon.service import Service
+    from tools.rig.gate import FakeGate
+
     chosen = settings.load(Path(file))
     gate, run_dir = FakeGate(), Path(chosen.paths.run_dir)
     gate.tables.deadline = Deadlines(run_dir)  # type: ignore[assignment]  # stands in for the kernel's table
@@ -50,6 +39,9 @@ def daemon(file: str) -> None:
 
 
 def revoker(file: str) -> None:
+    from enforcer import settings
+    from enforcer.revoker import serving
+
     run_dir = Path(settings.load(Path(file)).paths.run_dir)
     run_dir.mkdir(exist_ok=True)
     reset, said = ((run_dir.parent / name).open("ab").fileno for name in ("reset", "said"))

@@ -14,7 +14,7 @@ import json
 import sys
 from pathlib import Path
 
-from lease_programs import Deadlines
+from lab_deadlines import Deadlines
 
 import enforcer
 from enforcer import settings

@@ -1,0 +1,21 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The deadline of a real keeper, for a gate that is no kernel's."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from enforcer.kernel import abi
+from enforcer.lost.files import read_deadline
+from tools.rig.tables import DictTable
+
+
+class Deadlines(DictTable):
+    """The kernel's table, from what the keeper tells the revoker at the same time."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._run_dir = run_dir
+
+    def get(self, _key: int | bytes, _default: object = None) -> abi.Deadline:
+        told = read_deadline(self._run_dir)
+        return abi.Deadline(deadline_ns=told.stop_ns if told else 0)
