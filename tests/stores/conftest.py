@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
@@ -170,12 +171,21 @@ def kubernetes(control_plane: ControlPlane, tmp_path: Path) -> KubernetesCluster
     return KubernetesCluster("kubernetes", tmp_path, plane=control_plane)
 
 
+def _needs_kubernetes(item: pytest.Item) -> bool:
+    given = getattr(getattr(item, "callspec", None), "params", {})
+    return "control_plane" in item.fixturenames or "kubernetes" in (given.get("cluster"), given.get("engine"))
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """So make test needs no Kubernetes."""
-    for item in items:
-        given = getattr(getattr(item, "callspec", None), "params", {})
-        if "control_plane" in item.fixturenames or "kubernetes" in (given.get("cluster"), given.get("engine")):
-            item.add_marker(pytest.mark.thorough)
+    """make test needs no Kubernetes. Its cases stand together, so that few workers start an API server."""
+    for item in filter(_needs_kubernetes, items):
+        item.add_marker(pytest.mark.thorough)
+    items.sort(key=_needs_kubernetes)
+
+
+def pytest_collection_finish() -> None:
+    """The collector need not look at the tests again and again."""
+    gc.freeze()
 
 
 OVER_TLS = [pytest.param(name, marks=pytest.mark.thorough) for name in ("etcd-cert", "etcd-password")]

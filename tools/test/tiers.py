@@ -18,7 +18,7 @@ from tools.test import areas, lanes
 from tools.test.children import ROOT, Terminal
 from tools.test.suites import Counts, Suite, in_shares, program, pytest
 
-WORKERS = "6"  # tests with servers mostly wait: for one that starts, falls silent and comes back
+WORKERS = "7"  # tests with servers mostly wait: for one that starts, falls silent and comes back
 UNIT_WORKERS = 4  # unit tests wait less
 LINT: dict[str, tuple[str, ...]] = {
     "ruff check": ("-m", "ruff", "check", "--quiet"),

@@ -57,7 +57,7 @@ def test_an_older_session_is_waited_for_and_a_living_one_refuses_the_name(
 
     async def scenario(c: Cluster) -> None:
         await session(c, "boot-1", "s1", ttl_s=1).open()
-        second = session(c, "boot-2", "s2", ttl_s=30)
+        second = session(c, "boot-2", "s2", ttl_s=10)  # the third waits for twice that
         begun = time.monotonic()
         await second.open()
         assert time.monotonic() - begun > 0.5, "it was not pushed aside"
