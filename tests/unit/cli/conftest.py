@@ -15,10 +15,17 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "storage"))
 from audit_samples import ALL, ORIGIN, intent, record
 
 from enforcer.audit.writer import AuditLog
-from enforcer.cli import this_node
+from enforcer.cli import arguments, main, this_node
 from enforcer.policy import lint
 
 Answer = Callable[[dict[str, object]], bytes]
+_PARSER = arguments.parser()
+
+
+@pytest.fixture(autouse=True)
+def one_parser(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests run thousands of commands, and the parser takes longer to build than most of them take to run."""
+    monkeypatch.setattr(main, "parser", lambda: _PARSER)
 
 
 @pytest.fixture
