@@ -39,7 +39,7 @@ def wait_for(what: str, look: Callable[[], object], limit_s: float = PATIENCE_S)
     while not look():
         if time.monotonic() > end:
             raise LabError(f"after {limit_s:g} s not yet: {what}")
-        time.sleep(0.1)
+        time.sleep(0.3)  # each look starts programs, which take the CPU from the cluster
 
 
 def _number(device: str) -> str:
