@@ -24,6 +24,8 @@ COMMAND_LINE = (
 # QEMU before 8.0 can leave garbage in the flags after cmpxchg16b. The kernel's allocator uses that instruction all the
 # time, and panics if an interrupt comes just then. So the kernel must not see the feature (141 is X86_FEATURE_CX16).
 _NO_CMPXCHG16B = "clearcpuid=141"
+# Debian's kernel zeroes each allocation, and QEMU does that word by word. The BPF verifier allocates much.
+_NO_ZEROING = "init_on_alloc=0"
 # Vector instructions that a newer model has are emulated one by one: programs get on a tenth slower with "max".
 CPU = "Westmere,+rdrand"
 
@@ -76,10 +78,10 @@ class Hardware:
         addresses = ",".join(f"eth{index}:{net.address}" for index, net in enumerate(self.networks))
         reached = [guest.partition(":")[0] for net in self.networks for guest, _ in net.forwards]
         arp = ",".join(f"{guest}-{hardware_address(guest)}" for guest in reached)
-        # A guest that counts instructions keeps cmpxchg16b despite QEMU's bug, so that its counts fit real hardware.
+        # A guest that counts instructions keeps cmpxchg16b and the zeroing, so that its counts fit real hardware.
         counted = "-icount" in self.qemu
         khz = clock.COUNTED_KHZ if counted else clock.tsc_khz()
-        line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B}"
+        line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B} {_NO_ZEROING}"
         return f"{line} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
 
     def command(self, console: Path) -> list[str]:
