@@ -15,6 +15,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -235,7 +236,8 @@ class Cluster:
             time.sleep(0.3)
 
     def _begin(self) -> None:
-        daemons = [self.furnish(node) for node in self.nodes]
+        with ThreadPoolExecutor() as pool:
+            daemons = list(pool.map(self.furnish, self.nodes))
         for number, (node, daemon) in enumerate(zip(self.nodes, daemons, strict=True), 1):
             self.ready(node, daemon=daemon)
             self.lab.say(f"node {number}: the daemons are ready")

@@ -136,12 +136,13 @@ class Lab:
         """Bring everything up as it was saved. Raises StateError, LostVM."""
         for disk in self.disks:
             disk.start(self.workdir)
-        if self.etcd is not None:
-            self.etcd.start()
         for node in self.nodes:
             node.saved = True
             node.start(wait=False)
             node.saved = False  # the next start is a boot
+        state.load(self.nodes)
+        if self.etcd is not None:
+            self.etcd.start()  # its election takes as long as the loading
         state.restore(self.nodes)
         self.say(f"{len(self.nodes)} nodes of {self.kernel.version} go on from a saved state, {self.workdir}")
 

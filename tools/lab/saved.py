@@ -98,14 +98,17 @@ class SavedState:
             elif path.suffix == ".img":
                 _copy(path, workdir / path.name)
 
-    def restore(self, nodes: Sequence[Node]) -> None:
-        """Let machines go on that were started with ``saved``. Raises StateError, LostVM.
-
-        They go on at the same moment, so that no connection between them times out.
-        """
+    def load(self, nodes: Sequence[Node]) -> None:
+        """Let machines that were started with ``saved`` begin to read their memory. Raises LostVM."""
         for node in nodes:
             node.connect(pace.Limit(60))
             node.qmp("migrate-incoming", {"uri": f"exec:cat '{self.place / node.name}.machine'"})
+
+    def restore(self, nodes: Sequence[Node]) -> None:
+        """Let the machines go on once they are loaded. Raises StateError, LostVM.
+
+        They go on at the same moment, so that no connection between them times out.
+        """
         for node in nodes:
             _finished(node)
         for node in nodes:

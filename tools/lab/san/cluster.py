@@ -75,9 +75,10 @@ class San(Cluster):
         self.namespace = self.array.create("namespace", NVME, 128, lun=1)
 
     def _begin(self) -> None:
-        self.array.begin()
-        super()._begin()
         with ThreadPoolExecutor() as pool:
+            serving = pool.submit(self.array.begin)
+            super()._begin()
+            serving.result()
             list(pool.map(self._log_in, self.nodes))
         self.lab.say("both nodes are logged in to the array")
 
