@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
@@ -130,7 +131,7 @@ class EtcdServer:
             "--log-level=warn",
             *self.options,
         ]
-        if _knows("--unsafe-no-fsync"):
+        if _knows(program(), "--unsafe-no-fsync"):
             command.append("--unsafe-no-fsync")
         member.process = process.start(command, self._log(member), self.workdir)
 
@@ -198,6 +199,13 @@ class EtcdServer:
         left_s = int(said.get("TTL", 0))
         return int(said["grantedTTL"]) - left_s if left_s > 0 else None
 
+    def end_session(self, node: str) -> None:
+        """End the session of a dead node of the lab's cluster now, as its TTL would. Raises EtcdError."""
+        key = f"/enforcer/lab/node/{node}"
+        if session := self.records(key).get(key):
+            with contextlib.suppress(OSError):  # it has just run out, or will do so
+                _post(self.members[0], "/lease/revoke", {"ID": str(session.lease)})
+
     def put(self, key: str, value: str) -> None:
         """Write one key. Raises OSError."""
         _post(self.members[0], "/kv/put", {"key": _b64(key), "value": _b64(value)})
@@ -255,6 +263,7 @@ def _post(member: Member, path: str, body: dict[str, str]) -> dict[str, Any]:
     return said
 
 
-def _knows(option: str) -> bool:
-    done = subprocess.run([program(), "--help"], capture_output=True, text=True)
+@functools.cache
+def _knows(etcd: str, option: str) -> bool:
+    done = subprocess.run([etcd, "--help"], capture_output=True, text=True)
     return option in done.stdout + done.stderr
