@@ -155,14 +155,16 @@ def _tool(*command: str) -> None:
         raise ImageError(f"{command[0]} failed: {(done.stderr or done.stdout).strip()[-500:]}")
 
 
-def _make(release: str, more: Sequence[str], wheels: Sequence[str], target: Path, place: Path) -> None:
+def _make(
+    release: str, more: Sequence[str], offered: Sequence[str], wheels: Sequence[str], target: Path, place: Path
+) -> None:
     root, draft = place / "root", place / "image"
     packages = root / "srv/packages"
     # apt itself tells what this root lacks
     download = (
         'export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"; apt-get clean; mkdir "$1"/srv/packages; '
-        f"apt-get -y --no-install-recommends --download-only install {shlex.join(OFFERED)}; "
-        'mv "$1"/var/cache/apt/archives/*.deb "$1"/srv/packages'
+        f"apt-get -y --no-install-recommends --download-only install {shlex.join(offered)}; "
+        'find "$1"/var/cache/apt/archives -name "*.deb" -exec mv -t "$1"/srv/packages {} +'
     )
     options = ["--mode=root", "--variant=minbase", "--format=directory", f"--include={','.join((*MINIMAL, *more))}"]
     # dpkg would wait for the disk after every file, here and, for this stays in the root, in the guest
@@ -182,19 +184,22 @@ def _make(release: str, more: Sequence[str], wheels: Sequence[str], target: Path
     draft.rename(target)
 
 
-def image(release: str = "trixie", more: Sequence[str] = ()) -> Path:
-    """A release with ``more`` packages, in an ext4 filesystem; from the cache if it is there. Raises ImageError."""
+def image(release: str = "trixie", more: Sequence[str] = (), offered: Sequence[str] = OFFERED) -> Path:
+    """A release with ``more`` packages, in an ext4 filesystem; from the cache if it is there. Raises ImageError.
+
+    The guest's apt can install those that are ``offered``.
+    """
     wheels = wheels_wanted((CHECKOUT / "pyproject.toml").read_text())
     base = kernels.cache_dir() / "images"
     base.mkdir(parents=True, exist_ok=True)
-    target = base / f"{release}.{digest([LAYOUT, MINIMAL, OFFERED, wheels, SETTINGS, DISK, *more])}.ext4"
+    target = base / f"{release}.{digest([LAYOUT, MINIMAL, offered, wheels, SETTINGS, DISK, *more])}.ext4"
     with (base / f"{release}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.exists():
             took = pace.here(120)
             print(f"debian: installing {release} into an image, once: about {took}", file=sys.stderr, flush=True)
             with tempfile.TemporaryDirectory(prefix=f"{release}.", dir=base) as place:
-                _make(release, more, wheels, target, Path(place))
+                _make(release, more, offered, wheels, target, Path(place))
         os.utime(target)
         hold(target)
         forget(base.glob(f"{release}.*.ext4"))

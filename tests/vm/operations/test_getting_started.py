@@ -2,7 +2,8 @@
 """Types docs/getting-started.md on two Debian 13 machines that share a disk and three members of etcd, over TLS.
 
 tools/lab/page.py says how the page is read. node-1 writes to the disk from before the installation until the page
-unmounts it. The host builds the package with ``make deb``, because an emulated CPU needs many minutes for it.
+unmounts it. The host builds the package with ``make deb``, and compiles its modules, because an emulated CPU needs
+minutes for that. In test_package.py the guest compiles them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any
 import pytest
 import trustme
 
-from tools.lab import debian, network, packaged, page, server
+from tools.lab import bytecode, debian, network, packaged, page, server
 from tools.lab.debian import Debian
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT
@@ -111,8 +112,9 @@ def build(sources: Path) -> Path:
     return package
 
 
-def set_up(name: str, node: Debian, files: dict[str, bytes]) -> None:
-    """Make the machine that the page begins with. Nothing of mount-enforcer is on it, and sdb is not attached yet."""
+def set_up(name: str, node: Debian, files: dict[str, bytes], compiled: bytes) -> None:
+    """Make the machine that the page begins with. mount-enforcer is not installed, and sdb is not attached yet."""
+    bytecode.bring(node, compiled)
     node.put("/etc/fstab", FSTAB)
     node.put("/etc/machine-id", f"{name.encode().hex():0>32}\n")
     for file, content in files.items():
@@ -128,7 +130,7 @@ def set_up(name: str, node: Debian, files: dict[str, bytes]) -> None:
 
 @pytest.fixture(scope="module")
 def reader(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
-    installed = debian.image("trixie", packaged.DEPENDS)
+    installed = debian.image("trixie", packaged.DEPENDS, offered=())
     disk = SharedDisk("lun", 1 << 30, partitions="start=1MiB,size=32MiB\n", filesystems=(Made("ext4", 1, 32),))
     later = SharedDisk("later", 32 << 20, wwn=packaged.FOREIGN)
     lab = Lab(request.config.getoption("--kernel"), 0, [disk, later], etcd=3)
@@ -151,9 +153,10 @@ def reader(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         files["node.key"] = own.private_key_pem.bytes()
         with ThreadPoolExecutor() as beside:
             building = beside.submit(build, tmp_path_factory.mktemp("sources"))
+            compiling = beside.submit(lambda: bytecode.of(building.result().read_bytes()))
             lab.start()
             files[building.result().name] = building.result().read_bytes()
-            list(beside.map(partial(set_up, files=files), nodes, nodes.values()))
+            list(beside.map(partial(set_up, files=files, compiled=compiling.result()), nodes, nodes.values()))
         yield Reader(nodes)
     finally:
         lab.stop()
