@@ -4,6 +4,8 @@ other node runs it.
 
 Each node writes down when the command ran, by its own boot clock. The test's clock joins the two: a node's clock was
 read between two moments of it. What lies in between is counted against the claim.
+
+CI tries the same with real daemons and a real etcd, in tests/stores/leases/test_lease_run.py.
 """
 
 from __future__ import annotations
@@ -46,7 +48,6 @@ def offsets(cluster: Cluster, node: Node) -> tuple[int, int]:
     return before - there, time.monotonic_ns() - there
 
 
-@pytest.mark.ci
 def test_a_command_is_dead_before_the_other_side_of_a_cut_link_runs_it(
     promising: Node, two: Node, cluster: Cluster
 ) -> None:
