@@ -38,7 +38,7 @@ def two_quick_cores(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("cores", "slower", "minutes", "pairs"),
-    [(2, 1.0, 8, 2), (2, 2.0, 8, 1), (2, 1.0, 16, 1), (4, 2.0, 8, 2), (1, 1.0, 0, 1), (3, 1.0, 8, 3), (64, 1.0, 8, 4)],
+    [(2, 1.0, 6, 2), (2, 2.0, 6, 1), (2, 1.0, 12, 1), (4, 2.0, 6, 2), (1, 1.0, 0, 1), (3, 1.0, 6, 3), (64, 1.0, 6, 4)],
 )
 def test_each_pair_needs_memory_and_a_core_that_is_quick_now_and_was_so(cores, slower, minutes, pairs, monkeypatch):
     monkeypatch.setattr("tools.lab.pace.slower_here", lambda: slower)
