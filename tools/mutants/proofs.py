@@ -26,6 +26,22 @@ MUTANTS = (
         MODEL,
     ),
     Mutant(
+        "silence-unnoticed",
+        "A node that has not read the store for long joins again before it grants.",
+        "enforcer/cluster/etcd/joining.py",
+        "if away or (session and",
+        "if (session and",
+        "tests/stores/etcd/test_etcd_restore.py::test_a_node_that_was_away_grants_nothing_from_a_restored_copy",
+    ),
+    Mutant(
+        "new-session-unnoticed",
+        "A node with a new session joins again before it grants.",
+        "enforcer/cluster/etcd/joining.py",
+        "self._session not in (0, session)",
+        "False",
+        "tests/stores/etcd/test_etcd_restore.py::test_a_node_that_was_away_grants_nothing_from_a_restored_copy",
+    ),
+    Mutant(
         "granted-before-joining",
         "A node that was away waits for the others before its first grant.",
         "enforcer/cluster/etcd/store.py",

@@ -22,6 +22,7 @@ from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.cluster.etcd.store import EtcdStore
 from enforcer.cluster.rebuilding import Report
 from enforcer.linux import file_lock
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost, StoreStopped
 from enforcer.model.lease import Claim, Denied, Granted, Holder, Lease
 from enforcer.model.resource import ResourceId
@@ -164,6 +165,29 @@ def test_a_node_that_joins_waits_for_a_live_one_but_not_with_what_it_uses_alread
         assert not (await asyncio.wait({waiting}, timeout=1))[0]
         await live.round()
         assert isinstance(await waiting, Granted)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("sign", ["silence", "new session"])
+def test_a_node_that_was_away_grants_nothing_from_a_restored_copy(server: EtcdServer, monkeypatch, sign: str) -> None:
+    """It has seen nothing that the copy lacks. A paused machine notices its absence only by its session."""
+
+    async def scenario() -> None:
+        away, holder = (Node.of(server, name) for name in NAMES[:2])
+        await join(away, holder)
+        backup = Backup(server, "snapshot with bumped revision")
+        await holder.must_take("a")
+        backup.restore()
+        if sign == "silence":
+            monkeypatch.setattr(joining, "boot_ns", lambda: boot_ns() + 2000 * 10**9)  # over half of the ttl
+        else:
+            await away.session.end()
+            await away.session.open()
+        await refusal(away, "a", budget_s=1)
+        assert await away.round() == "" and "for node-2 to confirm" in away.store.joining
+        assert "went back in time" in await holder.round()
+        assert "enforcer store rebuild" in (await refusal(away, "a")).remedy
 
     asyncio.run(scenario())
 
