@@ -120,6 +120,6 @@ MUTANTS = (
         "    return held.liveness in (Liveness.FENCED,",
         "    gone = held.lease.handover is not None and held.liveness is Liveness.STRANDED\n"
         "    return gone or held.liveness in (Liveness.FENCED,",
-        f"{GUEST}::test_a_death_in_a_migration_frees_nothing[target-taken]",
+        "tests/simulation/test_dead_holders.py::test_a_death_in_a_migration_frees_nothing[target-taken]",
     ),
 )
