@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from lab_paths import refusal, works
 from lab_reserved import (
+    can_stop,
     end,
     fails,
     guarantees,
@@ -16,6 +17,7 @@ from lab_reserved import (
     opens,
     paused,
     roles,
+    stop_at,
     taken_over,
     writer,
     writes_on,
@@ -80,6 +82,28 @@ def test_a_member_is_evicted_from_all_its_volumes_and_the_other_sees_no_error(re
     for running in (*lost, staying):
         end(running)
     nothing_left(san, volume, two)
+
+
+def test_no_volume_is_free_early_if_the_evictor_is_killed_midway(reserved):
+    """The next daemon finds the key gone from the storage array. The simulation also tries the moment before."""
+    san, (one, two), volume = reserved, reserved.nodes, reserved.lun
+    a, b, c = group(san, volume)
+    can_stop(san, two)
+    lost, staying = [writer(one, device, insist=True) for device in (a, b)], writer(two, c)
+    one.link(False)
+    taker = stop_at(two, "after-preempt", f"until {opens(a)}; do sleep 1; done")
+    san.stop_daemon(two, "KILL")
+    end(taker)
+    two.run("rm /run/stopped", check=True)
+    assert roles(san, volume)["node-1"] == "barred"
+    assert len([key for key in san.leases_on(volume) if key.endswith("node-1")]) == 2
+    san.ready(two, daemon=san.start_daemon(two))
+    taken_over(san, two, opens(a))
+    mark = san.array.mark()
+    for running in lost:
+        fails(running)
+    writes_on(staying)
+    assert san.array.writes(node=one, since=mark) == []
 
 
 def unreserved(san, node, volume):
