@@ -68,6 +68,7 @@ def test_no_volume_is_free_early_if_the_evictor_is_killed_midway():
             assert not taker.worked()
             assert _roles(site)["node-0"] == "barred"
             assert len([key for key in site.etcd.records("res/") if key.endswith("node-0")]) == 2
+            assert writable(two) == ["dm-2"]
             sleep(READY_S)
 
         one, two = site.nodes
@@ -115,6 +116,7 @@ def test_the_holder_of_a_mirror_is_evicted_from_a_member_that_the_taker_does_not
         with paused(one):
             _wait_until_preemptible(two)
             hold(site, "mount", 1, twist="half")
+            assert writable(one) == []
             assert _roles(site, disk=1)["node-0"] == "evicted"
         assert _hears_of_its_eviction(one)
         assert (writable(one), writable(two)) == ([], ["sda"])
@@ -132,6 +134,7 @@ def test_a_live_holder_that_the_cluster_manager_has_evicted_loses_its_mirror():
         one.conditions.note(OUSTED)
         assert ask(two, "evict", node=one.name)["off"] is True
         hold(site, "mount", 1, twist="whole")
+        assert writable(one) == []
         assert _hears_of_its_eviction(one)
         assert (writable(one), writable(two)) == ([], ["sda", "sdb"])
 

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A name is not a machine: clones and renames."""
+"""Tests of cloned and renamed nodes."""
 
 import contextlib
 import io
 import shutil
 from unittest import mock
 
-from lab_site import TTL_S, ask, away, check, edit_settings, hold, refusal, restart, works
+from lab_site import TTL_S, ask, away, check, edit_settings, hold, refusal, restart, works, writable
 
 from enforcer.cli.client import Client
 from enforcer.cli.main import main
@@ -50,6 +50,7 @@ def test_a_clone_does_not_take_the_disk_of_its_running_original():
             clone.boot.install()
             sleep(TTL_S)
             record = refusal(site, "mount", 1)
+            assert writable(original) == ["sda"]
         assert record["holder"]["liveness"] == "stranded" and "two machines may have one name" in record["reason"]
         assert record["remedy"] == f"enforcer fence confirm node-0 --boot-id {original.boot.id}"
 
@@ -85,7 +86,7 @@ def test_only_a_node_that_is_gone_is_retired_and_its_luns_then_count_as_shared_n
         assert "is live" in str(one.boot.verb("node-retire", node=two.name)["error"])
         two.power_off()
         sleep(TTL_S + READY_S)
-        assert not works(site, "open")
+        assert two.name in refusal(site, "open")["reason"]
         assert two.name in _typed(one, "list")
         _typed(one, "retire", two.name)
         assert until(lambda: works(site, "open"), 30, every_s=1)

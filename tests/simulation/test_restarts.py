@@ -17,6 +17,7 @@ def test_a_mount_keeps_its_lease_and_token_while_the_daemon_is_dead_for_three_tt
         outage = begin(site, Step("kill-daemon", for_s=3 * TTL_S))
         while outage.is_alive():
             assert "in use on node-0" in refusal(site, "mount", 1)["reason"]
+            assert writable(one) == ["sda"]
             sleep(TTL_S / 2)
         sleep(READY_S)
         (disk,) = (each for each in ask(one, "who")["devices"] if each["name"] == "sda")
@@ -58,13 +59,14 @@ def test_the_waiver_ends_when_the_node_hears_of_its_fencing():
 
     def story(site):
         one, two = site.nodes
-        site.judges.refused_own_disk = lambda *_: None  # this judge knows no fencing of a node that runs
+        site.judges.refused_own_disk = lambda *_: None  # this judge does not expect a running node to be fenced
         hold(site, "mount")
         with away(one):
             assert until(lambda: leases(two)[0]["liveness"] == "stranded", 2 * TTL_S, every_s=1)
             ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
             assert works(site, "open"), "it cannot know yet"
         assert until(lambda: not works(site, "open"), 30, every_s=1)
+        assert "fenced" in refusal(site, "open")["reason"]
 
     check(story)
 

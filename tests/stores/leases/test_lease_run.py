@@ -44,6 +44,8 @@ def befalls(one: Node, two: Node, faults: Faults) -> None:
     assert not one.writes() and two.writes()
     assert one.times()[-1] < two.times()[0]
     assert not (one.where / "reset").read_bytes(), "nobody had to reset the machine"
+    if faults == [("link", STOP)]:
+        until(lambda: "was lost" in (one.where / "runner.err").read_text(), "the user is not told")
 
 
 def named(faults: Faults) -> str:
