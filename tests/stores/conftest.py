@@ -43,6 +43,7 @@ from tools.lab.process import prefer
 from tools.test.suites import STARVED
 
 PACE = pytest.StashKey[pace.Case]()
+_LONGEST = "test_sanlock_death.py"  # it waits for over a minute, so it begins first
 
 
 def late(error: BaseException) -> bool:
@@ -180,7 +181,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """make test needs no Kubernetes. Its cases stand together, so that few workers start an API server."""
     for item in filter(_needs_kubernetes, items):
         item.add_marker(pytest.mark.thorough)
-    items.sort(key=_needs_kubernetes)
+    items.sort(key=lambda item: (item.path.name != _LONGEST, _needs_kubernetes(item)))
 
 
 def pytest_collection_finish() -> None:
