@@ -9,15 +9,14 @@ one takes says how busy the machine is.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
-import shutil
-import tempfile
 
+import lab_memory
 import pytest
 from hypothesis import HealthCheck, settings
 
-_MEMORY = "/dev/shm"
 ANY_SPEED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
 settings.register_profile("quick", max_examples=25, **ANY_SPEED)
 settings.register_profile("all", max_examples=100, derandomize=True, **ANY_SPEED)
@@ -25,20 +24,12 @@ settings.register_profile("soak", max_examples=5000, **ANY_SPEED)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "quick"))
 
 
-def _has_room(place: str) -> bool:
-    """A container's /dev/shm is small, and runs no programs."""
-    if not os.access(place, os.W_OK):
-        return False
-    about = os.statvfs(place)
-    return not about.f_flag & os.ST_NOEXEC and about.f_bavail * about.f_frsize > 2 << 30
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """The made-up nodes have many small files, so they lie in memory. ``--basetemp DIR`` keeps them after the run."""
-    if not config.option.basetemp and _has_room(_MEMORY):
-        config.option.basetemp = tempfile.mkdtemp(prefix="pytest-", dir=_MEMORY)
-        config.add_cleanup(lambda: shutil.rmtree(config.option.basetemp, ignore_errors=True))
+    if not config.option.basetemp and "TMPDIR" not in os.environ and lab_memory.has_room():
+        folder = contextlib.ExitStack()
+        config.option.basetemp = folder.enter_context(lab_memory.folder())
+        config.add_cleanup(folder.close)
     config.addinivalue_line("markers", "thorough: takes its time, so `make unit` and `make test` leave it to CI")
 
 
