@@ -81,7 +81,9 @@ class Hardware:
         # A guest that counts instructions keeps cmpxchg16b and the zeroing, so that its counts fit real hardware.
         counted = "-icount" in self.qemu
         khz = clock.COUNTED_KHZ if counted else clock.tsc_khz()
-        line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B} {_NO_ZEROING}"
+        line = COMMAND_LINE if counted else f"{COMMAND_LINE} {_NO_CMPXCHG16B}"
+        if not counted and not self.accel.startswith("kvm"):
+            line += f" {_NO_ZEROING}"
         return f"{line} tsc_early_khz={khz} lab.node={self.name} lab.ip={addresses} lab.arp={arp} {self.append}"
 
     def command(self, console: Path) -> list[str]:
