@@ -44,6 +44,7 @@ OFFERED = (*prerequisites.BUILD, "corosync", "sanlock")
 LAYOUT = 1  # raise the number when an image is made in another way
 CLONE = "/root/mount-enforcer"
 DISK = "6G"  # of which the image takes 1 GB
+_KEPT = 7  # images of a release: the areas use as many sets of packages
 
 SETTINGS = {
     "etc/apt/sources.list": "deb [trusted=yes] file:/srv/packages ./\n",
@@ -202,7 +203,7 @@ def image(release: str = "trixie", more: Sequence[str] = (), offered: Sequence[s
                 _make(release, more, offered, wheels, target, Path(place))
         os.utime(target)
         hold(target)
-        forget(base.glob(f"{release}.*.ext4"))
+        forget(base.glob(f"{release}.*.ext4"), _KEPT)
     return target
 
 

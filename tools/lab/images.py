@@ -152,9 +152,9 @@ def hold(path: Path) -> None:
     _open.append(file)
 
 
-def forget(paths: Iterable[Path]) -> None:
+def forget(paths: Iterable[Path], kept: int = KEPT) -> None:
     """Remove all but the newest, and none that somebody holds."""
-    for path in sorted(paths, key=lambda path: path.stat().st_mtime_ns, reverse=True)[KEPT:]:
+    for path in sorted(paths, key=lambda path: path.stat().st_mtime_ns, reverse=True)[kept:]:
         with path.open("rb") as file:
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
