@@ -40,6 +40,8 @@ EXAMPLES = {
     "session-1.scope": "lab-agent.service",  # the unit of the reader's shell
 }
 HOME = "/root"
+MODULES = "/usr/lib/python3/dist-packages/enforcer"
+UNUSED_MODULE = f"{MODULES}/cli/verbs/__pycache__/top"  # no command of the page would compile it
 FSTAB = "/dev/sda1 /san ext4 noauto 0 0\n"
 # It ends at its first error. Each line goes through a new open, and to the disk.
 WRITER = """
@@ -115,6 +117,7 @@ def build(sources: Path) -> Path:
 def set_up(name: str, node: Debian, files: dict[str, bytes], compiled: bytes) -> None:
     """Make the machine that the page begins with. mount-enforcer is not installed, and sdb is not attached yet."""
     bytecode.bring(node, compiled)
+    node.run(f"rm {UNUSED_MODULE}.*", check=True)
     node.put("/etc/fstab", FSTAB)
     node.put("/etc/machine-id", f"{name.encode().hex():0>32}\n")
     for file, content in files.items():
@@ -196,6 +199,13 @@ def test_the_writer_has_had_no_error_and_the_other_node_finds_all_its_lines(read
     before, after = seen.written
     assert seen.writer == "active" and after > before
     assert reader.sh("node-2", "cat /san/lines").split() == [str(number) for number in range(after)]
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("seen")
+def test_the_installation_has_compiled_only_the_module_that_the_host_left_to_it(reader: Reader) -> None:
+    compiled = reader.sh("node-1", f"find {MODULES} -name '*.pyc' -cnewer /etc/fstab").split()
+    assert [path.partition(".")[0] for path in compiled] == [UNUSED_MODULE]
 
 
 def set_up_again(reader: Reader, *, members: int = 3) -> dict[str, Any]:
