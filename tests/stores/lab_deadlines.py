@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The deadline of a real keeper, for a gate that is no kernel's."""
+"""The deadline of a real keeper, for a fake gate."""
 
 from __future__ import annotations
 

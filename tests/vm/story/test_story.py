@@ -102,7 +102,7 @@ def test_the_disk_of_its_promise_is_taken_over_within_the_time_that_was_printed(
 
 @pytest.mark.quick
 def test_its_other_leases_are_stranded(story: Story, cluster: Cluster) -> None:
-    cluster.lab.etcd.end_session("node-2")  # the case before this one and the chaos run let a session run out
+    cluster.lab.etcd.end_session("node-2")  # no wait for the ttl: the chaos run lets a session run out
     story.stranded()
 
 
