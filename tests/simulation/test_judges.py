@@ -134,3 +134,18 @@ def test_a_failure_shrinks_to_the_steps_that_it_needs():
     others = [Step(what, 1, at_s=READY_S, disk=1) for what in ("open", "reload", "slow-disks", "mount", "starve")]
     plan = Plan(1, Setup(takeover="cut", ttl_s=12), (*others[:2], needed[0], *others[2:], needed[1]))
     assert runs.shrink(plan, "evicted").steps == needed
+
+
+@pytest.mark.parametrize(("after_s", "judges"), [(0.1, []), (5, ["exception"])])
+def test_a_power_cut_blames_a_failed_task_only_if_its_owner_has_had_time_to_look(after_s, judges):
+    async def fail():
+        raise OSError("nobody has looked yet")
+
+    def story(site):
+        sleep(READY_S)
+        loop = site.nodes[0].boot._loops["daemon"]
+        loop.call_soon_threadsafe(loop.create_task, fail())
+        sleep(after_s)
+        site.nodes[0].power_off()
+
+    assert list(runs.run(story, Setup()).complaints) == judges

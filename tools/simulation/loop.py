@@ -14,6 +14,7 @@ from typing import Any
 from tools.simulation.scheduler import sleep, world
 
 _OF_ROOT = SimpleNamespace(getsockopt=lambda *_: struct.pack("3i", 1, 0, 0))  # a socket, for SO_PEERCRED
+_LOOK_S = 1.0  # the owner of a failed task has looked at it by then
 
 
 class _Future(asyncio.Future[Any]):
@@ -79,6 +80,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._host = world.thread.process.host
         self._idle = False
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._failed_s: dict[asyncio.Task[Any], float] = {}
+        self._idled_s = 0.0  # when it last had nothing to do
         self._readers: dict[object, Callable[[], object]] = {}
         self._accept: Callable[[], asyncio.Protocol] | None = None
 
@@ -87,9 +90,18 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def select(self, timeout: float | None) -> tuple[()]:
         self._idle = timeout != 0
+        if self._idle:
+            self._note_failures()
         sleep(timeout)
         self._idle = False
         return ()
+
+    def _note_failures(self) -> None:
+        self._idled_s = world.now
+        for task in list(filter(_Task.done, self._tasks)):
+            self._tasks.remove(task)
+            if task._log_traceback:
+                self._failed_s[task] = world.now
 
     def _write_to_self(self) -> None:
         if self._idle:
@@ -104,9 +116,15 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._tasks.add(task)
         return task
 
-    def unheard(self) -> list[BaseException]:
-        """List the exceptions of tasks that nobody has looked at."""
-        return list(filter(None, (task.exception() for task in self._tasks if task._log_traceback)))
+    def unheard(self, *, midway: bool = False) -> list[BaseException]:
+        """List the exceptions of tasks that nobody has looked at.
+
+        ``midway``: a fault interrupts the loop, so the owner of a task that has just failed may be about to look.
+        """
+        tasks = [*self._failed_s, *self._tasks]
+        if midway and self.is_running():
+            tasks = [task for task, at_s in self._failed_s.items() if self._idled_s - at_s > _LOOK_S]
+        return list(filter(None, (task.exception() for task in tasks if task._log_traceback)))
 
     def add_reader(self, fd: Any, callback: Callable[..., object], *args: object) -> None:
         self._readers[fd] = callback

@@ -93,7 +93,7 @@ class Node:
         self.boot = Boot(self)
 
     def power_off(self) -> None:
-        self.boot.judge_tasks()
+        self.boot.judge_tasks(midway=True)
         self.boot.host.on = False
         shutil.rmtree(self.boot.host.root)
 
@@ -184,7 +184,7 @@ class Boot:
 
     def kill(self, program: str, restart_s: float) -> None:
         if process := self.running.pop(program, None):
-            self.judge_tasks()
+            self.judge_tasks(midway=True)
             self._loops.pop(program, None)
             process.killed = True
             world.say(process.name, "has ended")
@@ -199,8 +199,8 @@ class Boot:
             self._loops["daemon"].call_soon_threadsafe(self._service.stop)
         return self._service is not None
 
-    def judge_tasks(self) -> None:
-        for error in (error for loop in self._loops.values() for error in loop.unheard()):
+    def judge_tasks(self, *, midway: bool = False) -> None:
+        for error in (error for loop in self._loops.values() for error in loop.unheard(midway=midway)):
             world.wrong("exception", f"a task on {self.id}: {''.join(traceback.format_exception(error))}")
 
     def verb(self, verb: str, **request: object) -> dict[str, Any]:
