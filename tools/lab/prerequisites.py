@@ -98,6 +98,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
 SAN = ("cryptsetup-bin", "dmsetup", "kpartx", "lvm2", "multipath-tools", "nvme-cli", "open-iscsi", "sg3-utils", "udev")
 # For the stacks of tests/vm/lives.
 LIVES = ("bcache-tools", "cryptsetup-bin", "drbd-utils", "lvm2", "mdadm", "nvme-cli", "thin-provisioning-tools")
+LOOKS = ("gdisk", "parted", "smartmontools")  # commands that only look at a disk
 SCREENS = ("chromium", "less", "tmux")  # what the views are looked at with
 PACKAGING = ("fish", "git", "lintian", "qemu-system-arm", "zsh")  # what tries the packages, and the object for arm64
 BENCH = ("lvm2", "lvm2-lockd", "sanlock")  # the peer that make bench compares with
@@ -108,6 +109,7 @@ SETS = {
     "clusters": CLUSTERS,
     "san": SAN,
     "lives": LIVES,
+    "looks": LOOKS,
     "screens": SCREENS,
     "packaging": PACKAGING,
     "bench": BENCH,
