@@ -24,8 +24,9 @@ def test_a_buffered_write_keeps_the_device_until_its_last_byte(
     writer = one.spawn(f"exec dd if=/dev/zero of={one.device(cluster.twin)} bs=1M count=64")
     while not cluster.twin.writes_of(one, since=mark):
         time.sleep(0.2)
-    while not two.run(f"dd if=/dev/urandom of={dev} bs=4k count=1 conv=notrunc,fsync").ok:
-        time.sleep(0.2)
+    with cluster.impatient():  # or its first try would wait until node-1 has let go
+        while not two.run(f"dd if=/dev/urandom of={dev} bs=4k count=1 conv=notrunc,fsync").ok:
+            time.sleep(0.2)
     assert writer.wait(20) == 0, writer.output()
     assert cluster.new_records(two, before)[0]["effect"] == "refuse", "it was busy at first"
     changes = [r for r in cluster.twin.requests(since=mark) if r.changes]
