@@ -122,7 +122,16 @@ class Watch:
         for lun in promised | listed | own | set(self._alarms) | {lun for lun, _ in reservations.paths.withheld}:
             if lun not in self._looks:
                 self._looks[lun] = asyncio.create_task(self._look(reservations.member(lun), leased=lun in held))
+        empty = {lun for lun, members in (self._told or {}).items() if not members} - self._looks.keys()
+        if known := empty.intersection(member.lun for member in reservations.members()):
+            lun = min(known)  # one in a round, because each node of a LUN does the same
+            self._looks[lun] = asyncio.create_task(self._remove_roster(lun))
         return list(self._looks.values())
+
+    async def _remove_roster(self, lun: str) -> None:
+        """Remove a roster that has only boots which are over. Any change leaves those out, and keeps a newcomer."""
+        with contextlib.suppress(EnforcerError):
+            await self._reservations.rosters.change(lun, lambda roster: roster)
 
     async def _look(self, member: Membership, *, leased: bool) -> None:
         try:
