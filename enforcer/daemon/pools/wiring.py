@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
@@ -12,6 +13,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.workflow.pools.late_members import LateMembers
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.pools.watch import PoolWatch
+from enforcer.workflow.volumes.letting_go import is_let_go
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,6 +29,6 @@ def wire(base: Base, core: Core) -> Pools:
         if event.kind is EventKind.USE_END:
             watch.use_ended(event.dev)
 
-    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice)
+    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, partial(is_let_go, core.client))
     late = LateMembers(core.devices, core.leases, watch.readings)
     return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run, late.run))

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 
 from enforcer.model.lease import Denied, Standing
@@ -21,7 +21,10 @@ _TAKE_S = 3.0
 
 
 class OlderPools:
-    """``notice(kind, sentence, facts)`` writes to the audit log."""
+    """``notice(kind, sentence, facts)`` writes to the audit log.
+
+    ``is_let_go(denied)`` says whether the holders are letting go of all that is in the way.
+    """
 
     def __init__(
         self,
@@ -29,7 +32,9 @@ class OlderPools:
         leases: Leases,
         watch: PoolWatch,
         notice: Callable[[str, str, Mapping[str, object]], None],
+        is_let_go: Callable[[Denied], Awaitable[bool]] | None = None,
     ) -> None:
+        self._is_let_go = is_let_go
         self._devices = devices
         self._leases = leases
         self._watch = watch
@@ -37,7 +42,7 @@ class OlderPools:
         self._warned: dict[DevNum, str] = {}
 
     async def cover(self, conflicts: Conflicts) -> None:
-        """Lease each member together with its pools. A pool that another node has is a conflict."""
+        """Lease each member together with its pools. A pool that another node uses is a conflict."""
         members = self._devices.table.pools
         if members.unseen:
             await self._watch.look()
@@ -46,6 +51,8 @@ class OlderPools:
             began = clock()
             denied = await self._tie(member)
             if denied is not None and denied.standing is Standing.ELSEWHERE:
+                if self._is_let_go is not None and await self._is_let_go(denied):
+                    continue  # the pool has stopped there, and a later round gets its lease
                 resources = tuple(pool.resource for pool in member.pools)
                 conflicts.found(
                     replace(member.device, resources=resources, in_use=f"in the {min(member.pools)}"), denied

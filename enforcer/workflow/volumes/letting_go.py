@@ -23,11 +23,12 @@ from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import CLAIM, POD, Lease
+from enforcer.model.lease import CLAIM, POD, Denied, Lease
 from enforcer.model.pools import is_pool, pools_in
 from enforcer.model.resource import ResourceId
-from enforcer.model.volumes import is_change
+from enforcer.model.volumes import WISHES, is_change
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.portions import in_portions
 from enforcer.workflow.volumes.wishes import Wishes
@@ -56,6 +57,15 @@ def entry_in_notes(lease: Lease, wishes: Iterable[Lease]) -> str:
     facts = (fact for note in notes for name, fact in note.facts.items() if name.startswith(_LEAVING))
     mark = _mark(lease)
     return next((entry for fact in facts for entry in fact.split() if entry.startswith(mark)), "")
+
+
+async def is_let_go(client: LeaseClient, denied: Denied) -> bool:
+    """Say whether a note of a live node lists each lease that is in the way. False if the store does not answer."""
+    try:
+        wishes = client.wishes_of_others(await client.store.leases(WISHES))
+    except EnforcerError:
+        return False
+    return bool(denied.blocking) and all(entry_in_notes(held.lease, wishes) for held in denied.blocking)
 
 
 @dataclass(slots=True)

@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A record that outlives its use goes by itself, and raises no alarm meanwhile."""
+
+from lab_site import TTL_S, check, end, hold, leases, records
+
+from tools.simulation.conditions import Fault
+from tools.simulation.play import READY_S
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.steps import Step
+from tools.simulation.uses import Use
+
+
+def _pool_holders(node):
+    return [lease["holder"]["node"] for lease in leases(node) if "pool:" in lease["resource"]]
+
+
+def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_looked():
+    def story(site):
+        node = site.nodes[0]
+        with node.conditions.under(Fault("stuck-writes", aim="roster")):
+            Use(site, Step("mount"))
+            sleep(0.5)
+            node.power_off()
+        sleep(TTL_S / 2)
+        node.power_on()
+        assert until(lambda: site.etcd.records("roster/"), 30, every_s=0.01)
+        assert until(lambda: not site.etcd.records("roster/"), 2 * TTL_S + READY_S)
+
+    check(story, takeover="reserve", ttl_s=2 * TTL_S)
+
+
+def test_a_btrfs_that_grows_again_is_no_conflict_while_the_last_node_lets_its_pool_go():
+    def story(site):
+        one, two = site.nodes
+        use = hold(site, "grow")
+        assert until(lambda: site.etcd.records("res/name"), 10)
+        end(use)  # it removes the second disk first
+        assert until(lambda: not site.etcd.records("res/wwn"), 5, every_s=0.0002)
+        with one.conditions.under(Fault("late-writes", 5, "release")):  # that of the pool
+            sleep(0.5)
+            hold(site, "grow", 1)
+            sleep(3.2)
+            assert _pool_holders(two) == [one.name]
+        assert until(lambda: _pool_holders(two) == [two.name], 20, every_s=1)
+        assert "conflict" not in {record["kind"] for record in records(two)}
+
+    check(story, stack="btrfs")
