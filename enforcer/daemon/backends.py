@@ -8,7 +8,7 @@ Only what the settings name is loaded, and all of that before the daemon is read
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -19,7 +19,7 @@ from enforcer.cluster.keeper_state import running_ttl_s
 from enforcer.cluster.mount_board import HasMountBoard, MountBoard
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, NoCluster
-from enforcer.model.lease import Guarantee, Holder
+from enforcer.model.lease import SELF_FENCING, Guarantee, Holder
 from enforcer.model.lease_names import is_name
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -76,6 +76,10 @@ class Guarantees:
                 return of_name(resource) if len(resources) == 1 else Guarantee.NONE
         return promises.guarantee(resources)
 
+    def arm(self, resources: Collection[ResourceId], promised: Guarantee) -> Guarantee:
+        """See Promises.arm."""
+        return self._sources()[0].arm(resources, promised) if self._sources and promised in SELF_FENCING else promised
+
 
 def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, guarantees: Guarantees) -> LeaseStore:
     """The store; not open yet. ``guarantees`` are for etcd and sanlock."""
@@ -101,6 +105,7 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
             ttl_s=max(store.ttl_s, running_ttl_s(run_dir)),  # a rebuild must outwait a session from before a change
             guarantee=guarantees.of,
             preempts=False,
+            arm=guarantees.arm,
         )
     if store.kind is StoreKind.EXTERNAL:
         from enforcer.cluster.external.store import ExternalStore

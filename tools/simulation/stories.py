@@ -75,6 +75,18 @@ def _counted_file_beside_an_older_one(site: Site) -> None:
     assert Use(site, Step("open", for_s=10)).worked()
 
 
+@story(Setup(takeover="cut", install_s=1))
+def _older_use_with_an_unheard_grant(site: Site) -> None:
+    """The lease of a mount from before the installation promises a cut. The node loses etcd before it hears of it."""
+    conditions = site.nodes[0].conditions
+    Use(site, Step("mount", for_s=60))
+    with conditions.under(Fault("lost-answers", aim="grant")):
+        assert until(lambda: site.etcd.records("res/"), 10, every_s=0.001)
+    assert [lease["guarantee"] for lease in site.etcd.records("res/").values()] == ["cut"]
+    with conditions.under(Fault("away")):
+        assert until(lambda: Use(site, Step("mount", 1)).worked(), 50, every_s=3)
+
+
 @story(Setup())
 def _release_during_the_adoption(site: Site) -> None:
     """A release begins while a new daemon adopts its leases, and reaches etcd after the next mount."""

@@ -129,11 +129,14 @@ class EtcdStore:
         ttl_s: float,
         guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
         preempts: bool = True,
+        arm: Callable[[Collection[ResourceId], Guarantee], Guarantee] = lambda _, promised: promised,
     ) -> None:
         """``guarantee``: what a lease of these resources, granted now, may promise to whoever waits for its end.
 
         ``preempts``: grant a preemptible lease at once. The daemon does not want that: it evicts the holder first.
+        ``arm``: is called just before a grant is written, and may lower its guarantee.
         """
+        self._arm = arm
         self.ttl_s: float | None = ttl_s
         self.gone_after_s = ttl_s
         self.holder, self._client = holder, client
@@ -224,6 +227,7 @@ class EtcdStore:
             for lease in ruling.mine.values():  # carried out late, this write could take sectors out of a lease
                 self._sure.doubt(lease.resource, lease.token)
             compares = [*unchanged, *me, *self._still_gone(ruling, now)]
+            promised = self._arm(ruling.wanted, promised)
             ops = [*grant_ops(self._layout, ruling, promised, facts, since, base), *ended]
             try:
                 answer = await self._etcd.write(compares, ops, budget_s=end - clock())

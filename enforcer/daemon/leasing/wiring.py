@@ -48,7 +48,15 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
     reservations = Reservations(devices, store, me, disks, base.reserved, uses.writing, notice=notice)
-    promises = Promises(devices, base.run_dir, store=base.store_state, root=disks.root, reserved=reservations.promised)
+    uncounted = UncountedUses(devices, uses, disks)
+    promises = Promises(
+        devices,
+        base.run_dir,
+        store=base.store_state,
+        root=disks.root,
+        reserved=reservations.promised,
+        used=uncounted.may_be_used,
+    )
     host = os.uname().nodename
     alone = base.settings.store.kind is StoreKind.SQLITE
     client = LeaseClient(
@@ -59,7 +67,6 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         multi_attached=partial(is_multi_attached, devices, base.policy) if alone else None,
     )
     news = LeaseNews(base.news)
-    uncounted = UncountedUses(devices, uses, disks)
     writers = UnleasedWriters(devices, uncounted, disks)
     tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))

@@ -3,7 +3,8 @@
 
 The promise goes into the store with the grant. Before the guard's table lets anything be written under it, the revoker
 is told which disks lie below: whoever dies in between has promised too much and written nothing. Told are all disks
-and multipath maps of the LUN, whatever stands on them: the cut is made at the bottom of the stack.
+and multipath maps of the LUN, whatever stands on them: the cut is made at the bottom of the stack. A use that has
+begun without a lease writes meanwhile, so its disks are told before the grant is sent.
 
 The keeper, which feeds the watchdog, is told which resources may be in use under the promise of a reset: the guard's
 table does not tell, once the daemon is started anew without the store, or the rule is gone that guarded the device.
@@ -24,6 +25,7 @@ from enforcer.lost.files import (
     Promise,
     promise_text,
     read_beat,
+    read_deadline,
     read_promises,
     read_resets,
     revoker_trouble,
@@ -61,13 +63,17 @@ class Promises:
         store: StoreState,
         root: Path = Path("/"),
         reserved: Callable[[frozenset[ResourceId]], bool] = lambda _: False,
+        used: Callable[[ResourceId], bool] = lambda _: False,
     ) -> None:
         """``store``: until our leases are adopted, all that an earlier daemon has told stands.
 
         ``reserved``: whether the storage itself will be told whose these are before they are used.
+        ``used``: whether something may write there already.
         """
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
         self._reserved = reserved
+        self._used = used
+        self._armed: dict[ResourceId, Guarantee] = {}  # in use, and the store may have a lease with this promise
         self._held: Mapping[ResourceId, Held] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
         self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
@@ -99,6 +105,39 @@ class Promises:
     def guarantee(self, resources: frozenset[ResourceId]) -> Guarantee:
         """The promise of :meth:`offer` alone, as a store wants it."""
         return self.offer(resources).guarantee
+
+    def arm(self, resources: Collection[ResourceId], promised: Guarantee) -> Guarantee:
+        """Tell revoker or keeper of the disks in use, before a grant is sent. Returns what that grant may promise.
+
+        Its answer may never come, and another node would then take over from a use that nobody ends.
+        """
+        new = [r for r in resources if promised is not self._of_live(r) and self._used(r)]
+        if not new:
+            return promised
+        try:
+            deadline = read_deadline(self._run_dir)
+            if deadline is None or deadline.stop_ns <= boot_ns():
+                raise ValueError("the keeper has not renewed the session")  # the use would be ended at once
+            if any(self._armed.get(r, promised) is not promised for r in new):
+                raise ValueError("an earlier grant with another promise may still arrive")
+            self._armed.update(dict.fromkeys(new, promised))
+            self.tell(self._held, new)
+        except (OSError, ValueError) as error:
+            self._log_shortfall(", ".join(sorted({r.lun for r in new})), str(error))
+            return Guarantee.NONE
+        return promised
+
+    def _of_live(self, resource: ResourceId) -> Guarantee | None:
+        """The guarantee of the live lease under which this node writes there, if it has one."""
+        held = self._held.get(resource)
+        return held.lease.guarantee if held and held.hold is Hold.LIVE and held.lease.mode is not Mode.PR else None
+
+    def _disarm_unused(self) -> None:
+        """Raises OSError, ValueError."""
+        if unused := [resource for resource in self._armed if not self._used(resource)]:
+            for resource in unused:
+                del self._armed[resource]
+            self.tell(self._held, unused)
 
     def lacking(
         self, held: Iterable[tuple[Lease, Hold]], reservable: Callable[[str], bool]
@@ -145,6 +184,11 @@ class Promises:
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
             # of what is being given back, only what the kernel counts may be in use
             reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is Hold.LIVE
+            if resource in self._armed:
+                if self._of_live(resource) is not None:
+                    del self._armed[resource]
+                cut |= self._armed.get(resource) is Guarantee.CUT
+                reset |= self._armed.get(resource) is Guarantee.WATCHDOG
             if cut or resource in self._cut:
                 devices.update(self._devices.meeting(resource), self._under.of(resource))
                 (self._cut.add if cut else self._cut.discard)(resource)
@@ -177,6 +221,7 @@ class Promises:
             self._warn()
             now = self._devices.changes, self._store.adopted
             try:
+                self._disarm_unused()
                 if now != looked or self._told is None:
                     new = self._devices.known.keys() - known
                     # Each new device counts as one change. If there are no more, all other devices are as they were.

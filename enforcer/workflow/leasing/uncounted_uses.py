@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import Mapping
 
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import DevNum, ResourceId
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.usage import Usage
 from enforcer.workflow.disks.devices import Devices
@@ -36,6 +36,15 @@ class UncountedUses:
     def look_again(self) -> None:
         """There may be such uses that nobody has looked for, or one of them may have ended."""
         self.wanted = True
+
+    def may_be_used(self, resource: ResourceId) -> bool:
+        """Tell whether a guarded resource may be in use now, also by a use that no look has found yet."""
+        known = self._devices.known
+        inside = list(self._devices.catalogue.numbers_inside(resource))
+        for dev in inside:
+            if known[dev].device.in_use or self._older.may_be_used(dev) or self._counts.seems_used(dev):
+                return any(known[each].guarding.guarded for each in inside)
+        return False
 
     def look_for_hidden(self) -> None:
         """Want a look if the counted files have gone that may have hidden an older use. A release looks by itself."""

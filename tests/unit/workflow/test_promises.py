@@ -355,3 +355,48 @@ def test_the_log_says_once_why_a_lease_promises_no_cut_although_one_is_set(
     assert "promises no cut: enforcer-revoker (pid 1) has given no sign of life" in said
     promises.guarantee(frozenset({B}))
     assert B.lun in caplog.messages[1], "one LUN's warning must not hide another's"
+
+
+@pytest.fixture
+def used() -> set[ResourceId]:
+    return {A1}
+
+
+@pytest.fixture
+def arming(node: Node, tmp_path: Path, used: set[ResourceId]) -> Promises:
+    files.write_deadline(tmp_path, boot_ns() + 10**12, cut_s=3.0, watchdog_s=0.0)
+    return Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=used.__contains__)
+
+
+@pytest.mark.parametrize(
+    ("promised", "cut", "reset"), [(Guarantee.CUT, {"sda1": ("sda",)}, []), (Guarantee.WATCHDOG, {}, [str(A1)])]
+)
+def test_a_disk_in_use_is_told_before_its_grant_and_then_its_lease_decides(arming, tmp_path, promised, cut, reset):
+    assert arming.arm([A1, B], promised) is promised
+    arming.tell({})
+    assert (told(tmp_path), list(read_resets(tmp_path))) == (cut, reset)
+    arming.tell(held(leased(A1, Guarantee.NONE)), [A1])
+    assert not told(tmp_path) and not read_resets(tmp_path)
+
+
+def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used, tmp_path) -> None:
+    async def scenario() -> None:
+        arming.arm([A1], Guarantee.CUT)
+        running = asyncio.create_task(arming.run())
+        await asyncio.sleep(1.2)  # one look
+        assert told(tmp_path)
+        used.clear()
+        await until(lambda: not told(tmp_path))
+        running.cancel()
+
+    run(scenario())
+
+
+def test_a_disk_in_use_promises_nothing_if_it_would_be_cut_at_once(arming, tmp_path) -> None:
+    files.write_deadline(tmp_path, boot_ns(), cut_s=3.0, watchdog_s=0.0)
+    assert (arming.arm([A1], Guarantee.CUT), told(tmp_path)) == (Guarantee.NONE, {})
+
+
+def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_told(arming, tmp_path) -> None:
+    (tmp_path / files.PROMISED).mkdir()
+    assert [arming.arm([A1], Guarantee.CUT) for _ in range(2)] == [Guarantee.NONE] * 2
