@@ -80,7 +80,8 @@ def test_a_disk_that_somebody_writes_disagrees_with_a_store_that_says_free(blind
     found = who(cluster, one, one.device(cluster.ext4))
     (mark,) = found["layers"][0]["disk"]["marks"]
     assert (mark["layer"], mark["moves"]) == ("ext4-mmp", True), mark
-    (said,) = found["disagreements"]
+    detached, said = found["disagreements"]
+    assert "node-2" in detached and "MMP" not in detached, detached
     assert "the store says that nobody holds it, but its MMP block" in said and "being written now" in said
 
 
