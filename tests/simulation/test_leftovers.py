@@ -4,7 +4,7 @@
 from lab_site import TTL_S, check, end, hold, leases, records
 
 from tools.simulation.conditions import Fault
-from tools.simulation.play import READY_S
+from tools.simulation.play import READY_S, begin
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
 from tools.simulation.uses import Use
@@ -12,6 +12,14 @@ from tools.simulation.uses import Use
 
 def _pool_holders(node):
     return [lease["holder"]["node"] for lease in leases(node) if "pool:" in lease["resource"]]
+
+
+def _shrink_and_unmount(site):
+    """Return when only the lease of the pool is left."""
+    use = hold(site, "grow")
+    assert until(lambda: site.etcd.records("res/name"), 10)
+    end(use)  # it removes the second disk first
+    assert until(lambda: not site.etcd.records("res/wwn"), 5, every_s=0.0002)
 
 
 def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_looked():
@@ -32,10 +40,7 @@ def test_a_roster_goes_that_a_dead_boot_has_written_after_the_next_one_looked():
 def test_a_btrfs_that_grows_again_is_no_conflict_while_the_last_node_lets_its_pool_go():
     def story(site):
         one, two = site.nodes
-        use = hold(site, "grow")
-        assert until(lambda: site.etcd.records("res/name"), 10)
-        end(use)  # it removes the second disk first
-        assert until(lambda: not site.etcd.records("res/wwn"), 5, every_s=0.0002)
+        _shrink_and_unmount(site)
         with one.conditions.under(Fault("late-writes", 5, "release")):  # that of the pool
             sleep(0.5)
             hold(site, "grow", 1)
@@ -43,5 +48,19 @@ def test_a_btrfs_that_grows_again_is_no_conflict_while_the_last_node_lets_its_po
             assert _pool_holders(two) == [one.name]
         assert until(lambda: _pool_holders(two) == [two.name], 20, every_s=1)
         assert "conflict" not in {record["kind"] for record in records(two)}
+
+    check(story, stack="btrfs")
+
+
+def test_the_note_of_a_hung_daemon_hides_no_conflict_for_long():
+    def story(site):
+        one, two = site.nodes
+        site.judges.warning = lambda *_: None  # the alarm is expected
+        _shrink_and_unmount(site)
+        with one.conditions.under(Fault("late-writes", 60, "release")):
+            assert until(lambda: site.etcd.records("res/wishes"), 1)
+            begin(site, Step("stop-daemon", for_s=60))
+        hold(site, "grow", 1)
+        assert until(lambda: "conflict" in {record["kind"] for record in records(two)}, 25, every_s=1)
 
     check(story, stack="btrfs")

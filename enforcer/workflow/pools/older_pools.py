@@ -18,6 +18,7 @@ from enforcer.workflow.pools.watch import PoolWatch
 
 log = logging.getLogger(__name__)
 _TAKE_S = 3.0
+_LET_GO_S = 15.0  # a hung daemon never takes its note back
 
 
 class OlderPools:
@@ -40,6 +41,7 @@ class OlderPools:
         self._watch = watch
         self._notice = notice
         self._warned: dict[DevNum, str] = {}
+        self._excused: dict[DevNum, tuple[set[int], float]] = {}  # the tokens in the way, and until when
 
     async def cover(self, conflicts: Conflicts) -> None:
         """Lease each member together with its pools. A pool that another node uses is a conflict."""
@@ -51,7 +53,7 @@ class OlderPools:
             began = clock()
             denied = await self._tie(member)
             if denied is not None and denied.standing is Standing.ELSEWHERE:
-                if self._is_let_go is not None and await self._is_let_go(denied):
+                if await self._is_excused(member.device.dev, denied):
                     continue  # the pool has stopped there, and a later round gets its lease
                 resources = tuple(pool.resource for pool in member.pools)
                 conflicts.found(
@@ -59,6 +61,17 @@ class OlderPools:
                 )
             elif denied is not None and clock() - began >= _TAKE_S / 2:
                 return  # a silent store would keep the round waiting for each member
+
+    async def _is_excused(self, dev: DevNum, denied: Denied) -> bool:
+        """Say whether the holders are letting go. That counts only for a while, and never ends a conflict."""
+        now_s = asyncio.get_running_loop().time()
+        tokens = {held.lease.token for held in denied.blocking}
+        before, until_s = self._excused.get(dev, (None, 0.0))
+        if before != tokens:
+            until_s = now_s + _LET_GO_S
+        excused = now_s < until_s and self._is_let_go is not None and await self._is_let_go(denied)
+        self._excused[dev] = tokens, until_s if excused else 0.0
+        return excused
 
     def _is_untied(self, member: PoolMember) -> bool:
         if member.labelled is None or not self._leases.covered(member.device):
