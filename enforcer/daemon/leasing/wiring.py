@@ -55,7 +55,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         store=base.store_state,
         root=disks.root,
         reserved=reservations.promised,
-        used=uncounted.may_be_used,
+        used=uncounted.may_be_written,
     )
     host = os.uname().nodename
     alone = base.settings.store.kind is StoreKind.SQLITE

@@ -34,7 +34,7 @@ from enforcer.lost.files import (
 from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Offer, Ready, offer
 from enforcer.model.index import Index
-from enforcer.model.lease import Guarantee, Lease
+from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.volumes import METADATA, WISHES, inside, is_change
@@ -111,15 +111,15 @@ class Promises:
 
         Its answer may never come, and another node would then take over from a use that nobody ends.
         """
-        new = [r for r in resources if promised is not self._of_live(r) and self._used(r)]
+        new = [r for r in resources if self._of_live(r) not in SELF_FENCING and self._used(r)]
         if not new:
             return promised
         try:
             deadline = read_deadline(self._run_dir)
             if deadline is None or deadline.stop_ns <= boot_ns():
                 raise ValueError("the keeper has not renewed the session")  # the use would be ended at once
-            if any(self._armed.get(r, promised) is not promised for r in new):
-                raise ValueError("an earlier grant with another promise may still arrive")
+            if any(self._armed.get(r, self._of_live(r)) not in (None, promised) for r in new):
+                raise ValueError("its use has begun under another promise")
             self._armed.update(dict.fromkeys(new, promised))
             self.tell(self._held, new)
         except (OSError, ValueError) as error:

@@ -37,14 +37,12 @@ class UncountedUses:
         """There may be such uses that nobody has looked for, or one of them may have ended."""
         self.wanted = True
 
-    def may_be_used(self, resource: ResourceId) -> bool:
-        """Tell whether a guarded resource may be in use now, also by a use that no look has found yet."""
-        known = self._devices.known
-        inside = list(self._devices.catalogue.numbers_inside(resource))
-        for dev in inside:
-            if known[dev].device.in_use or self._older.may_be_used(dev) or self._counts.seems_used(dev):
-                return any(known[each].guarding.guarded for each in inside)
-        return False
+    def may_be_written(self, resource: ResourceId) -> bool:
+        """Tell whether something may write to a resource now, also a use that no look has found yet."""
+        return any(
+            self._devices.known[dev].device.in_use or self._older.may_be_used(dev) or any(self._counts.writing(dev))
+            for dev in self._devices.catalogue.numbers_inside(resource)
+        )
 
     def look_for_hidden(self) -> None:
         """Want a look if the counted files have gone that may have hidden an older use. A release looks by itself."""

@@ -400,3 +400,8 @@ def test_a_disk_in_use_promises_nothing_if_it_would_be_cut_at_once(arming, tmp_p
 def test_a_disk_in_use_promises_nothing_while_the_revoker_cannot_be_told(arming, tmp_path) -> None:
     (tmp_path / files.PROMISED).mkdir()
     assert [arming.arm([A1], Guarantee.CUT) for _ in range(2)] == [Guarantee.NONE] * 2
+
+
+def test_a_use_that_promised_nothing_gets_no_promise_from_a_store_that_has_lost_its_lease(arming) -> None:
+    arming.tell(held(leased(A1, Guarantee.NONE)))
+    assert arming.arm([A1], Guarantee.CUT) is Guarantee.NONE
