@@ -88,7 +88,7 @@ def exists(path: Path | str) -> bool:
 
 def clean(data: bytes) -> str:
     """Text of an attribute: padding at both ends (blanks, newlines, NULs) dropped, the rest escaped."""
-    return escape(data.strip(b" \t\r\n\v\f\0"))
+    return _UNPRINTABLE.sub(_percent, data.strip(b" \t\r\n\v\f\0")).decode()
 
 
 def read_text(path: Path | str) -> str | None:
