@@ -164,7 +164,7 @@ def _make(
     # apt itself tells what this root lacks
     download = (
         'export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"; apt-get clean; mkdir "$1"/srv/packages; '
-        f"apt-get -y --no-install-recommends --download-only install {shlex.join(offered)}; "
+        f"apt-get -y --no-install-recommends --download-only install {shlex.join(offered)} && "
         'find "$1"/var/cache/apt/archives -name "*.deb" -exec mv -t "$1"/srv/packages {} +'
     )
     options = ["--mode=root", "--variant=minbase", "--format=directory", f"--include={','.join((*MINIMAL, *more))}"]
