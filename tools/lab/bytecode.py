@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The compiled modules of a Debian package, made on the host for a guest with Debian 13.
 
-The package's postinst runs py3compile, which takes an emulated CPU longer than all the rest of the installation.
+The package's postinst runs py3compile, which is slow on an emulated CPU.
 py3compile skips a module whose compiled file has the right magic number and the time of its source.
 """
 

@@ -24,7 +24,7 @@ COMMAND_LINE = (
 # QEMU before 8.0 can leave garbage in the flags after cmpxchg16b. The kernel's allocator uses that instruction all the
 # time, and panics if an interrupt comes just then. So the kernel must not see the feature (141 is X86_FEATURE_CX16).
 _NO_CMPXCHG16B = "clearcpuid=141"
-# Debian's kernel zeroes each allocation, and QEMU does that word by word. The BPF verifier allocates much.
+# Debian's kernel zeroes each allocation, which slows the start of the daemons on an emulated CPU.
 _NO_ZEROING = "init_on_alloc=0"
 # Vector instructions that a newer model has are emulated one by one: programs get on a tenth slower with "max".
 CPU = "Westmere,+rdrand"
