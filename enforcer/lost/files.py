@@ -19,7 +19,7 @@ from __future__ import annotations
 import json
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -127,9 +127,22 @@ def promise_text(promise: Promise) -> str:
     )
 
 
-def write_promise_texts(run_dir: Path, texts: Iterable[str], resets: tuple[str, ...]) -> None:
+def write_promise_texts(
+    run_dir: Path, texts: Iterable[str], resets: tuple[str, ...], armed: Mapping[str, str] | None = None
+) -> None:
     """The same as :func:`write_promises`, for a caller that keeps the texts of hundreds. Raises OSError."""
-    atomic_file.write(run_dir / PROMISED, f'{{"promised": [{", ".join(texts)}], "resets": {json.dumps(resets)}}}\n')
+    rest = f'"resets": {json.dumps(resets)}' + (f', "armed": {json.dumps(armed)}' if armed else "")
+    atomic_file.write(run_dir / PROMISED, f'{{"promised": [{", ".join(texts)}], {rest}}}\n')
+
+
+def read_armed(run_dir: Path) -> dict[str, str]:
+    """The resources in use whose grant may still reach the store, with its guarantee. Raises ValueError, OSError."""
+    try:
+        return dict(json.loads((run_dir / PROMISED).read_text()).get("armed", {}).items())
+    except FileNotFoundError:
+        return {}
+    except AttributeError as error:
+        raise ValueError(f"{run_dir / PROMISED} is damaged: {error!r}") from None
 
 
 def read_resets(run_dir: Path) -> tuple[str, ...]:

@@ -87,6 +87,23 @@ def _older_use_with_an_unheard_grant(site: Site) -> None:
         assert until(lambda: Use(site, Step("mount", 1)).worked(), 50, every_s=3)
 
 
+@story(Setup(takeover="cut", install_s=1))
+def _older_use_with_the_grant_of_a_dead_daemon(site: Site) -> None:
+    """That grant reaches etcd after the next daemon has adopted its leases. Then the node loses etcd."""
+    conditions = site.nodes[0].conditions
+    Use(site, Step("mount", for_s=60))
+    hit(site, Fault("stuck-writes", aim="grant"))
+    begin(site, Step("kill-daemon"))
+    assert conditions.wait_for("record", 10)  # it joins the cluster
+    assert all(conditions.wait_for("read", 1) for _ in range(5))  # it has adopted, and sent no grant yet
+    with conditions.under(Fault("away")):
+        assert not site.etcd.records("res/")
+        site.network.let_arrive("stuck-writes")
+        sleep(0.1)
+        assert [lease["guarantee"] for lease in site.etcd.records("res/").values()] == ["cut"]
+        assert until(lambda: Use(site, Step("mount", 1)).worked(), 50, every_s=3)
+
+
 @story(Setup())
 def _release_during_the_adoption(site: Site) -> None:
     """A release begins while a new daemon adopts its leases, and reaches etcd after the next mount."""

@@ -24,6 +24,7 @@ from enforcer.lost import nvme
 from enforcer.lost.files import (
     Promise,
     promise_text,
+    read_armed,
     read_beat,
     read_deadline,
     read_promises,
@@ -73,7 +74,7 @@ class Promises:
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
         self._reserved = reserved
         self._used = used
-        self._armed: dict[ResourceId, Guarantee] = {}  # in use, and the store may have a lease with this promise
+        self._armed = _armed_before(run_dir)  # in use, and the store may have a lease with this promise
         self._held: Mapping[ResourceId, Held] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
         self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
@@ -81,7 +82,7 @@ class Promises:
         self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
         self._warned = False
         self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
-        self._told: tuple[object, object] | None = None  # None: unknown what the file says
+        self._told: tuple[object, ...] | None = None  # None: unknown what the file says
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
         """What leases of these, granted now, may promise. They are one set, so the weakest device decides."""
@@ -134,6 +135,8 @@ class Promises:
 
     def _disarm_unused(self) -> None:
         """Raises OSError, ValueError."""
+        if not self._store.adopted:
+            return  # a starting daemon may not know the devices yet
         if unused := [resource for resource in self._armed if not self._used(resource)]:
             for resource in unused:
                 del self._armed[resource]
@@ -177,9 +180,10 @@ class Promises:
         ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
         """
         self._held = held
-        news = changed is None or self._told is None
+        news = changed is None or self._told is None or bool(self._armed)
         devices = set[DevNum]()
-        for resource in held.keys() | self._cut | self._resets.keys() if changed is None else changed:
+        changed = held.keys() | self._cut | self._resets.keys() if changed is None else changed
+        for resource in (*changed, *self._armed):
             now = held.get(resource)
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
             # of what is being given back, only what the kernel counts may be in use
@@ -207,7 +211,8 @@ class Promises:
         if not self._store.adopted:
             told = {DevNum.parse(promise.dev): promise_text(promise) for promise in read_promises(self._run_dir)} | told
             resets.update(read_resets(self._run_dir))
-        now = [told[dev] for dev in sorted(told)], tuple(sorted(resets))
+        armed = {str(resource): str(promised) for resource, promised in self._armed.items()}
+        now = [told[dev] for dev in sorted(told)], tuple(sorted(resets)), armed
         if now != before:
             write_promise_texts(self._run_dir, *now)
         self._told = now
@@ -333,6 +338,15 @@ class Promises:
 
     def _leased(self, device: Device) -> bool:
         return bool(device.resources) and all(most_specific(self._held, r) is not None for r in device.resources)
+
+
+def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
+    """Read what an earlier daemon has armed. Its grant can reach the store after this one has adopted its leases."""
+    try:
+        return {ResourceId.parse(name): Guarantee(promised) for name, promised in read_armed(run_dir).items()}
+    except (OSError, ValueError) as error:  # a daemon that does not start would leave the file damaged
+        log.critical("the promises of the daemon before cannot be read: %s", error)
+        return {}
 
 
 def _is_way(device: Device) -> bool:

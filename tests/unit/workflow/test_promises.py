@@ -379,6 +379,30 @@ def test_a_disk_in_use_is_told_before_its_grant_and_then_its_lease_decides(armin
     assert not told(tmp_path) and not read_resets(tmp_path)
 
 
+@pytest.mark.parametrize("promised", [Guarantee.CUT, Guarantee.WATCHDOG])
+def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(arming, node, tmp_path, promised) -> None:
+    def restarted() -> Promises:
+        promises = Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        promises.tell({}, [B])
+        return promises
+
+    arming.arm([A1], promised)
+    before = told(tmp_path), read_resets(tmp_path)
+    restarted()
+    last = restarted()
+    assert (told(tmp_path), read_resets(tmp_path)) == before != ({}, ())
+    last.tell(held(leased(A1, promised)), [A1])
+    restarted()
+    assert not told(tmp_path) and not read_resets(tmp_path)
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
+def test_damaged_promises_are_logged_and_do_not_stop_the_next_daemon(node, tmp_path, caplog, text) -> None:
+    (tmp_path / files.PROMISED).write_text(text)
+    Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell({})
+    assert "cannot be read" in caplog.text and not told(tmp_path)
+
+
 def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used, tmp_path) -> None:
     async def scenario() -> None:
         arming.arm([A1], Guarantee.CUT)
