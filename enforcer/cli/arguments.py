@@ -451,7 +451,7 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {  # in the order 
     "unlock": ("let root kill the daemons and change the gate, for a while", "enforcer unlock --minutes 30", _unlock),
     "setup": (
         "set this node up with etcd, as one of a pair, or in Kubernetes; or, after pip install, put the units in place",
-        "enforcer setup --etcd https://192.0.2.1:2379 --ca /etc/enforcer/etcd-ca.pem --cluster san-1",
+        "enforcer setup --etcd https://192.0.2.1:2379 --ca /etc/enforcer/ca.pem --cluster san-1",
         _setup,
     ),
     "witness": (
