@@ -135,8 +135,6 @@ class Promises:
 
     def _disarm_unused(self) -> None:
         """Raises OSError, ValueError."""
-        if not self._store.adopted:
-            return  # a starting daemon may not know the devices yet
         if unused := [resource for resource in self._armed if not self._used(resource)]:
             for resource in unused:
                 del self._armed[resource]
@@ -344,7 +342,7 @@ def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
     """Read what an earlier daemon has armed. Its grant can reach the store after this one has adopted its leases."""
     try:
         return {ResourceId.parse(name): Guarantee(promised) for name, promised in read_armed(run_dir).items()}
-    except (OSError, ValueError) as error:  # a daemon that does not start would leave the file damaged
+    except (OSError, ValueError) as error:  # the daemon still has to serve local disks, and its status
         log.critical("the promises of the daemon before cannot be read: %s", error)
         return {}
 

@@ -397,10 +397,12 @@ def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(armi
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
-def test_damaged_promises_are_logged_and_do_not_stop_the_next_daemon(node, tmp_path, caplog, text) -> None:
+def test_damaged_promises_are_logged_at_the_start_and_not_overwritten(node, tmp_path, caplog, text) -> None:
     (tmp_path / files.PROMISED).write_text(text)
-    Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs).tell({})
-    assert "cannot be read" in caplog.text and not told(tmp_path)
+    promises = Promises(node.devices, tmp_path, store=StoreState(), root=node.sysfs)
+    assert "cannot be read" in caplog.text
+    with pytest.raises(ValueError):
+        promises.tell({})
 
 
 def test_a_disk_whose_grant_never_comes_is_told_until_its_use_ends(arming, used, tmp_path) -> None:
