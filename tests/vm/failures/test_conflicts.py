@@ -77,6 +77,11 @@ def twice(blind: Node, story: Story, cluster: Cluster) -> Twice:
 
 def test_a_disk_that_somebody_writes_disagrees_with_a_store_that_says_free(blind: Node, cluster: Cluster) -> None:
     one = cluster.nodes[0]
+
+    def findings() -> str:
+        return str(cluster.ask(one, "status")["findings"])
+
+    pace.until(30, lambda: "its gate is detached" in findings(), findings)  # node-1 learns it in its next round
     found = who(cluster, one, one.device(cluster.ext4))
     (mark,) = found["layers"][0]["disk"]["marks"]
     assert (mark["layer"], mark["moves"]) == ("ext4-mmp", True), mark
