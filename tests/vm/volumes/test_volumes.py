@@ -50,7 +50,8 @@ def test_no_sector_is_written_by_two_nodes(vg, cluster, one, two):
     vg.works(two, "lvremove -qy vg/x")
     vg.load_policy(two, POLICY)
     said = vg.refused(two, "lvcreate -qy -Wy -L 8M -n new vg $A")
-    assert "vg/new lies where node-1 uses vg/x, which its group has lost: vgcfgrestore --file FILE vg, or end" in said
+    assert "vg/new lies where node-1 uses vg/x, which its group has lost; the lease was taken by mount" in said
+    assert "vgcfgrestore --file FILE vg, or end" in said
     assert not vg.data_writes(two, marks) and names(vg, two) == []
     assert vg.works(one, READ_ANEW) == written
     assert "node-1 uses x, which the group has lost" in vg.works(two, cluster.cli("who vg:vg"))
