@@ -119,6 +119,7 @@ def test_a_swtpm_that_is_not_tied_to_its_guest_fails_the_migration_early(tpm, cl
     tpm.works(two, f"ln -s {SOCKET} {guest.socket}")
     refusal = does_not_start(guest, one, two)
     assert "swtpm will open vg/tpm" in refusal["reason"] and "no socket ties it" in refusal["reason"]
+    pace.until(30, lambda: not any("handover" in lease for lease in tpm.leases()), "the failed try has left an offer")
     tpm.works(one, cluster.cli(refusal["remedy"].partition(": enforcer ")[2]))
     guest.begin(two, incoming=True)
     guest.arrive(one, two)
