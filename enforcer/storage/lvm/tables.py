@@ -13,10 +13,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from enforcer.model.extents import Extents, union
-from enforcer.model.resource import DevNum
+from enforcer.model.resource import Device, DevNum
+from enforcer.model.volumes import volume_name
 from enforcer.storage.dmtable import DmTarget, split_args
 from enforcer.storage.lvm.metadata import Group, Segment
-from enforcer.storage.names import LvmUuid
+from enforcer.storage.names import LvmUuid, lvm_names
 
 _NOWHERE = frozenset({"error", "zero"})
 _PASSIVE = _NOWHERE | {"linear", "striped"}
@@ -37,6 +38,20 @@ class Stretch(NamedTuple):
 
 #: None for a table that may lead anywhere on the devices below it.
 Stretches = Sequence[Stretch] | None
+
+
+def is_internal(device: Device) -> bool:
+    """Tell whether LVM keeps this map below a volume, as it does a thin pool's data or a snapshot's origin.
+
+    The daemon avoids opening it. A deactivation passes over such a map if it is open, and leaves it behind
+    (_dm_tree_deactivate_children in LVM2's libdm-deptree.c).
+    """
+    maps = (lvm_names(alias[3:]) for alias in device.aliases if alias.startswith("dm:"))
+    named = next(maps, None) if volume_name(device) else None
+    if named is None:
+        return False
+    _, volume, layer = named
+    return bool(layer or _PART.search(volume) or volume.startswith("pvmove"))
 
 
 def writes_by_itself(targets: Iterable[DmTarget]) -> bool:

@@ -20,6 +20,7 @@ from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Granted, Lease
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.vetoes import medium, recovery
 from enforcer.storage.vetoes.marks import Mark
 from enforcer.workflow.disks.devices import Devices
@@ -113,6 +114,7 @@ class CleanReleases:
             return None
         known = filter(None, map(self._devices.known.get, self._devices.counted_for(lease.resource)))
         paths = [each.device for each in known if lease.resource in each.device.resources]
+        paths = [device for device in paths if not is_internal(device)]
         paths = sorted(filter(self._is_lowest, paths), key=lambda device: len(device.below), reverse=True)
         try:
             read = partial(self._read, [device.dev for device in paths])

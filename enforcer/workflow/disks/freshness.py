@@ -19,6 +19,7 @@ from enforcer.model.resource import Device, ResourceId
 from enforcer.model.volumes import volume_name
 from enforcer.storage import caches, dmtable, paths
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
+from enforcer.storage.lvm.tables import is_internal
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import PartitionTables
@@ -108,6 +109,8 @@ class Freshness:
 
     def _is_left_alone(self, device: Device) -> bool:
         """True for an unguarded device that nobody has open. It has no cache, and a command may be removing it."""
+        if is_internal(device):
+            return True  # the map above it reads past its cache
         return not self._devices.table.guards(device.dev) and self._disks.is_open(device.dev) is False
 
     def _perhaps_cached(self, devices: Sequence[Device]) -> list[Device]:

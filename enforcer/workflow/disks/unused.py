@@ -28,6 +28,7 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage import caches, claims, paths
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.mount_points import mount_points
 from enforcer.storage.mounts import btrfs_siblings
 from enforcer.storage.pools import btrfs
@@ -50,7 +51,16 @@ _SYSFS = Patience(8.0)
 def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     """True if something on this node has claimed the device, or if that cannot be told. Maps that carry it are no use:
     what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
-    return not devices.carries(dev) and claims.probe_exclusive(disks, dev) is not False
+    if devices.carries(dev):
+        return False
+    is_open = _is_internal_map_open(devices, disks, dev)
+    return claims.probe_exclusive(disks, dev) is not False if is_open is None else is_open
+
+
+def _is_internal_map_open(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool | None:
+    """Ask the kernel about an internal map of LVM, without opening it. None for other devices, or without an answer."""
+    known = devices.known.get(dev)
+    return disks.is_open(dev) if known is not None and is_internal(known.device) else None
 
 
 class GoneDisks:
@@ -315,6 +325,8 @@ class Vacancy:
 
     async def _write_back(self, dev: DevNum, waits_on: WaitsOn | None) -> str:
         """Returns why something may still wait to be written, or ""."""
+        if _is_internal_map_open(self._devices, self._disks, dev) is False and not self._uses.unwritten(dev):
+            return ""  # its last close has emptied its cache (blkdev_put_whole, block/bdev.c)
         try:
             await ask_patiently(self._disks, CACHES, dev, partial(caches.drop_caches, self._disks, dev), waits_on)
         except OSError as error:  # also TimeoutError, which says nothing
