@@ -108,7 +108,7 @@ class Freshness:
             self._dropping.pop(lun, None)
 
     def _is_left_alone(self, device: Device) -> bool:
-        """True for an unguarded device that nobody has open. It has no cache, and a command may be removing it."""
+        """True if a command may be removing the device, and it has no cache that anybody reads."""
         if is_internal(device):
             return True  # the map above it reads past its cache
         return not self._devices.table.guards(device.dev) and self._disks.is_open(device.dev) is False

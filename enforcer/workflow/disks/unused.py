@@ -7,6 +7,8 @@ close only if nobody else has the device open, not even for reading (bdev_releas
 after the lease has gone is written into somebody else's filesystem. A path that is down cannot be written back, so it
 keeps the lease if its last close has left such pages.
 
+An internal map of LVM is not opened exclusively. Instead, the kernel must count no opener of it.
+
 A use can outlast its disks, as when another mount namespace keeps a copy of the mount. See :class:`GoneDisks`.
 """
 

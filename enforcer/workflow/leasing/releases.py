@@ -2,7 +2,7 @@
 """Gives back the leases that nothing uses any more.
 
 First the guard table says CLOSING, so nothing new can start. Then the kernel's counts are read again, because an open
-may have slipped in before. Then every device of the resource must let itself be opened exclusively. Only then is the
+may have slipped in before. Then every device of the resource must prove to be unclaimed. Only then is the
 store told. Any doubt on the way leads back to LIVE, never forward.
 
 A few releases run at a time (``release_queue.py``). One that is slow is waited for until somebody else wants its LUN.
