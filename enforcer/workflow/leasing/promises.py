@@ -15,6 +15,7 @@ of its controllers with it, so these must be guarded too.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
@@ -74,7 +75,8 @@ class Promises:
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
         self._reserved = reserved
         self._used = used
-        self._armed = _armed_before(run_dir)  # in use, and the store may have a lease with this promise
+        self._armed: dict[ResourceId, Guarantee] = {}  # in use, and the store may have a lease with this promise
+        self._inherited = False
         self._held: Mapping[ResourceId, Held] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
         self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
@@ -83,6 +85,8 @@ class Promises:
         self._warned = False
         self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
         self._told: tuple[object, ...] | None = None  # None: unknown what the file says
+        with contextlib.suppress(OSError):  # nothing is told until a later read succeeds
+            self._inherit()
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
         """What leases of these, granted now, may promise. They are one set, so the weakest device decides."""
@@ -119,6 +123,7 @@ class Promises:
             deadline = read_deadline(self._run_dir)
             if deadline is None or deadline.stop_ns <= boot_ns():
                 raise ValueError("the keeper has not renewed the session")  # the use would be ended at once
+            self._inherit()
             if any(self._armed.get(r, self._of_live(r)) not in (None, promised) for r in new):
                 raise ValueError("its use has begun under another promise")
             self._armed.update(dict.fromkeys(new, promised))
@@ -127,6 +132,12 @@ class Promises:
             self._log_shortfall(", ".join(sorted({r.lun for r in new})), str(error))
             return Guarantee.NONE
         return promised
+
+    def _inherit(self) -> None:
+        """Keep what an earlier daemon has armed, because its grant can still reach the store. Raises OSError."""
+        if not self._inherited:
+            self._armed = _armed_before(self._run_dir)
+            self._inherited = True
 
     def _of_live(self, resource: ResourceId) -> Guarantee | None:
         """The guarantee of the live lease under which this node writes there, if it has one."""
@@ -178,7 +189,10 @@ class Promises:
         ``changed``: what is held anew, in another way, or no more; None if the devices may have changed, too.
         """
         self._held = held
-        news = changed is None or self._told is None or bool(self._armed)
+        self._inherit()
+        if self._told is None:
+            changed = None  # the call before may have failed
+        news = changed is None or bool(self._armed)
         devices = set[DevNum]()
         changed = held.keys() | self._cut | self._resets.keys() if changed is None else changed
         for resource in (*changed, *self._armed):
@@ -339,10 +353,10 @@ class Promises:
 
 
 def _armed_before(run_dir: Path) -> dict[ResourceId, Guarantee]:
-    """Read what an earlier daemon has armed. Its grant can reach the store after this one has adopted its leases."""
+    """Read what an earlier daemon has armed. Raises OSError, after which the next read may succeed."""
     try:
         return {ResourceId.parse(name): Guarantee(promised) for name, promised in read_armed(run_dir).items()}
-    except (OSError, ValueError) as error:  # the daemon still has to serve local disks, and its status
+    except ValueError as error:  # the daemon still has to serve local disks, and its status
         log.critical("the promises of the daemon before cannot be read: %s", error)
         return {}
 

@@ -4,9 +4,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
@@ -394,6 +396,28 @@ def test_the_next_daemons_keep_a_disk_told_until_one_has_heard_of_its_lease(armi
     last.tell(held(leased(A1, promised)), [A1])
     restarted()
     assert not told(tmp_path) and not read_resets(tmp_path)
+
+
+@pytest.mark.parametrize("promised", [Guarantee.CUT, Guarantee.WATCHDOG])
+def test_a_disk_stays_told_although_the_next_daemon_cannot_read_the_file_at_first(arming, node, tmp_path, promised):
+    arming.arm([A1], promised)
+    before = told(tmp_path), read_resets(tmp_path)
+    with mock.patch.object(Path, "read_text", side_effect=OSError(errno.ENFILE, "too many open files")):
+        promises = Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        with pytest.raises(OSError, match="too many open files"):
+            promises.tell({})
+    promises.tell({}, [B])
+    assert (told(tmp_path), read_resets(tmp_path)) == before != ({}, ())
+
+
+def test_a_lease_is_told_by_the_next_call_if_its_own_has_failed(node, tmp_path):
+    lease = held(leased(A1, Guarantee.CUT))
+    with mock.patch.object(Path, "read_text", side_effect=OSError):
+        promises = Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs)
+        with pytest.raises(OSError):
+            promises.tell(lease, [A1])
+    promises.tell(lease, [B])
+    assert told(tmp_path) == {"sda1": ("sda",)}
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"armed": [1]}', '{"armed": {"a": []}}'])
