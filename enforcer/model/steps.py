@@ -59,12 +59,15 @@ class Steps:
                 self.tell(f"waits for {self._words(step)}")
         return before
 
-    def end(self) -> int:
-        """Stop counting. Returns the nanoseconds since the kernel's question."""
+    def end(self) -> None:
+        """Stop counting."""
         self._by_task.clear()
         self.begin(None)
         self._over = True
-        return self._since_ns - self._asked_ns
+
+    def took_ns(self) -> int:
+        """Count the time since the kernel's question, until now or the end."""
+        return (self._since_ns if self._over else boot_ns()) - self._asked_ns
 
     def tell(self, words: str) -> None:
         """Write a line of the verbose log."""

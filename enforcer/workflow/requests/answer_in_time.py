@@ -28,10 +28,10 @@ from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.slow_step import with_step
 
 log = logging.getLogger(__name__)
 LEAST_S = 0.05  # the stages always get this long
-_SLOW_S = 1.0  # the record of a quicker request names no step
 _MOUNTS = (Op.SB_MOUNT, Op.SB_ALLOC)
 
 
@@ -63,7 +63,7 @@ class AnswerInTime:
         if request.kind is UseKind.UMOUNT:
             steps.begin(request, ("the users of the mount to stop", None))
             verdict = await self.preparation.clearing.clear(request)
-            return replace(self._with_step(verdict, steps), store=self._store_name)
+            return replace(_ended(request, verdict, steps), store=self._store_name)
         try:
             left_s = (request.deadline_ns - boot_ns()) / 1e9
             async with asyncio.timeout(max(LEAST_S, left_s)):
@@ -74,7 +74,7 @@ class AnswerInTime:
         except Exception:
             log.exception("request %d: no verdict could be reached", request.number)
             verdict = self._unanswered(request, Source.POLICY, "an internal error, see the journal")
-        verdict = self._with_step(verdict, steps)
+        verdict = _ended(request, verdict, steps)
         if verdict.left_to_kernel and verdict.source is Source.DEADLINE:
             late = "request %d got no verdict in time; the kernel decides as without enforcerd; it %s"
             log.warning(late, request.number, for_terminal(str(verdict.waited)))
@@ -89,28 +89,6 @@ class AnswerInTime:
         if (refusal := await self.preparation.before(request)) is not None:
             return replace(refusal, stages_ns=request.stages_ns())
         return await self._judge.judge(request)
-
-    def _with_step(self, verdict: Verdict, steps: Steps) -> Verdict:
-        """End the steps, and let the verdict of a slow request name the longest.
-
-        Most waits end shortly before the deadline, with a refusal of their own. That may blame a step that had no time
-        left. So each refusal in the second half of the time names the step, unless it tells of a holder or of its
-        preparation.
-        """
-        took_s = steps.end() / 1e9
-        late = took_s >= self._policy.now.defaults.deadline_s / 2
-        if late or took_s >= _SLOW_S or verdict.source is Source.DEADLINE:
-            waited = steps.longest()
-            reason = verdict.reason
-            told = verdict.blocking or verdict.source is Source.PREPARE
-            if verdict.source is Source.DEADLINE:
-                reason = f"{reason}: {waited}"
-            elif late and verdict.effect is not Effect.PERMIT and not told and not verdict.self_test:
-                reason = f"{reason}; {waited}"
-            verdict = replace(verdict, reason=reason, waited=waited)
-        if steps.verbose:
-            steps.tell(f"{'left to the kernel' if verdict.left_to_kernel else verdict.effect} ({verdict.source})")
-        return verdict
 
     def _name_of(self, dev: DevNum) -> str:
         known = self._devices.known.get(dev)
@@ -162,3 +140,11 @@ class AnswerInTime:
     def _lacks_lease(self, op: Op, known: Known) -> bool:
         """True for an open, about which the kernel asks only then. In mode audit, the kernel records a mount itself."""
         return op is Op.FILE_OPEN or (op in _MOUNTS and not known.guarding.audit and not self._leased(known.device))
+
+
+def _ended(request: Request, verdict: Verdict, steps: Steps) -> Verdict:
+    """End the steps, and name the longest in the verdict of a slow request."""
+    steps.end()
+    if steps.verbose:
+        steps.tell(f"{'left to the kernel' if verdict.left_to_kernel else verdict.effect} ({verdict.source})")
+    return with_step(request, verdict)

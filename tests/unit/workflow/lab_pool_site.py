@@ -82,6 +82,7 @@ class Site:
 
         def record(request, verdict):
             self.recorded.append((request.found.dev, verdict.effect))
+            self.last_recorded = verdict
 
         judge = PoolJudge(self.court.stages(), node.devices, node.leases, self.watch, node.disks, record)
         verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more), judge))[1]

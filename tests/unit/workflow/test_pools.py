@@ -14,6 +14,7 @@ from lab_reserving import story
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, Op
+from enforcer.model import steps
 from enforcer.model.intent import Effect
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum
@@ -158,6 +159,23 @@ async def test_an_import_takes_the_labelled_disks_and_does_without_a_busy_spare(
     assert verdict.effect is Effect.PERMIT
     assert set(s.store.ours()) == {A, TANK.resource}
     assert s.recorded == [(DISK, Effect.PERMIT), (THIRD, Effect.REFUSE)]
+
+
+@pytest.mark.parametrize(("seconds", "named", "in_reason"), [(0, False, False), (2, True, False), (15, True, True)])
+@story
+async def test_the_refusal_of_a_spare_names_the_step_that_was_slow(s, monkeypatch, seconds, named, in_reason):
+    async def slowly(_call):
+        s.store.during = None
+        s.node.pass_s(seconds)
+
+    monkeypatch.setattr(steps, "boot_ns", s.node.now)
+    s.node.disks.write(THIRD, ZFS_LIST_AT, SPARE)
+    s.store.during = slowly
+    s.store.out_of_reach = True
+    await s.zfs(Command.IMPORT, Config(TANK, auxiliary=(b"/dev/c",)))
+    refusal = s.last_recorded
+    assert refuses(refusal) and (refusal.waited and refusal.waited.step) == ("the lease store" if named else None)
+    assert refusal.reason.endswith(" s for the lease store") == in_reason
 
 
 @story
