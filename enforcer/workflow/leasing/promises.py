@@ -85,7 +85,7 @@ class Promises:
         self._warned = False
         self._quiet_until_ns: dict[str, int] = {}  # by the LUNs of a lease
         self._told: tuple[object, ...] | None = None  # None: unknown what the file says
-        with contextlib.suppress(OSError):  # nothing is told until a later read succeeds
+        with contextlib.suppress(OSError):  # tell and arm read again, and write nothing until that succeeds
             self._inherit()
 
     def offer(self, resources: frozenset[ResourceId]) -> Offer:
@@ -191,7 +191,7 @@ class Promises:
         self._held = held
         self._inherit()
         if self._told is None:
-            changed = None  # the call before may have failed
+            changed = None  # an earlier call may have failed, so check every lease
         news = changed is None or bool(self._armed)
         devices = set[DevNum]()
         changed = held.keys() | self._cut | self._resets.keys() if changed is None else changed

@@ -410,6 +410,13 @@ def test_a_disk_stays_told_although_the_next_daemon_cannot_read_the_file_at_firs
     assert (told(tmp_path), read_resets(tmp_path)) == before != ({}, ())
 
 
+def test_a_disk_is_armed_although_the_start_could_not_read_the_file(arming, node, tmp_path):
+    with mock.patch.object(Path, "read_text", side_effect=OSError):
+        promises = Promises(node.devices, tmp_path, store=StoreState(adopted=True), root=node.sysfs, used=bool)
+    assert promises.arm([A1], Guarantee.CUT) is Guarantee.CUT
+    assert told(tmp_path) == {"sda1": ("sda",)}
+
+
 def test_a_lease_is_told_by_the_next_call_if_its_own_has_failed(node, tmp_path):
     lease = held(leased(A1, Guarantee.CUT))
     with mock.patch.object(Path, "read_text", side_effect=OSError):
