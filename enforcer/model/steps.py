@@ -66,7 +66,7 @@ class Steps:
         self._over = True
 
     def took_ns(self) -> int:
-        """Count the time since the kernel's question, until now or the end."""
+        """Return the nanoseconds from the kernel's question until now, or until :meth:`end`."""
         return (self._since_ns if self._over else boot_ns()) - self._asked_ns
 
     def tell(self, words: str) -> None:

@@ -110,7 +110,7 @@ class Reactions:
                 Effect.REFUSE, errno.ENOMEM, Source.FAIL_MODE, f"{silence} and {_WHY[GuardState.FREE]}"
             )
             intent = replace(unanswered, dev=event.dev, device=self._devices.known[event.dev].device)
-            self._recorder.verdict(intent, replace(verdict, remedy=remedy, may_not_ask=event.intent in self._denied))
+            self._record(intent, replace(verdict, remedy=remedy), event)
         elif unanswered is not None:
             failed = f"; the mount itself failed (errno {-event.error})" if event.error else ""
             why = DENIED if event.intent in self._denied else "nobody answered"

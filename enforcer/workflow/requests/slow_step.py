@@ -15,7 +15,7 @@ def with_step(request: Request, verdict: Verdict) -> Verdict:
     """Add the longest step so far, if the request is slow.
 
     Most waits end shortly before the deadline, with a refusal of their own. That may blame a step that had no time
-    left. So each refusal in the second half of the time names the step, unless it tells of a holder or of its
+    left. So each refusal after half of the deadline names the step, unless it tells of a holder or of its
     preparation.
     """
     if request.steps is None:

@@ -15,7 +15,7 @@ from lab_waiting import until
 from enforcer.daemon.judging.reactions import Reactions
 from enforcer.kernel.abi import Alarm, EventFlag, EventKind, GuardState, Op
 from enforcer.kernel.events import KernelEvent
-from enforcer.model.intent import Effect, Intent, Source, Verdict
+from enforcer.model.intent import Effect, Intent, Source, Verdict, Waited
 from enforcer.model.resource import DevNum, UseKind
 
 NOTHING = DevNum(0, 0)
@@ -30,6 +30,7 @@ class Watched:
         self.records: list[tuple[Intent, Verdict]] = []
         self.notices: list[tuple[str, str]] = []
         self.looks: list[DevNum] = []
+        self.late: dict[int, Verdict] = {}
         recorder: Any = SimpleNamespace(
             verdict=lambda intent, verdict: self.records.append((intent, verdict)),
             notice=lambda kind, text: self.notices.append((kind, text)),
@@ -41,6 +42,7 @@ class Watched:
             recorder,
             "fake",
             self.looks.append,
+            late=self.late.get,
         )
         node.leases._releases._wake.clear()
 
@@ -306,3 +308,13 @@ def test_devices_that_come_are_looked_at_soon(watched: Watched, kind: EventKind)
 
     run(scenario())
     assert watched.looks == [LOCAL]
+
+
+def test_a_btrfs_that_the_gate_refuses_after_the_deadline_names_the_slow_step(watched: Watched) -> None:
+    waited = Waited("the lease store", 20 * 10**9)
+    watched.late[5] = Verdict(Effect.PERMIT, 0, Source.DEADLINE, "no answer", waited=waited)
+    watched.on(EventKind.NO_ANSWER, NOTHING, mode=Op.SB_MOUNT, fstype=b"btrfs")
+    watched.on(EventKind.MOUNT_DONE, error=-errno.ENOMEM, fstype=b"btrfs")
+    _, verdict = watched.only()
+    assert (verdict.effect, verdict.waited, verdict.may_not_ask) == (Effect.REFUSE, waited, False)
+    assert verdict.reason.endswith("no lease is held here; waited 20.0 s for the lease store")

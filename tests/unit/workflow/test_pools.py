@@ -161,7 +161,7 @@ async def test_an_import_takes_the_labelled_disks_and_does_without_a_busy_spare(
     assert s.recorded == [(DISK, Effect.PERMIT), (THIRD, Effect.REFUSE)]
 
 
-@pytest.mark.parametrize(("seconds", "named", "in_reason"), [(0, False, False), (2, True, False), (15, True, True)])
+@pytest.mark.parametrize(("seconds", "named", "in_reason"), [(0, False, False), (2, True, False), (11, True, True)])
 @story
 async def test_the_refusal_of_a_spare_names_the_step_that_was_slow(s, monkeypatch, seconds, named, in_reason):
     async def slowly(_call):
