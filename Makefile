@@ -36,7 +36,7 @@ test: root tested ## Lint, unit tests, real lease stores, one pair of virtual ma
 	@$(PYTHON) -m tools.lab.prerequisites $(if $(EVERYTHING),,build story stores)
 	@exec $(VENV)/bin/python -m tools.test $(if $(EVERYTHING),all --spent $$(($$(date +%s) - $(BEGAN))),quick)
 
-soak: root packages-all tested ## Every case on every kernel, long chaos: before a release; goes on where it was stopped
+soak: root packages-all tested ## Every case, most on three kernels, long chaos: before a release; goes on where it was stopped
 	@exec $(VENV)/bin/python -m tools.test soak
 
 lint: packages-build tested ## ruff, mypy, clang -Werror
