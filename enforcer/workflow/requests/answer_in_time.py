@@ -28,7 +28,6 @@ from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
 from enforcer.workflow.requests.request import Request
-from enforcer.workflow.requests.slow_step import with_step
 
 log = logging.getLogger(__name__)
 LEAST_S = 0.05  # the stages always get this long
@@ -147,4 +146,4 @@ def _ended(request: Request, verdict: Verdict, steps: Steps) -> Verdict:
     steps.end()
     if steps.verbose:
         steps.tell(f"{'left to the kernel' if verdict.left_to_kernel else verdict.effect} ({verdict.source})")
-    return with_step(request, verdict)
+    return request.with_step(verdict)

@@ -34,7 +34,6 @@ from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.pool_stage import TOOLS, driver_of, label_of
 from enforcer.workflow.requests.request import Found, Request
 from enforcer.workflow.requests.resolver import TABLES
-from enforcer.workflow.requests.slow_step import with_step
 
 log = logging.getLogger(__name__)
 _TOOL_NS = 600_000_000_000  # the tools prepare one disk after the other, and hand all to the driver at their end
@@ -165,7 +164,7 @@ class PoolJudge:
         if verdict.effect is Effect.REFUSE and required:
             return part.found, verdict
         if verdict.effect is not Effect.PERMIT or not repeated:
-            self._record(part, with_step(part, verdict))
+            self._record(part, part.with_step(verdict))
         return None
 
     async def _handed_to_zfs(self, request: Request) -> _Disks:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Final
 
@@ -33,6 +33,7 @@ from enforcer.workflow.requests import callers
 from enforcer.workflow.volumes.loads import Load
 
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
+_SLOW_NS = 1_000_000_000  # the record of a quicker request names no step
 Objection = Callable[[], Awaitable[Denied | None]]
 
 
@@ -260,6 +261,28 @@ class Request:
         """A refusal with the errno of the rule that decided. In its mode ``audit`` the refusal is only recorded."""
         effect = Effect.WOULD_REFUSE if self.decision.mode is RuleMode.AUDIT else Effect.REFUSE
         return self._verdict(effect, self.decision.errno or errno.EBUSY, source, reason, remedy)
+
+    def with_step(self, verdict: Verdict) -> Verdict:
+        """Add the longest step so far, if the request is slow.
+
+        Most waits end shortly before the deadline, with a refusal of their own. That may blame a step that had no time
+        left. So each refusal after half of the deadline names the step, unless it tells of a holder or of its
+        preparation.
+        """
+        if self.steps is None:
+            return verdict
+        took_ns = self.steps.took_ns()
+        late = 2 * took_ns >= self.deadline_ns - self.entry.asked_ns
+        if not late and took_ns < _SLOW_NS and verdict.source is not Source.DEADLINE:
+            return verdict
+        waited = self.steps.longest()
+        reason = verdict.reason
+        told = verdict.blocking or verdict.source is Source.PREPARE
+        if verdict.source is Source.DEADLINE:
+            reason = f"{reason}: {waited}"
+        elif late and verdict.effect is not Effect.PERMIT and not told and not verdict.self_test:
+            reason = f"{reason}; {waited}"
+        return replace(verdict, reason=reason, waited=waited)
 
     def _verdict(self, effect: Effect, error: int, source: Source, reason: str, remedy: str = "") -> Verdict:
         decision = self.decision
