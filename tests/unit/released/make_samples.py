@@ -245,7 +245,7 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as work:
         Path("replies.json").write_text(json.dumps(replies(Path(work)), indent=1, ensure_ascii=False) + "\n")
         records = asyncio.run(stores(Path("stores"), Path(work)))
-    (HERE / "released_names.txt").write_text("\n".join(released_names.lines()) + "\n")
+    released_names.record()
     Path("answers.json").write_text(
         json.dumps({**program.answers(), "records": records}, indent=1, ensure_ascii=False) + "\n"
     )

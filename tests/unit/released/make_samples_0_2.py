@@ -198,7 +198,7 @@ def main(work: Path) -> None:
     from tools import bpf  # only this build has it there
 
     assert Path(enforcer.__file__).is_relative_to(SOURCE), "set PYTHONPATH: this is not the released version"
-    (first.HERE / "released_names_0_2.txt").write_text("\n".join(released_names.lines(everything=True)) + "\n")
+    released_names.record()
     os.chdir(first.SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()

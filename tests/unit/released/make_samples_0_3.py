@@ -14,8 +14,6 @@ import asyncio
 import errno
 import os
 import shutil
-import subprocess
-import sys
 import tempfile
 import time
 from dataclasses import replace
@@ -29,6 +27,7 @@ import make_samples_0_2 as second  # first, because it puts the labs of the rele
 # isort: split
 import make_samples as first
 import make_samples_0_2b as third
+import released_names
 import released_program_0_3 as program
 import released_tables
 from lab_cluster import Cluster, Node
@@ -131,10 +130,7 @@ async def _kubernetes(work: Path) -> dict[str, object]:
 
 def _main(work: Path) -> None:
     assert Path(enforcer.__file__).is_relative_to(second.SOURCE), "set PYTHONPATH: this is not the released version"
-    # A fresh interpreter lists the names: here, imports by old paths have added methods to living classes.
-    listing = "import released_names; print(*released_names.lines(everything=True), sep='\\n')"
-    names = subprocess.check_output([sys.executable, "-c", listing], cwd=first.HERE)
-    (first.HERE / "released_names_0_3.txt").write_bytes(names)
+    released_names.record()
     os.chdir(first.SAMPLES)
     os.environ.update(TZ="UTC", COLUMNS="200")
     time.tzset()

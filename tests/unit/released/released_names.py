@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""What programs of others may import: each module in a line, and below it each of its names with the arguments.
+"""The names that programs of others may import. released_names.txt lists those of all releases.
 
-A line is ``module``, or ``module:name only-by-place / argument optional= * only-by-keyword``. make_samples.py makes the
-list of a released version with that version itself.
+A line is ``module``, or ``module:name only-by-place / argument optional= * only-by-keyword``. It may end with marks
+such as ``@async``, which say how the name is used. A name has one line for each form in which it was released.
 
-The list of 0.1.0 has the names of a few packages. From 0.2.0 on it has those of all modules, and a line may end with
-marks such as ``@async``, which say how the name is used.
+Running this file adds the names of the version that it imports. The scripts make_samples*.py do that.
 """
 
 from __future__ import annotations
@@ -14,7 +13,9 @@ import ast
 import importlib
 import inspect
 import logging
-from collections.abc import Iterator
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from functools import cached_property
 from pathlib import Path
@@ -22,30 +23,43 @@ from typing import ParamSpec, TypeVar
 
 import enforcer
 
-PACKAGES = ("audit", "model", "policy", "settings")  # whose names others may use
-STORES = {  # the contract of a lease store, and what its conformance suite imports
-    "cluster.store", "cluster.view", "cluster.etcd_http", "cluster.etcd_store", "cluster.external_protocol",
-    "cluster.external_store", "cluster.sanlock_area", "cluster.sanlock_store", "cluster.sqlite_store",
-}  # grouped by meaning  # fmt: skip
+LIST = Path(__file__).with_name("released_names.txt")
 SPECIAL = {  # methods that a program calls by syntax
     "__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__aiter__", "__next__", "__len__",
     "__contains__", "__getitem__", "__setitem__", "__bool__",
 }  # grouped by meaning  # fmt: skip
 
 
-def lines(*, everything: bool = False) -> Iterator[str]:
-    """The whole list, of the version that is imported. ``everything``: in the form that 0.2.0 began."""
-    root = Path(next(iter(enforcer.__path__)))
-    for file in sorted(root.rglob("*.py")):
-        path = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix("__init__").rstrip(".")
-        if path.partition(".")[0] == "_released":  # the older lists have these names, under their released paths
-            continue
-        module = f"enforcer.{path}".rstrip(".")
+def public_modules(package: Path) -> Iterator[str]:
+    """List the modules of a package, except those whose own name or whose folder's name begins with an underscore."""
+    for file in sorted(package.rglob("*.py")):
+        parts = [part for part in file.relative_to(package.parent).with_suffix("").parts if part != "__init__"]
+        if not any(part.startswith("_") and part != "__main__" for part in parts):
+            yield ".".join(parts)
+
+
+def recorded() -> list[str]:
+    """Read the list."""
+    return LIST.read_text().splitlines()
+
+
+def merged(newer: Iterable[str], older: Iterable[str]) -> list[str]:
+    """Join two lists, module by module. Modules that only the older list has come last."""
+    modules: dict[str, dict[str, None]] = {}
+    for line in (*newer, *older):
+        modules.setdefault(line.partition(":")[0], {})[line] = None
+    return [line for of_module in modules.values() for line in of_module]
+
+
+def record() -> None:
+    """Add this version's names. That needs a fresh interpreter, because imports by old paths add methods to classes."""
+    subprocess.run([sys.executable, __file__], check=True)
+
+
+def _lines() -> Iterator[str]:
+    for module in public_modules(Path(next(iter(enforcer.__path__)))):
         yield module
-        if everything:
-            yield from (line for name, thing in _names(module) for line in _marked_lines(name, thing))
-        elif path.split(".")[0] in PACKAGES or path in STORES:
-            yield from (line for name, thing in _names(module) for line in _lines(name, thing))
+        yield from (line for name, thing in _names(module) for line in _marked_lines(name, thing))
 
 
 def marks(owner: object, name: str) -> set[str]:
@@ -93,15 +107,6 @@ def _marked_lines(path: str, thing: object) -> Iterator[str]:
                 yield " ".join([f"{path}.{member}", *_arguments(value), *sorted(marks(thing, member))])
 
 
-def _lines(path: str, thing: object) -> Iterator[str]:
-    yield " ".join([path, *_arguments(thing)])
-    if isinstance(thing, type):
-        for name in thing.__members__ if issubclass(thing, Enum) else vars(thing):
-            value = getattr(thing, name)
-            if not name.startswith("_") and not inspect.ismemberdescriptor(value):  # a field: the class's line has it
-                yield " ".join([f"{path}.{name}", *_arguments(value)])
-
-
 def _arguments(thing: object) -> Iterator[str]:
     if not callable(thing) or isinstance(thing, Enum) or (isinstance(thing, type) and issubclass(thing, Enum)):
         return
@@ -119,3 +124,7 @@ def _arguments(thing: object) -> Iterator[str]:
         yield each.name + ("" if each.default is each.empty else "=")
         if by_place and each is by_place[-1]:
             yield "/"
+
+
+if __name__ == "__main__":
+    LIST.write_text("\n".join(merged(_lines(), recorded())) + "\n")

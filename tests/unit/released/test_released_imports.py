@@ -6,44 +6,49 @@ from __future__ import annotations
 import importlib
 import inspect
 import pkgutil
-import re
 import shlex
 import subprocess
 import sys
 from argparse import ArgumentParser
 from enum import Enum
-from itertools import groupby
-from operator import attrgetter
 from pathlib import Path
 
 import pytest
-from released_names import marks
+from released_names import marks, merged, public_modules, recorded
 
+import enforcer
 from enforcer.audit import reader, writer
 from enforcer.cli.arguments import parser as whole_parser
 from enforcer.old_paths import NOW_AT
 
-LINES = (Path(__file__).parent / "released_names.txt").read_text().splitlines()
-MODULES = [line for line in LINES if ":" not in line]
-NAMES = {
-    module: [line.partition(":")[2] for line in lines]
-    for module, lines in groupby((line for line in LINES if ":" in line), key=lambda line: line.partition(":")[0])
-}
-LINES_0_2 = (Path(__file__).parent / "released_names_0_2.txt").read_text().splitlines()
-PACKAGES_0_2 = {
-    package: list(lines) for package, lines in groupby(LINES_0_2, key=lambda line: re.match(r"\w+(\.\w+)?", line)[0])
-}
+MODULES = [line for line in recorded() if ":" not in line]
 # Names of 0.1.0 that 0.2.0 renamed or moved. After the arrow stands the name of today.
 RENAMED = (Path(__file__).parent / "released_names_renamed.txt").read_text().splitlines()
 VERBS_0_1 = "audit config doctor drain explain fence policy sanlock status version who witness"
 
 
-@pytest.mark.thorough
-@pytest.mark.parametrize("path", MODULES)
-def test_every_released_module_is_found_by_its_path(path: str) -> None:
-    module = importlib.import_module(path)
-    now = NOW_AT.get(path.removeprefix("enforcer."))
-    assert module.__name__ == (f"enforcer.{now}" if now else path)
+def test_every_released_module_is_found_by_its_path() -> None:
+    now_at = {f"enforcer.{old}": f"enforcer.{now}" for old, now in NOW_AT.items()}
+    assert [path for path in MODULES if importlib.import_module(path).__name__ != now_at.get(path, path)] == []
+
+
+def test_every_new_module_is_private() -> None:
+    """A release freezes each public name. Begin the name of a new module or folder with an underscore."""
+    assert sorted(set(public_modules(Path(enforcer.__file__).parent)) - set(MODULES)) == []
+
+
+def test_an_underscore_makes_a_module_private_and_all_modules_in_a_folder(tmp_path: Path) -> None:
+    for name in ("__init__", "a/__init__", "a/b", "a/_c", "a/_d/__init__", "a/_d/wiring", "_e"):
+        file = tmp_path / f"pack/{name}.py"
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.touch()
+    assert list(public_modules(tmp_path / "pack")) == ["pack", "pack.a", "pack.a.b"]
+
+
+def test_recording_a_release_keeps_every_older_name_and_form() -> None:
+    older = ["moved", "moved:f a", "stays", "stays:g a b", "stays:gone"]
+    newer = ["stays", "stays:g a b= c="]
+    assert merged(newer, older) == ["stays", "stays:g a b= c=", "stays:g a b", "stays:gone", "moved", "moved:f a"]
 
 
 @pytest.mark.parametrize("old", NOW_AT)
@@ -66,31 +71,12 @@ def test_a_program_that_uses_no_old_path_does_not_load_the_table() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
 
 
-@pytest.mark.parametrize("module", NAMES)
-def test_released_names_take_the_arguments_that_they_took(module: str) -> None:
-    found = importlib.import_module(module)
-    for line in NAMES[module]:
-        name, *arguments = line.split()
-        thing = attrgetter(name)(found)
-        if arguments or inspect.isroutine(thing):
-            fits(thing, arguments)
-
-
-@pytest.mark.parametrize("package", PACKAGES_0_2)
-def test_every_name_of_0_2_is_imported_and_called_as_it_was(package: str) -> None:
-    """One case for each package, because there are thousands of names. It reports all that are broken."""
-    if broken := _broken(PACKAGES_0_2[package]):
-        pytest.fail(broken, pytrace=False)
-
-
-def test_every_name_of_0_2b_and_0_3_is_imported_and_called_as_it_was() -> None:
-    """It runs in a fresh interpreter. In this one, an import by an old path may have put a missing method back."""
-    check = "import test_released_imports as this; print(this._broken(sys.stdin.read().splitlines()), end='')"
+def test_every_released_name_is_imported_and_called_as_it_was() -> None:
+    """It runs in a fresh interpreter, and takes old paths last, because they may put a missing method back."""
+    check = "import test_released_imports as this; print(this._broken(this.recorded()), end='')"
     here = Path(__file__).resolve().parent
-    lists = [(here / f"released_names_{version}.txt").read_text() for version in ("0_3", "0_2b")]
-    names = "\n".join(dict.fromkeys("".join(lists).splitlines()))
     program = f"import sys; sys.path.append({str(here)!r}); {check}"
-    if broken := subprocess.check_output([sys.executable, "-c", program], input=names, cwd=here.parents[2], text=True):
+    if broken := subprocess.check_output([sys.executable, "-c", program], cwd=here.parents[2], text=True):
         pytest.fail(broken, pytrace=False)
 
 

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from released_names import public_modules, recorded
 from released_tables import layout, tables
 from released_versions import V0_2, V0_2B, V0_3, Version, still
 
@@ -59,14 +60,9 @@ def test_the_shared_tables_are_of_the_kind_and_size_that_they_were(tmp_path: Pat
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(("version", "names"), [(V0_2, "0_2"), (V0_2B, "0_2b"), (V0_3, "0_3")], ids=str)
-def test_the_released_source_has_every_module_and_its_programs_start(
-    version: Version, names: str, source: Path
-) -> None:
-    modules = Path(__file__).with_name(f"released_names_{names}.txt").read_text().splitlines()
-    files = {".".join(file.relative_to(source).with_suffix("").parts) for file in source.glob("enforcer/**/*.py")}
-    files = {name for name in files if not name.startswith("enforcer._released")}  # listed under their old paths
-    assert {name.removesuffix(".__init__") for name in files} == {line for line in modules if ":" not in line}
+@_each_build
+def test_the_modules_of_the_released_source_are_recorded_and_its_programs_start(version: Version, source: Path) -> None:
+    assert set(public_modules(source / "enforcer")) <= set(recorded())
     programs = ", ".join(f"enforcer.{name}.main" for name in ("cli", "daemon", "keeper", "revoker"))
     code = f"import {programs}; print(enforcer.__version__, enforcer.__file__)"
     said = subprocess.check_output([sys.executable, "-c", code], cwd=source, text=True)

@@ -54,7 +54,7 @@
       - found: "{{ mount_enforcer_founder | length > 0 and mount_enforcer_founder not in groups.all }}"
         say: mount_enforcer_founder must name a host of the inventory.
       - found: "{{ mount_enforcer_package | length > 0 and _mount_enforcer_wanted_version is not match('[0-9]') }}"
-        say: The name of mount_enforcer_package must tell its version, as in mount-enforcer_0.4.0_amd64.deb.
+        say: The name of mount_enforcer_package must tell its version, as in mount-enforcer_0.5.0_amd64.deb.
       - found: >-
           {{ _mount_enforcer_installed | length > 0 and _mount_enforcer_wanted_version is match('[0-9]')
              and _mount_enforcer_installed is version(_mount_enforcer_wanted_version, '>') }}
