@@ -6,6 +6,7 @@ from __future__ import annotations
 from tools.mutants.row import Mutant
 
 SAN = "tests/vm/san"
+OLDER_USES = "tests/simulation/test_older_uses.py"
 RESTART = f"{SAN}/test_no_path.py::test_a_restart_keeps_the_lease_of_what_is_mounted_without_a_path[partition-iscsi]"
 
 MUTANTS = (
@@ -39,9 +40,26 @@ MUTANTS = (
         "dead-path-keeps-the-lease",
         "A path that is down and has nothing to write keeps no lease.",
         "enforcer/workflow/disks/unused.py",
-        ' if self._uses.unwritten(dev) else ""',
+        ' if self._uses.unwritten(dev) and not emptied else ""',
         "",
         f"{SAN}/test_paths.py::test_a_lease_is_given_back_while_a_path_is_down[iscsi]",
+    ),
+    # Either of the next two checks lets an older md mirror with a dead half move. Plant both to keep it from that.
+    Mutant(
+        "older-holder-counts-as-dirty",
+        "The open of an md array from before the gate leaves no dirty pages.",
+        "enforcer/workflow/disks/device_uses.py",
+        "if not (note.mount or _is_past_cache(used)):",
+        "if not note.mount:",
+        f"{OLDER_USES}::test_an_older_mirror_moves_although_a_program_reads_its_dead_half",
+    ),
+    Mutant(
+        "closed-disk-counts-as-dirty",
+        "A disk that nobody has open has no dirty pages.",
+        "enforcer/workflow/disks/unused.py",
+        " and not emptied else",
+        " else",
+        f"{OLDER_USES}::test_an_older_writer_keeps_the_lease_of_a_dead_disk_only_while_its_pages_can_exist",
     ),
     Mutant(
         "dirty-path-given-back",

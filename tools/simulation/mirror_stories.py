@@ -90,6 +90,18 @@ def _good_member_goes_late(site: Site) -> None:
     Use(site, Step("mount", disk=_GOOD))
 
 
+@story(Setup("md", ttl_s=12, install_s=1))
+def _older_mirror_loses_an_array(site: Site) -> None:
+    """The mirror is older than the product. One storage array dies, and the mirror is moved in order."""
+    mirror = Use(site, Step("fsconfig", for_s=20, twist="whole"))
+    sleep(15)
+    dead = [begin(site, Step("disk-down", node, for_s=20, disk=_OLD)) for node in (0, 1)]
+    assert mirror.worked()
+    assert Use(site, Step("mount", 1, twist="whole")).worked(), site.nodes[1].refusals
+    for thread in dead:
+        thread.join()
+
+
 @story(Setup("btrfs"))
 def _grown_btrfs_loses_far_disks(site: Site) -> None:
     """``btrfs device add`` has made the mirror. Then each node loses another disk."""

@@ -27,6 +27,11 @@ def _note_of_released_caller(sentence: str) -> _Note:
     return _Note(sentence, sentence.startswith("mounted at "), sentence.endswith(" (read-only)"))
 
 
+def _is_past_cache(used: Usage | None) -> bool:
+    """Tell whether only swap or stacked drivers such as md use a device. They send their writes straight to it."""
+    return used is not None and bool(used.holders or used.swap) and not (used.writers or used.export)
+
+
 class DeviceUses:
     """Tells whether a device is in use."""
 
@@ -48,7 +53,7 @@ class DeviceUses:
         else:
             note = _Note(sentence, bool(used.mounted_at), bool(used.mounted_at) and used.read_only)
         self._adopted[dev] = note
-        if not note.mount:  # the kernel will not see what its close leaves in the cache
+        if not (note.mount or _is_past_cache(used)):  # the kernel will not see what its close leaves in the cache
             self._tables.unwritten.put(dev.to_kernel(), Present())
 
     def noted(self, dev: DevNum) -> str:

@@ -5,7 +5,7 @@ Counts alone are not enough: a claim inside the kernel may be older than they ar
 opened exclusively. And a writer that has closed its file may have left dirty pages: the kernel writes them back at the
 close only if nobody else has the device open, not even for reading (bdev_release, block/bdev.c). What is written back
 after the lease has gone is written into somebody else's filesystem. A path that is down cannot be written back, so it
-keeps the lease if its last close has left such pages.
+keeps the lease if its last close has left such pages, and somebody still has it open.
 
 An internal map of LVM is not opened exclusively. Instead, the kernel must count no opener of it.
 
@@ -329,14 +329,21 @@ class Vacancy:
         """Returns why something may still wait to be written, or ""."""
         if _is_internal_map_open(self._devices, self._disks, dev) is False and not self._uses.unwritten(dev):
             return ""  # its last close has emptied its cache (blkdev_put_whole, block/bdev.c)
+        emptied = self._is_emptied(dev)  # first: our open then waits for a last close that is under way
         try:
             await ask_patiently(self._disks, CACHES, dev, partial(caches.drop_caches, self._disks, dev), waits_on)
         except OSError as error:  # also TimeoutError, which says nothing
             if paths.is_down(error) and self._disks.exists(dev):
-                return "it is down, and has dirty pages" if self._uses.unwritten(dev) else ""
+                return "it is down, and has dirty pages" if self._uses.unwritten(dev) and not emptied else ""
             return (str(error) or "no answer") if self._disks.exists(dev) else ""
         self._uses.written(dev)
         return ""
+
+    def _is_emptied(self, dev: DevNum) -> bool:
+        """Tell whether a last close has dropped the whole cache, also what it could not write (kill_bdev, bdev.c)."""
+        known = self._devices.known.get(dev)
+        is_path = known is not None and known.device.carrier  # multipath keeps it open
+        return not is_path and self._disks.is_open(dev) is False
 
     async def _claimed(
         self, resource: ResourceId, dev: DevNum, held: Container[ResourceId], waits_on: WaitsOn | None
