@@ -58,6 +58,8 @@ class Companions:
 
     devices: tuple[DevNum, ...]  # sorted, without that device
     problem: str = ""  # one sentence: what could not be resolved; such a mount is denied, by name
+    #: Those that have left the btrfs. The kernel opens them, and writes nothing there.
+    retired: frozenset[DevNum] = field(default=frozenset(), compare=False)
 
 
 def companions(
@@ -85,7 +87,7 @@ def companions(
         search.problem = search.problem or str(error)
     except (OSError, EnforcerError) as error:
         search.problem = search.problem or f"the companions of {search.name(dev)} cannot be learnt: {_why(error)}"
-    return Companions(tuple(sorted(search.devices - {dev})), search.problem)
+    return Companions(tuple(sorted(search.devices - {dev})), search.problem, search.retired)
 
 
 class _Unresolved(Exception):
@@ -109,6 +111,7 @@ class _Search:
     disks: DiskAccess
     devices: set[DevNum] = field(default_factory=set)
     problem: str = ""
+    retired: frozenset[DevNum] = frozenset()
     _present: frozenset[DevNum] | None = None
 
     def name(self, dev: DevNum) -> str:
@@ -285,7 +288,13 @@ def _btrfs(search: _Search) -> None:
         raise _Unresolved(f"the change of the fsid of {search.name(half)} was never finished (btrfstune)")
     same = [each for each in found.values() if each.metadata_uuid == own.metadata_uuid]
     # The kernel believes the newest superblock, too. The target of a replacement (devid 0) is not counted there.
-    wanted = max(same, key=lambda each: each.generation).num_devices
+    newest = max(same, key=lambda each: each.generation)
+    wanted = newest.num_devices
+    current = {each.uuid for each in same if each.devid and each.generation == newest.generation}
+    if len(current) >= wanted:  # it is whole without the older ones: btrfs_free_extra_devids
+        search.retired = frozenset(
+            dev for dev, each in found.items() if each.generation < newest.generation and each.uuid not in current
+        )
     visible = len({each.devid for each in same if each.devid})
     if visible < wanted and last(search.options, b"degraded") is None:
         trouble = f"{visible} of {wanted} devices of the btrfs {UUID(bytes=own.fsid)} are visible"

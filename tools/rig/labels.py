@@ -25,14 +25,14 @@ def mbr(*partitions: tuple[int, int], kind: int = 0x83) -> bytes:
     return entries.ljust(64, b"\0") + b"\x55\xaa"
 
 
-def md_label(uuid: bytes, name: bytes = b"any:books", at: int = MD_AT) -> bytes:
+def md_label(uuid: bytes, name: bytes = b"any:books", at: int = MD_AT, *, events: int = 0, created: int = 0) -> bytes:
     """A superblock of version 1, for that place in bytes."""
-    return struct.pack("<II8x16s32s80xQ", 0xA92B4EFC, 1, uuid, name, at // 512)
+    return struct.pack("<II8x16s32sQ72xQ48xQ", 0xA92B4EFC, 1, uuid, name, created, at // 512, events)
 
 
-def btrfs_label(fsid: bytes, devices: int, devid: int = 0) -> bytes:
+def btrfs_label(fsid: bytes, devices: int, devid: int = 0, *, generation: int = 0, uuid: bytes = b"") -> bytes:
     """A superblock, for ``BTRFS_AT``."""
-    return struct.pack("<32x16sQQ8s64xQ57xQ", fsid, BTRFS_AT, 0, b"_BHRfS_M", devices, devid)
+    return struct.pack("<32x16sQQ8sQ56xQ57xQ58x16s", fsid, BTRFS_AT, 0, b"_BHRfS_M", generation, devices, devid, uuid)
 
 
 def ext4_head(uuid: bytes = b"", *, mounts: int = 0, mounted_s: int = 0, needs_recovery: bool = False) -> bytes:

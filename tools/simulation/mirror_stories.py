@@ -121,3 +121,22 @@ def _member_refused_by_a_rule(site: Site) -> None:
     assert site.nodes[0].boot.verb("policy-reload")["ok"]
     assert Use(site, Step("mount", disk=_OLD)).worked()
     assert "rule no" in site.nodes[0].refusals[0]
+
+
+def _edit_rule(site: Site, old: str, new: str) -> None:
+    for node in site.nodes:
+        rules = node.place / "policy.d/50-san.toml"
+        rules.write_text(rules.read_text().replace(old, new))
+        assert node.boot.verb("policy-reload")["ok"]
+
+
+@story(_MD)
+def _retired_member_without_a_rule(site: Site) -> None:
+    """The mirror has moved off a LUN, which keeps its old label and is in no rule any more."""
+    _outdate(site)
+    _edit_rule(site, "wwn-*", site.luns[_GOOD].name)
+    assert Use(site, Step("mount", twist="whole")).worked()
+    assert "no rule matches" in site.nodes[0].refusals[0]
+    _edit_rule(site, site.luns[_GOOD].name, site.luns[_OLD].name)
+    assert not Use(site, Step("mount", twist="whole")).worked(), "now the good member is the one without a rule"
+    _edit_rule(site, site.luns[_OLD].name, "wwn-*")

@@ -43,6 +43,8 @@ class Lun:
 
     def read(self, offset: int, length: int) -> bytes:
         data = bytearray(length)
+        if labels.MD_AT in self.labels:
+            self.labels[labels.MD_AT] = labels.md_label(MIRROR_UUID, events=self.events)
         for at, label in self.labels.items():
             if offset - len(label) < at < offset + length:
                 piece = label[max(0, offset - at) : offset + length - at]

@@ -6,6 +6,7 @@ No checksum is compared: a reader that is less strict than the driver finds a po
 
 from __future__ import annotations
 
+import itertools
 import os
 import struct
 from collections.abc import Callable, Iterator
@@ -30,6 +31,9 @@ _ZFS_LABEL = 256 << 10  # vdev_label_t, include/sys/vdev_impl.h
 _ZFS_LIST_AT = 16 << 10
 _ZFS_LIST_BYTES = 4096  # name and GUID come before the tree of disks (spa_config_generate)
 _ZFS_AUXILIARY = (3, 4)  # POOL_STATE_SPARE, POOL_STATE_L2CACHE
+_ZFS_RING = 128 << 10  # the second half of a label has the uberblocks, include/sys/uberblock_impl.h
+_ZFS_SLOT = 1024  # each takes a multiple of this
+_UBERBLOCK_MAGIC = 0x00BAB10C
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +44,49 @@ class Label:
     auxiliary: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Generation:
+    """The last update that a member has got from its pool: the event count of md, or the txg of ZFS."""
+
+    number: int
+    created: int = 0  # an md array that is created again with its old UUID counts anew
+
+    def is_older_than(self, other: Generation) -> bool:
+        """A crash can leave a working member one update behind (super_1_validate in drivers/md/md.c)."""
+        return self.created == other.created and self.number + 1 < other.number
+
+
 def read_label(disks: DiskAccess, dev: DevNum, kind: PoolKind) -> Label:
     """Read the label of md, ZFS or btrfs from a device, past the cache. Not for the loop. Raises OSError."""
-    try:
-        size = (sysfs.read_int(f"{sysfs.link_of(disks.root, dev)}/size") or 0) * 512
-    except sysfs.Unreadable as error:
-        raise OSError(str(error)) from error
+    size = _size(disks, dev)
     with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
         return parse_label(disk.read, size, kind)
+
+
+def read_generation(disks: DiskAccess, dev: DevNum, pool: Pool) -> Generation | None:
+    """Read the generation of a member of md or ZFS. None if its label tells none. Not for the loop. Raises OSError.
+
+    Unlike a label, it is a proof. So every place must be readable.
+    """
+    size = _size(disks, dev)
+    with readable(disks, dev, os.O_RDONLY | os.O_DIRECT) as disk:
+        read = _within(disk.read, size)
+        if pool.kind is PoolKind.ZFS:
+            return Generation(max(_txgs(read, size))) if pool in _zfs(read, size).pools else None
+        found = [generation for each, generation in _arrays(read, size) if each == pool]
+    return found[0] if len(found) == 1 else None
+
+
+def _size(disks: DiskAccess, dev: DevNum) -> int:
+    try:
+        return (sysfs.read_int(f"{sysfs.link_of(disks.root, dev)}/size") or 0) * 512
+    except sysfs.Unreadable as error:
+        raise OSError(str(error)) from error
+
+
+def _within(read: _Read, size: int) -> _Read:
+    """Give zeros for all that lies outside the device."""
+    return lambda offset, length: (read(offset, length) if 0 <= offset < size else b"").ljust(length, b"\0")
 
 
 def is_luks(disks: DiskAccess, dev: DevNum) -> bool:
@@ -60,17 +99,19 @@ def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:
     """Read a label from a device of ``size`` bytes. Raises OSError if none was found, and a place could not be read."""
     errors = []
 
-    def within(offset: int, length: int) -> bytes:
+    def despite_errors(offset: int, length: int) -> bytes:
         try:
-            return read(offset, length).ljust(length, b"\0") if 0 <= offset < size else bytes(length)
+            return _within(read, size)(offset, length)
         except OSError as error:  # one bad sector must not cost a pool its disk
             errors.append(error)
             return bytes(length)
 
     if kind is PoolKind.ZFS:
-        label = _zfs(within, size)
+        label = _zfs(despite_errors, size)
+    elif kind is PoolKind.BTRFS:
+        label = Label(frozenset(_btrfs(despite_errors)))
     else:
-        label = Label(frozenset(_btrfs(within) if kind is PoolKind.BTRFS else _arrays(within, size)))
+        label = Label(frozenset(pool for pool, _ in _arrays(despite_errors, size)))
     if errors and label == Label():
         raise errors[0]
     return label
@@ -78,8 +119,7 @@ def parse_label(read: _Read, size: int, kind: PoolKind) -> Label:
 
 def _zfs(read: _Read, size: int) -> Label:
     """The first of the four copies that is in use. A detached disk keeps a label, with txg 0."""
-    end = size // _ZFS_LABEL * _ZFS_LABEL
-    for start in (0, _ZFS_LABEL, end - 2 * _ZFS_LABEL, end - _ZFS_LABEL):
+    for start in _zfs_copies(size):
         pairs = nvlist.label_pairs(read(start + _ZFS_LIST_AT, _ZFS_LIST_BYTES))
         guid = pairs.get(b"pool_guid")
         name = pairs.get(b"name")
@@ -90,26 +130,45 @@ def _zfs(read: _Read, size: int) -> Label:
     return Label()
 
 
+def _zfs_copies(size: int) -> tuple[int, ...]:
+    end = size // _ZFS_LABEL * _ZFS_LABEL
+    return 0, _ZFS_LABEL, end - 2 * _ZFS_LABEL, end - _ZFS_LABEL
+
+
+def _txgs(read: _Read, size: int) -> Iterator[int]:
+    """Those of all labels and uberblocks. A label alone is written only when the configuration changes."""
+    for start in _zfs_copies(size):
+        txg = nvlist.label_pairs(read(start + _ZFS_LIST_AT, _ZFS_LIST_BYTES)).get(b"txg")
+        yield txg if isinstance(txg, int) else 0
+        ring = read(start + _ZFS_RING, _ZFS_RING)
+        for order, at in itertools.product("<>", range(0, _ZFS_RING, _ZFS_SLOT)):  # in its writer's byte order
+            magic, _, number = struct.unpack_from(f"{order}3Q", ring, at)
+            if magic == _UBERBLOCK_MAGIC:
+                yield number
+
+
 def _btrfs(read: _Read) -> Iterator[Pool]:
     own = superblocks.btrfs(read(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is not None and own.num_devices > 1:
         yield Pool(PoolKind.BTRFS, own.fsid.hex())
 
 
-def _arrays(read: _Read, size: int) -> Iterator[Pool]:
+def _arrays(read: _Read, size: int) -> Iterator[tuple[Pool, Generation | None]]:
     """All superblocks, because mdadm may choose any of them."""
     for at in (0, 4096, (size - 8192) // 4096 * 4096):  # versions 1.1, 1.2 and 1.0: struct mdp_superblock_1
         block = read(at, 256)
         if struct.unpack_from("<II", block) == (_MD_MAGIC, 1) and struct.unpack_from("<Q", block, 144)[0] * 512 == at:
-            name = block[32:64].partition(b"\0")[0]
-            yield Pool(PoolKind.MD, block[16:32].hex(), from_bytes(name.split(b":", 1)[-1]))  # without the home host
-    block = read(size // 65536 * 65536 - 65536, 64)  # version 0.90: mdp_super_t
-    words = struct.unpack("=16I", block)
+            name = block[32:64].partition(b"\0")[0].split(b":", 1)[-1]  # without the home host
+            created, events = struct.unpack_from("<Q128xQ", block, 64)
+            yield Pool(PoolKind.MD, block[16:32].hex(), from_bytes(name)), Generation(events, created)
+    block = read(size // 65536 * 65536 - 65536, 256)  # version 0.90: mdp_super_t
+    words = struct.unpack_from("=16I", block)
     if words[:2] == (_MD_MAGIC, 0):
-        yield Pool(PoolKind.MD, "".join(f"{words[at]:08x}" for at in (5, 13, 14, 15)), f"md{words[11]}")
+        uuid = "".join(f"{words[at]:08x}" for at in (5, 13, 14, 15))
+        yield Pool(PoolKind.MD, uuid, f"md{words[11]}"), Generation(struct.unpack_from("=Q", block, 156)[0], words[6])
     if (block := read(size - 512, 32)).startswith(_DDF_MAGIC):
-        yield Pool(PoolKind.MD, block[8:].hex())
+        yield Pool(PoolKind.MD, block[8:].hex()), None
     for sector in (512, 4096):
         if (block := read(size - 2 * sector, 72)).startswith(_IMSM_MAGIC):
             family, original = struct.unpack_from("<I20xI", block, 40)
-            yield Pool(PoolKind.MD, f"{original or family:016x}")
+            yield Pool(PoolKind.MD, f"{original or family:016x}"), None

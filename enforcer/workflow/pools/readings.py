@@ -11,7 +11,7 @@ from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.side_by_side import all_answers
 from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.storage.pools.labels import Label, is_luks, read_label
+from enforcer.storage.pools.labels import Label, is_luks, read_generation, read_label
 from enforcer.storage.pools.zfs import Config
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
@@ -31,6 +31,15 @@ class PoolReadings:
 
     async def label(self, dev: DevNum, kind: PoolKind) -> Label:
         return await self._disks.ask(_LABEL, dev, partial(read_label, self._disks, dev, kind))
+
+    async def is_older(self, dev: DevNum, member: DevNum, pool: Pool) -> bool:
+        """Tell whether the labels prove that a disk has missed updates which a member has got. Raises nothing."""
+        try:  # the member first: if another node runs the pool, both go on counting
+            new = await self._disks.ask(_LABEL, member, partial(read_generation, self._disks, member, pool))
+            old = await self._disks.ask(_LABEL, dev, partial(read_generation, self._disks, dev, pool))
+        except OSError:
+            return False
+        return old is not None and new is not None and old.is_older_than(new)
 
     async def belongs(self, resource: ResourceId, pool: Pool) -> bool | None:
         """Tell whether a device in a resource has the pool's label. None if this node cannot tell. Raises nothing."""

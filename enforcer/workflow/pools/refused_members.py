@@ -2,6 +2,8 @@
 """The members that a command was refused. It takes them for missing, even if their leases are free a moment later.
 
 So that command must get no other member of the pool, until it has asked again for those and got them.
+
+A *retired* disk is the exception: no rule names it, so every try is refused. It blocks no member with a newer label.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ class _Refusals:
 
     by_pool: dict[Pool, dict[tuple[ResourceId, ...], Verdict]] = field(default_factory=dict)
     unread: dict[DevNum, Verdict] = field(default_factory=dict)  # no pool is known for these
+    retired: dict[tuple[ResourceId, ...], DevNum] = field(default_factory=dict)  # also those refused for their sake
 
     def enter(self, pools: Iterable[Pool], device: Device, refusal: Verdict) -> None:
         for pool in pools:
@@ -60,6 +63,10 @@ class RefusedMembers:
         """Note that a rule keeps a disk out. The administrator wants its pool to run without it."""
         self._of(thread).unread.pop(dev, None)
 
+    def retired(self, thread: _Thread, device: Device) -> None:
+        """Note that a disk was refused because no rule names it."""
+        self._of(thread).retired[device.resources] = device.dev
+
     def refused_before(self, thread: _Thread) -> None:
         """Hear from the kernel of an earlier refusal. If this daemon knows of none, it may have been for any disk."""
         if thread not in self._commands:
@@ -69,6 +76,7 @@ class RefusedMembers:
         """Forget the refusals of a disk, by whichever path they came."""
         if (command := self._commands.get(thread)) is None:
             return
+        command.retired.pop(device.resources, None)
         for pool in pools:
             command.by_pool.get(pool, {}).pop(device.resources, None)
         for dev in (dev for resource in device.resources for dev in self._devices.meeting(resource)):
@@ -95,11 +103,25 @@ class RefusedMembers:
         command.unread.clear()
 
     def against(self, thread: _Thread, pool: Pool, device: Device, *, for_driver: bool) -> Verdict | None:
-        """Find the refusal that keeps a command from this member. It may open a refused one again."""
+        """Find a refusal that may keep a command from this member. It may open a refused one again."""
         refused = self._commands[thread].by_pool.get(pool, {}) if thread in self._commands else {}
         if device.resources in refused and not for_driver:
             return None
         return next((refusal for resources, refusal in refused.items() if resources != device.resources), None)
+
+    async def blocking(self, thread: _Thread, pool: Pool, device: Device, *, for_driver: bool) -> Verdict | None:
+        """Do as :meth:`against` does, but pass over the retired disks that are older than this member."""
+        if self.against(thread, pool, device, for_driver=for_driver) is None:
+            return None
+        command = self._of(thread)
+        others = {each: refusal for each, refusal in command.by_pool[pool].items() if each != device.resources}
+        for resources in (each for each in others if each not in command.retired):
+            return others[resources]
+        for dev, refusal in [(command.retired[each], refusal) for each, refusal in others.items()]:
+            if not await self._readings.is_older(dev, device.dev, pool):
+                self.retired(thread, device)  # it may be outdated too, and must not block the good member then
+                return refusal
+        return None
 
     def _of(self, thread: _Thread) -> _Refusals:
         command = self._commands.setdefault(thread, _Refusals())

@@ -35,6 +35,10 @@ def _is_path_probe(request: Request) -> bool:
     return probes and request.caller.exe.endswith("/multipath")
 
 
+def _can_be_leased(device: Device, facts: Facts) -> bool:
+    return bool(device.resources) and not (device.problem or device.unidentified or facts.unresolved)
+
+
 class PolicyStage:
     """What the policy in force says of a request."""
 
@@ -89,14 +93,14 @@ class PolicyStage:
         """The strictest decision over all devices of the set. What has to be leased becomes the request's device."""
         policy, intent, found = self._policy.now, request.intent, request.found
         facts = self._devices.facts(found.device, found.problem) if found.device else Facts(unresolved=found.problem)
-        decision = self._decide(policy, intent, facts)
+        decision = self._decide(policy, intent, facts, found)
         if not found.others or found.device is None:
             return decision
         resources = set(found.device.resources if decision.action is not PolicyVerdict.PERMIT else ())
         beside = decision.beside_writer
         for device in found.others:
             facts = self._devices.facts(device, device.problem)
-            other = self._decide(policy, replace(intent, dev=device.dev, device=device), facts)
+            other = self._decide(policy, replace(intent, dev=device.dev, device=device), facts, found)
             if other.action is not PolicyVerdict.PERMIT:
                 resources |= set(device.resources)
             beside &= other.beside_writer
@@ -112,8 +116,11 @@ class PolicyStage:
         request.found = replace(found, device=whole)
         return replace(decision, beside_writer=beside)
 
-    def _decide(self, policy: Policy, intent: Intent, facts: Facts) -> Decision:
+    def _decide(self, policy: Policy, intent: Intent, facts: Facts, found: Found) -> Decision:
         decision = decide(policy, intent, facts)
+        by_default = decision.action is PolicyVerdict.REFUSE and not decision.rule
+        if by_default and intent.device and intent.device.dev in found.retired and _can_be_leased(intent.device, facts):
+            decision = replace(decision, action=PolicyVerdict.LEASE)  # btrfs cannot be kept from opening it
         known = self._devices.known.get(intent.device.dev) if intent.device else None
         if known is None:
             return decision

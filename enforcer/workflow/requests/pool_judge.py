@@ -87,10 +87,17 @@ class PoolJudge:
             verdict = await self._verdict(request)
             return verdict
         finally:
-            if entry.dev is not None and verdict.effect is Effect.REFUSE and _by_rule(request):
+            if (
+                entry.dev is not None
+                and verdict.effect is Effect.REFUSE
+                and _by_policy(request)
+                and request.decision.rule
+            ):
                 self._watch.refused.shut_out(thread, entry.dev)
             elif entry.dev is not None and verdict.effect is Effect.REFUSE:
                 self._watch.refused.refused(thread, entry.dev, request.pools, verdict)
+                if _by_policy(request) and request.found.device is not None:
+                    self._watch.refused.retired(thread, request.found.device)
             elif entry.dev is not None and request.found.device is not None:
                 self._watch.refused.permitted(thread, request.pools, request.found.device)
 
@@ -161,11 +168,19 @@ class PoolJudge:
             self._leases.permit_over(part.permit_number)
             request.unfinished |= required and part.unfinished
             request.waited_for = request.waited_for or part.waited_for
-        if verdict.effect is Effect.REFUSE and required:
+        if verdict.effect is Effect.REFUSE and required and not (_by_policy(part) and await self._is_old(dev, disks)):
             return part.found, verdict
         if verdict.effect is not Effect.PERMIT or not repeated:
             self._record(part, part.with_step(verdict))
         return None
+
+    async def _is_old(self, dev: DevNum, disks: _Disks) -> bool:
+        """Tell whether an import can do without a disk that its pool still lists: all that a rule guards are newer."""
+        known = self._devices.known
+        members = [each for each in disks.required if each != dev and each in known and known[each].guarding.rule]
+        if disks.pool is None or not members:
+            return False
+        return all(await all_answers(self._readings.is_older(dev, each, disks.pool) for each in members))
 
     async def _handed_to_zfs(self, request: Request) -> _Disks:
         """Raises OSError, ValueError."""
@@ -219,8 +234,8 @@ class PoolJudge:
         return [each.dev for each in sorted(devices, key=lambda d: d.resources) if self._readings.is_guarded(each.dev)]
 
 
-def _by_rule(request: Request) -> bool:
-    """Tell whether a rule refuses the device, and will do so at every try."""
+def _by_policy(request: Request) -> bool:
+    """Tell whether a rule or a default refuses the device, and will do so at every try."""
     if request.judged is None or request.found.problem:
         return False
-    return request.decision.action is PolicyVerdict.REFUSE and bool(request.decision.rule)
+    return request.decision.action is PolicyVerdict.REFUSE

@@ -97,14 +97,14 @@ class PoolStage:
         if request.entry.op is abi.Op.POOL and not all(map(self._members.runs, request.pools)):
             # Not at the probes: a disk that was slow has until now, and a dead one is waited for only once.
             await self._watch.refused.find_pools((request.entry.tid, request.entry.start_ns), driver)
-        return self._after_refusal(request, device)
+        return await self._after_refusal(request, device)
 
-    def _after_refusal(self, request: Request, device: Device) -> Verdict | None:
+    async def _after_refusal(self, request: Request, device: Device) -> Verdict | None:
         entry = request.entry
         thread = entry.tid, entry.start_ns
-        for pool in sorted(request.pools):
-            first = self._watch.refused.against(thread, pool, device, for_driver=entry.op is abi.Op.POOL)
-            if first is not None and not self._members.runs(pool):
+        for pool in sorted(each for each in request.pools if not self._members.runs(each)):
+            first = await self._watch.refused.blocking(thread, pool, device, for_driver=entry.op is abi.Op.POOL)
+            if first is not None:
                 why = f"this command was refused another member of the {pool}: {first.reason}"
                 return replace(request.refuse(Source.STORE, why, first.remedy), blocking=first.blocking)
         return GO_ON

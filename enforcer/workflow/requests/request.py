@@ -125,6 +125,7 @@ class Found:
     no_use: bool = False  # a multipath map takes its paths for a use above it: that needs the lease, and is counted
     named: DmTable | None = None  # ``table`` with name, uuid and number of its map, if the kernel has told them
     reload: Reload | None = None  # the table concerns an unguarded device
+    retired: frozenset[DevNum] = frozenset()  # of its set, those that have left the btrfs
 
 
 @dataclass(slots=True, eq=False)

@@ -125,6 +125,7 @@ class Resolver:
             return replace(found, problem=f"{device.name} did not answer in time")
         if self._local is not None:
             await self._local.before_mount(dev)
+        found = replace(found, retired=beside.retired)
         return replace(found, problem=beside.problem, others=await self._devices.find(beside.devices))
 
     async def _behind(self, tid: int, path: bytes) -> DevNum | None:
