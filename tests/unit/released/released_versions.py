@@ -15,6 +15,7 @@ import released_program
 import released_program_0_2
 import released_program_0_2b
 import released_program_0_3
+import released_program_0_4
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -57,10 +58,11 @@ V0_1 = Version(released_program)
 V0_2 = Version(released_program_0_2)
 V0_2B = Version(released_program_0_2b)  # the second build that calls itself 0.2.0
 V0_3 = Version(released_program_0_3)
-VERSIONS = (V0_1, V0_2, V0_2B, V0_3)
+V0_4 = Version(released_program_0_4)
+VERSIONS = (V0_1, V0_2, V0_2B, V0_3, V0_4)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
-since_0_2b = pytest.mark.parametrize("version", [V0_2B, V0_3], ids=str)
-with_commands = pytest.mark.parametrize("version", [V0_2, V0_3], ids=str)  # of V0_2B, only stored data is kept
+since_0_2b = pytest.mark.parametrize("version", [V0_2B, V0_3, V0_4], ids=str)
+with_commands = pytest.mark.parametrize("version", [V0_2, V0_3, V0_4], ids=str)  # V0_2B has only stored data
 
 
 def still(now: object, before: object) -> object:

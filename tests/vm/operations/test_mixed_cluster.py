@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -96,11 +97,16 @@ def test_an_upgrade_keeps_the_leases_and_proves_their_boot(
     takes_turn(story, two, one)
 
 
-def test_beside_0_3_a_disk_moves_both_ways(
-    story: Story, cluster: Cluster, one: Node, two: Node, tmp_path: Path
+@pytest.mark.parametrize(
+    ("version", "unpack"), [("0.3.0", variants.released_0_3), ("0.4.0", variants.released_0_4)], ids=["0_3", "0_4"]
+)
+def test_beside_a_later_release_a_disk_moves_both_ways(
+    story: Story, cluster: Cluster, one: Node, two: Node, tmp_path: Path, version: str, unpack: Callable[[Path], Path]
 ) -> None:
-    old = _packed(variants.released_0_3(tmp_path))
-    boot(cluster, two, old, "0.3.0")
+    if one.run(f"mountpoint -q {ways.MOUNT_POINT}").ok:  # the case of the release before has ended so
+        story.works(one, UMOUNT)
+        cluster.wait_free(one, story.part(one))
+    boot(cluster, two, _packed(unpack(tmp_path)), version)
     takes_turn(story, one, two)
     boot(cluster, one)
     takes_turn(story, two, one)

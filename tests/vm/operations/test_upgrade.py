@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -121,10 +121,11 @@ def test_an_upgrade_from_0_2_leases_an_older_export_and_gives_mounts_their_waive
     node.run(f"/run/attempt open {writable}", check=True)
 
 
-def test_the_programs_of_0_3_are_taken_over_and_can_take_over_again(
-    cluster: Cluster, node: Node, tmp_path: Path
+@pytest.mark.parametrize("unpack", [variants.released_0_3, variants.released_0_4])
+def test_the_programs_of_a_release_are_taken_over_and_can_take_over_again(
+    cluster: Cluster, node: Node, tmp_path: Path, unpack: Callable[[Path], Path]
 ) -> None:
-    source = variants.released_0_3(tmp_path)
+    source = unpack(tmp_path)
     variants.detach(cluster, node)
     variants.start_released(cluster, node, source)
     with in_use_and_probed(cluster, node):
