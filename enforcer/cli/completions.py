@@ -7,10 +7,10 @@ otherwise the next verb or action, otherwise files.
 
 from __future__ import annotations
 
-from argparse import ArgumentParser
 from collections.abc import Iterator
 
 from enforcer.cli.arguments import parser
+from enforcer.model.options import Parser
 
 _WALK = """\
 _enforcer_words() {{
@@ -48,11 +48,10 @@ end
 """
 
 
-def _places(at: str, there: ArgumentParser) -> Iterator[tuple[str, list[str], list[str]]]:
+def _places(at: str, there: Parser) -> Iterator[tuple[str, list[str], list[str]]]:
     """Each verb and action with the words that may follow it, and its options."""
-    below = next((each.choices for each in there._actions if isinstance(each.choices, dict)), {})
-    yield at, list(below), [flag for each in there._actions for flag in each.option_strings if flag.startswith("--")]
-    for name, lower in below.items():
+    yield at, list(there.verbs), [flag for flag in there.options if flag.startswith("--")]
+    for name, lower in there.verbs.items():
         yield from _places(f"{at} {name}", lower)
 
 

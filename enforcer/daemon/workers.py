@@ -7,9 +7,12 @@ of the process, and the next daemon would wait for that. So nobody waits for it 
 
 from __future__ import annotations
 
-import time
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent import futures
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
 
+_T = TypeVar("_T")
 WORKERS = 1 << 16  # one is made only if none is idle, and ``DiskAccess`` limits how many wait for one disk
 END_S = 2.0  # for what is only slow, such as a file that is being written
 
@@ -19,10 +22,17 @@ class Workers(ThreadPoolExecutor):
 
     def __init__(self) -> None:
         super().__init__(WORKERS, thread_name_prefix="work")
+        self._unfinished: set[Future[Any]] = set()
+
+    def submit(self, fn: Callable[..., _T], /, *args: Any, **kwargs: Any) -> Future[_T]:
+        """Begin work, and remember it until it ends."""
+        work = super().submit(fn, *args, **kwargs)
+        self._unfinished.add(work)
+        work.add_done_callback(self._unfinished.discard)
+        return work
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Begin no work any more, and wait for what has begun, but not for good."""
         super().shutdown(wait=False, cancel_futures=cancel_futures)
-        end = time.monotonic() + END_S
-        for thread in list(self._threads) if wait else ():
-            thread.join(max(0.0, end - time.monotonic()))
+        if wait:
+            futures.wait(self._unfinished.copy(), END_S)

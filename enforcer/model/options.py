@@ -2,6 +2,7 @@
 """How all our programs read their command line: with argparse, and with little else.
 
 A program that is typed has to answer at once, on slow machines too. So a help text loads neither pathlib nor shutil.
+Only the public names of argparse are used, because each version of Python changes the others.
 """
 
 from __future__ import annotations
@@ -12,32 +13,71 @@ import sys
 
 TYPE_CHECKING = False  # typing itself would take a third of an interpreter's start
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
     from typing import Any, NoReturn, TextIO
 
 PIPE_CLOSED = 128 + 13  # as a shell reports SIGPIPE
 STDOUT = "standard output"
+_PLAIN = {"color": False} if sys.version_info >= (3, 14) else {}
 
 
 class Parser(argparse.ArgumentParser):
     """Also that of each verb: argparse makes them of the same class."""
 
     def __init__(self, **how: Any) -> None:
-        super().__init__(**{"formatter_class": Help, **how})
+        self.options: dict[str, argparse.Action] = {}  # by each of their names
+        self._verbs: argparse.Action | None = None
+        super().__init__(**{"formatter_class": Help, **_PLAIN, **how})
+        for parent in how.get("parents", ()):
+            self.options |= getattr(parent, "options", {})
         self.takes_command = False  # after --, into ``command``; argparse would take a second -- out of it
         self.gathers = ""  # a list of words that may stand anywhere between the options
         self.anywhere: tuple[str, ...] = ()  # options of this parser that may also follow the words of a verb
+
+    @property
+    def verbs(self) -> dict[str, Parser]:
+        """The parser of each verb or action that may follow."""
+        return dict(self._verbs.choices or ()) if self._verbs else {}
+
+    def add_argument(self, *names: str, **how: Any) -> argparse.Action:
+        """See argparse, which has no public list of the options."""
+        return self._noted(super().add_argument(*names, **how))
+
+    def add_argument_group(self, *texts: Any, **how: Any) -> Any:
+        """See argparse."""
+        return self._noting(super().add_argument_group(*texts, **how))
+
+    def add_mutually_exclusive_group(self, **how: Any) -> Any:
+        """See argparse."""
+        return self._noting(super().add_mutually_exclusive_group(**how))
+
+    def add_subparsers(self, **how: Any) -> Any:
+        """See argparse."""
+        self._verbs = super().add_subparsers(**how)
+        return self._verbs
+
+    def _noting(self, group: Any) -> Any:
+        add = group.add_argument
+        group.add_argument = lambda *names, **how: self._noted(add(*names, **how))
+        return group
+
+    def _noted(self, action: argparse.Action) -> argparse.Action:
+        self.options |= dict.fromkeys(action.option_strings, action)
+        if action.choices is not None and action.type in (None, str, str.lower):
+            action.type = _one_of(action.choices, action.type or str)
+        return action
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """See argparse. But the verb that does not know a word says so itself, with its own usage."""
         words = self._own_options_first(list(sys.argv[1:] if args is None else args))
         at = words.index("--") if self.takes_command and "--" in words else len(words)
+        self._check_verb(words[:at])
         found, rest = super().parse_known_args(words[:at], namespace)
         if self.takes_command:
             found.command = words[at + 1 :] or self.error("a command is needed, after --")
         if option := next((word.partition("=")[0] for word in rest if word.startswith("-")), ""):
-            self.error(f"there is no option {option!a}{meant(option, self._option_string_actions)}")
+            self.error(f"there is no option {option!a}{meant(option, self.options)}")
         if rest and not self.gathers:
             self.error(f"{rest[0]!a} is one word too many")
         if rest:
@@ -54,7 +94,7 @@ class Parser(argparse.ArgumentParser):
             name = word.partition("=")[0]
             if name not in self.anywhere:
                 others.append(word)
-            elif word != name or self._option_string_actions[name].nargs == 0:
+            elif word != name or self.options[name].nargs == 0:
                 own.append(word)
             else:
                 own += [word, next(before, None) or self.error(f"argument {name}: expected one argument")]
@@ -67,17 +107,41 @@ class Parser(argparse.ArgumentParser):
             status, message = (PIPE_CLOSED, None) if closed else (1, f"{self.prog}: {STDOUT}: {error.strerror}\n")
         super().exit(status, message)
 
-    def _get_values(self, action: argparse.Action, arg_strings: list[str]) -> Any:
-        """``help WORDS`` in the place of a verb or an action means ``WORDS --help``."""
-        if action.nargs == argparse.PARSER and arg_strings[:1] == ["help"]:
-            self.parse_args([*arg_strings[1:], "--help"])
-        return super()._get_values(action, arg_strings)
+    def _check_verb(self, words: list[str]) -> None:
+        """Name the nearest verb or action for an unknown one. ``help WORDS`` in its place means ``WORDS --help``."""
+        if self._verbs is None:
+            return
+        rest = iter(words)
+        for word in rest:
+            if word == "--":
+                return  # some versions of Python take a verb after it
+            if not word.startswith("-") or not word.lstrip("-")[:1].isalpha():
+                if word == "help":
+                    self.parse_args([*rest, "--help"])
+                if word not in self.verbs:
+                    self.error(str(argparse.ArgumentError(self._verbs, _unknown(word, self.verbs, "help"))))
+                return
+            name, has_value, _ = word.partition("=")
+            fitting = [option for each, option in self.options.items() if each.startswith(name)]  # it may be shortened
+            if len(fitting) > 1 or any(option.dest in ("help", "version") for option in fitting):
+                return  # argparse ends here
+            if fitting and fitting[0].nargs != 0 and not has_value and next(rest, "-").startswith("-"):
+                return  # argparse misses the value
 
-    def _check_value(self, action: argparse.Action, value: Any) -> None:
-        if action.choices is not None and value not in action.choices:
-            words = [*action.choices, *(["help"] if action.nargs == argparse.PARSER else [])]
-            known = meant(str(value), words) or f"; choose from {', '.join(action.choices)}"
-            raise argparse.ArgumentError(action, f"there is no {value!a}{known}")
+
+def _one_of(choices: Iterable[str], convert: Callable[[str], str]) -> Callable[[str], str]:
+    """Make the type of an option with choices. It objects before argparse does, and names the nearest one."""
+
+    def chosen(text: str) -> str:
+        if (word := convert(text)) not in choices:
+            raise argparse.ArgumentTypeError(_unknown(word, choices))
+        return word
+
+    return chosen
+
+
+def _unknown(word: str, choices: Iterable[str], *unlisted: str) -> str:
+    return f"there is no {word!a}" + (meant(word, [*choices, *unlisted]) or f"; choose from {', '.join(choices)}")
 
 
 def flush_or_drop(stream: TextIO | None) -> OSError | None:
@@ -112,17 +176,6 @@ class Help(argparse.HelpFormatter):
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=_columns() - 2)
-
-    def _set_color(self, *_: object, **__: object) -> None:
-        """Keep the text plain. Python 3.14 would load dataclasses and inspect for its colours, at every start."""
-        self._theme, self._decolor = _NoColours(), str
-
-
-class _NoColours:
-    """A theme for argparse in which every escape sequence is empty."""
-
-    def __getattr__(self, _name: str) -> str:
-        return ""
 
 
 def path(text: str) -> Path:

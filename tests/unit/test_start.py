@@ -45,6 +45,9 @@ NOWHERE = ["--socket", "/nonexistent/control.sock"]
 
 # Each counts modules as Python 3.11 loads them; later ones need a few more for argparse.
 HELP, ASK, MARGIN = 45, 62, 8
+if sys.version_info[:2] == (3, 14):  # its argparse loads what colours need even if they are off; 3.15 does not
+    SLOW -= {"dataclasses", "inspect"}
+    MARGIN += 18
 
 TRACED = """
 import sys

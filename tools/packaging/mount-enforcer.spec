@@ -15,8 +15,8 @@ License:        GPL-2.0-or-later AND MIT AND BSD-2-Clause AND Unlicense
 AutoReqProv:    no
 Provides:       @BUNDLED@
 # Red Hat writes python3.12, and SUSE python312. python(abi) would not do: SUSE's python312-base has it, but no sqlite3.
-Requires:       (python3 >= 3.11 or python3.12 or python3.11 or python3.13 or python3.14 or python313 or python311 or python312 or python314)
-Requires:       (python311 if python311-base), (python312 if python312-base), (python313 if python313-base), (python314 if python314-base)
+Requires:       (python3 >= 3.11 or python3.12 or python3.11 or python3.13 or python3.14 or python3.15 or python313 or python311 or python312 or python314 or python315)
+Requires:       (python311 if python311-base), (python312 if python312-base), (python313 if python313-base), (python314 if python314-base), (python315 if python315-base)
 Requires:       libbpf.so.1()(64bit), findutils, grep, sed, systemd, util-linux
 Recommends:     e2fsprogs, kmod, logrotate
 # Only "enforcer witness" needs BCC.

@@ -15,6 +15,11 @@ from lab_day import DAY, ONE, ROOT, enforcer
     ("typed", "code", "told"),
     [
         ("stauts", 2, "did you mean status?"),
+        ("--sock /x --deb stauts", 2, "did you mean status?"),
+        ("--help stauts", 0, "usage: enforcer "),
+        ("policy --socket=check chek", 2, "did you mean check?"),
+        ("audit --hodler x", 2, "did you mean --holder?"),
+        ("audit --jsno", 2, "did you mean --json?"),
         ("policy chek", 2, "did you mean check?"),
         ("policy check --strcit", 2, "usage: enforcer policy check"),
         ("audit --sicne 2h", 2, "did you mean --since?"),

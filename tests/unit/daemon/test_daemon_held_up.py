@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,6 +18,7 @@ from lab_daemon import Lab
 from lab_node import run
 from lab_waiting import HANG_S, LONG_S, pass_s, until
 
+from enforcer.daemon import workers
 from enforcer.kernel.abi import EventKind
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
@@ -106,3 +108,10 @@ sys.exit(main.main([]))
 def test_a_daemon_ends_although_one_of_its_threads_never_does() -> None:
     done = subprocess.run([sys.executable, "-c", HANGS], cwd=ROOT, capture_output=True, text=True, timeout=LONG_S)
     assert (done.returncode, done.stdout) == (3, "over\n"), done.stderr
+
+
+def test_the_workers_wait_at_their_end_for_work_that_is_only_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workers, "END_S", LONG_S)
+    with workers.Workers() as pool:
+        slow = pool.submit(time.sleep, 0.05)
+    assert slow.done()
