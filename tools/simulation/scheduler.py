@@ -111,6 +111,7 @@ class Thread:
         self._args = args
         self._wait = 0  # the number of its present wait; a call to end an earlier one is void
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[Any] | None = None  # in the middle of which it waits
         self._running = Lock()
 
     def __hash__(self) -> int:
@@ -142,8 +143,13 @@ class Thread:
         self._wait += 1
         world.thread = self
         asyncio._set_running_loop(self._loop)
+        if self._loop and self._task:
+            asyncio._enter_task(self._loop, self._task)
         self._greenlet.switch()
         self._loop = asyncio._get_running_loop()
+        self._task = asyncio.current_task(self._loop) if self._loop else None
+        if self._loop and self._task:
+            asyncio._leave_task(self._loop, self._task)  # since Python 3.14, each real thread has one current task
 
     def _run(self) -> None:
         try:
