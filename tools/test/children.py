@@ -128,6 +128,7 @@ class Terminal:
     label: str = ""
     abrupt: bool = False  # the child has nothing to switch off: Ctrl-C is repeated, and its last words are not shown
     recorded: str = ""  # the suite's name, if the record of make soak is used
+    python: str = sys.executable
 
     def say(self, text: str) -> None:
         """One line, written at once: another suite writes too."""
@@ -135,8 +136,8 @@ class Terminal:
         sys.stdout.flush()
 
     def run(self, arguments: Sequence[str]) -> int:
-        """Run this Python with ``arguments``; returns its exit code. Raises Interrupted."""
-        command = [sys.executable, *arguments]
+        """Run Python with ``arguments``; returns its exit code. Raises Interrupted."""
+        command = [self.python, *arguments]
         with (
             own_caches() as place,
             self.children.one(command, environment(place), heard=bool(self.label), abrupt=self.abrupt) as child,

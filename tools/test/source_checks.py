@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tools.test import areas
+from tools.test._private_names import private_names
 from tools.test.children import ROOT
 
 LICENCE = "SPDX-License-Identifier: GPL-2.0-or-later"
@@ -44,7 +45,7 @@ def wrong_seconds(root: Path) -> Iterator[str]:
 
 def main(root: Path = ROOT) -> int:
     """Print the findings, and return the exit code."""
-    found = [*missing_licences(root), *wrong_seconds(root)]
+    found = [*missing_licences(root), *wrong_seconds(root), *private_names(root)]
     for line in found:
         print(line)
     return 1 if found else 0

@@ -15,6 +15,7 @@ from tools.chaos.plan import CI_STEPS
 from tools.lab import debian_programs, kernels
 from tools.lab.debian import RELEASES
 from tools.test import areas, lanes
+from tools.test._newest_python import on_newest_python
 from tools.test.children import ROOT, Terminal
 from tools.test.suites import Counts, Suite, in_shares, program, pytest
 
@@ -97,6 +98,7 @@ ALONE: dict[str, Suite] = {
     "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), "--dist", "loadfile", "--no-loadscope-reorder"),
     "stores": pytest(*STORES),
     "pairs": boot_pairs,
+    "newest-python": on_newest_python(QUICK["quick-unit"], program("tools.simulation", "--seeds", "10", "--jobs", "1")),
 }
 # The longest suites come first, so that both lanes end at about the same time.
 CI: dict[str, Suite] = {
@@ -153,7 +155,7 @@ TIERS: dict[str, tuple[str, ...]] = {
     "quick": ("lint", *QUICK),
     "all": (*FIRST, *CI),
     "soak": (
-        *(*FIRST, "long-simulation"),
+        *(*FIRST, "newest-python", "long-simulation"),
         *(f"vm-{MAIN}-{area}" for area in dict.fromkeys((*_SOAKED_FIRST, *areas.names()))),
         *("long-chaos", *SOAK_CASES),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),

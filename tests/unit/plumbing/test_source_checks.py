@@ -12,6 +12,7 @@ from tools.test import source_checks
 HEAD = f"# {source_checks.LICENCE}\n"
 SECONDS = "tests/vm/seconds.toml"
 TABLE = '# a comment\nmost = 10\n[seconds]\n"gate/test_a.py" = 10\n'
+SUBCLASS = HEAD + "import argparse\nclass A(argparse.ArgumentParser):\n"
 GOOD = {
     "enforcer/__init__.py": "",
     "tests/vm/gate/test_a.py": HEAD + "pytestmark = pytest.mark.quick\n",
@@ -31,6 +32,15 @@ GOOD = {
         (SECONDS, TABLE + '"gate/test_b.py" = "1"\n', f"{SECONDS}:1: it needs the number"),
         (SECONDS, "[seconds]\n", f"{SECONDS}:1: it needs the number"),
         (SECONDS, "most = ", f"{SECONDS}:1: Invalid value"),
+        ("enforcer/a.py", HEAD + "import _colorize", "enforcer/a.py:2: _colorize is private"),
+        ("enforcer/a.py", HEAD + "from os import _wrap_close", "enforcer/a.py:2: os._wrap_close is private"),
+        ("enforcer/a.py", HEAD + "parser._actions", "enforcer/a.py:2: _actions is private"),
+        ("enforcer/a.py", HEAD + 'getattr(parser, "_actions")', "enforcer/a.py:2: _actions is private"),
+        ("enforcer/a.py", SUBCLASS + "    def f(self): self._actions", "enforcer/a.py:4: _actions is private"),
+        ("enforcer/a.py", SUBCLASS + "    def _get_value(self): self._get_value()", "enforcer/a.py:4: _get_value is"),
+        ("enforcer/a.py", SUBCLASS + "    def _of_a_later_python(self): ...", "enforcer/a.py:4: _of_a_later_python"),
+        ("enforcer/a.py", SUBCLASS + "    def _own(self, other): self._mine = other._own(), other._mine", ""),
+        ("enforcer/a.py", HEAD + "import os\nfrom enforcer._b import _c\nos._exit(row._replace())", ""),
     ],
 )
 def test_each_fault_is_named_once_with_its_place(file: str, text: str, found: str, tmp_path: Path, capsys) -> None:

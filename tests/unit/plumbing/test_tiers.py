@@ -17,7 +17,7 @@ from lab_waiting import LONG_S
 
 from tools.lab.vm import CommandFailed
 from tools.test import __main__ as runner
-from tools.test import areas, lanes, pairs, schedule, suites, tiers
+from tools.test import _newest_python, areas, lanes, pairs, schedule, suites, tiers
 from tools.test.children import ROOT, Terminal
 from tools.test.suites import Counts
 
@@ -85,6 +85,7 @@ def commands(words: list[str], monkeypatch: pytest.MonkeyPatch) -> list[str]:
     monkeypatch.setenv(runner.EXAMPLES, "all")
     monkeypatch.setattr(suites, "_run", lambda _, given: seen.append(" ".join(given)) or (0, Counts(1, ())))
     monkeypatch.setattr(Terminal, "run", lambda _, given: seen.append(" ".join(given)) or 0)
+    monkeypatch.setattr(_newest_python, "_environment", lambda _: sys.executable)
     monkeypatch.setattr(tiers.kernels, "newest", lambda series: SimpleNamespace(version=series))
     assert runner.main(words) == 0
     return sorted(seen)
@@ -106,6 +107,30 @@ def test_soak_runs_each_area_on_each_kernel_but_whole_systems_and_long_cases_on_
         assert kernels == (["6.12"] if area in ("systems", "servers", "kubernetes") else ["6.12", "6.18", "newest"])
     assert {line.split()[-1] for line in seen if "-m soak" in line} == {"6.12"}
     assert {"-m tools.model --jobs 1", "-m tools.simulation --seeds 500 --jobs 1"} < {*seen}
+
+
+def test_soak_runs_the_quick_unit_tests_and_ten_seeds_on_the_newest_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = []
+    monkeypatch.setattr(_newest_python, "_environment", lambda _: "/newest")
+    monkeypatch.setattr(
+        suites, "_run", lambda there, given: seen.append((there.python, given[-1])) or (0, Counts(1, ()))
+    )
+    monkeypatch.setattr(Terminal, "run", lambda there, given: seen.append((there.python, " ".join(given))) or 1)
+    assert "newest-python" in tiers.TIERS["soak"] and "newest-python" not in tiers.TIERS["all"]
+    assert tiers.SUITES["newest-python"](Terminal(recorded="newest-python"), ()).failed == (
+        "python -m tools.simulation",
+    )
+    assert set(seen) == {
+        ("/newest", "not thorough and not hypothesis"),
+        ("/newest", "-m tools.simulation --seeds 10 --jobs 1"),
+    }
+
+
+def test_without_the_newest_python_its_suite_fails_and_names_the_remedy(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv("LAB_PYTHON", raising=False)
+    (why,) = tiers.SUITES["newest-python"](Terminal(), ()).failed
+    assert "install micromamba, or set LAB_PYTHON" in why
 
 
 def test_each_released_name_of_a_suite_or_tier_still_runs(monkeypatch: pytest.MonkeyPatch) -> None:
