@@ -148,7 +148,9 @@ class Judges:
         self._follow_sessions(self._etcd.records("res/"))
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
-        if not (self._had(kernel, *causes) or self._anywhere(*anywhere)):
+        if messages.is_untrue(text, kernel, self.boots) or not (
+            self._had(kernel, *causes) or self._anywhere(*anywhere)
+        ):
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")

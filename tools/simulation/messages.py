@@ -4,8 +4,11 @@
 from __future__ import annotations
 
 import re
+import time
+from collections.abc import Collection
 
 from tools.simulation import disks, network
+from tools.simulation.kernel import Kernel
 
 AFTER_S = 45  # for so long after its end, a fault explains something
 LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use ever since
@@ -33,7 +36,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is not handed over to": (ANYWHERE + "migrate",),
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
-    "^a superblock without a live lease was refused": ("kill-daemon", "restart", "older-use", LAPSE, *_STORE),
+    "^a superblock without a live lease was refused": ("older-use", LAPSE, *_STORE),
+    "promises no cut: the keeper has not renewed the session": _STORE,
     "^a refused mount joined a live superblock": ("fsconfig",),
     "^not given back within|got no verdict in time": (*_STORE, *_DISKS, "slow-look"),
     "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
@@ -41,7 +45,6 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
-    "was changed outside the cluster": (LAPSE,),  # a node that was taken over goes on with its last request
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
@@ -53,3 +56,21 @@ _CAUSES: dict[str, tuple[str, ...]] = {
 
 def causes(text: str) -> set[str]:
     return {cause for pattern, some in _CAUSES.items() if re.search(pattern, text) for cause in some}
+
+
+def is_untrue(text: str, kernel: Kernel, boots: Collection[Kernel]) -> bool:
+    """Tell whether the present moment contradicts a warning of ``kernel``. Then no cause excuses it."""
+    used = [file for file in kernel.block.files if file.device.lun and not file.holder.startswith("dm-")]
+    if text.startswith("IN USE ON TWO NODES"):
+        both = (each for each in boots if each is kernel or each.host.name in text)
+        return not any(each.conditions.had((OUSTED,), AFTER_S) for each in both)
+    in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
+    if text.endswith("promises no cut: the keeper has not renewed the session"):
+        return in_time
+    if text.startswith("a superblock without a live lease"):
+        return in_time and not kernel.conditions.had(("older-use", LAPSE), AFTER_S)
+    if "has stopped, but keeps its lease" in text:
+        return any(file.mirror for file in used)
+    if "its uses there are stopped" in text:
+        return not any(file.device.lun and text.startswith(f"{file.device.lun.name}:") for file in used)
+    return False

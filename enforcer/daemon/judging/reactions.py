@@ -63,8 +63,13 @@ class Reactions:
         look_soon: Callable[[DevNum], None],
         *,
         late: Callable[[int], Verdict | None] = lambda _: None,
+        adopted: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``look_soon(dev)``: a device has come or changed. ``late(number)``: why a request was left to the kernel."""
+        """``look_soon(dev)``: a device has come or changed. ``late(number)``: why a request was left to the kernel.
+
+        ``adopted()``: this daemon has taken up the leases of the one before.
+        """
+        self._adopted = adopted
         self._late = late
         self._devices, self._leases, self._policy = devices, leases, policy
         self._recorder, self._store, self._look_soon = recorder, store_name, look_soon
@@ -94,6 +99,9 @@ class Reactions:
                     Effect.PERMIT, 0, Source.POLICY, "an umount is never refused for want of an answer"
                 )
                 self._recorder.verdict(self._intent(event, UseKind.UMOUNT), verdict)
+            case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and self._came_too_early(event.dev):
+                sentence = f"a further mount of {event.dev} came before its lease was re-adopted, and must be repeated"
+                self._recorder.notice("adopt", sentence)
             case EventKind.ALARM:
                 self._alarm(event)
             case EventKind.PROTECTED | EventKind.UNLOCKED:
@@ -231,6 +239,12 @@ class Reactions:
             self._unanswered[event.intent] = intent
             while len(self._unanswered) > 1024:
                 self._unanswered.pop(next(iter(self._unanswered)))
+
+    def _came_too_early(self, dev: DevNum) -> bool:
+        """Tell whether only a new daemon's table has lacked the lease. If there is none, the next round says so."""
+        known = self._devices.known.get(dev)
+        leased = not self._adopted() or (known is not None and self._leases.covered(known.device))
+        return leased and not self._leases.waivers.needed()
 
     def _alarm(self, event: KernelEvent) -> None:
         self.counts["alarms"] += 1

@@ -96,7 +96,16 @@ async def wired(
     in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)
-    reactions = Reactions(devices, leases, policy, recorder, base.store.name, look_soon, late=requests.late.get)
+    reactions = Reactions(
+        devices,
+        leases,
+        policy,
+        recorder,
+        base.store.name,
+        look_soon,
+        late=requests.late.get,
+        adopted=lambda: base.store_state.adopted,
+    )
     try:
         yield Judging(
             requests=requests,

@@ -29,6 +29,7 @@ def wire(base: Base, core: Core) -> Pools:
         if event.kind is EventKind.USE_END:
             watch.use_ended(event.dev)
 
-    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, partial(is_let_go, core.client))
+    let_go = partial(is_let_go, core.client)
+    older = OlderPools(core.devices, core.leases, watch, base.recorder.notice, let_go, core.client.store.leases)
     late = LateMembers(core.devices, core.leases, watch.readings)
     return Pools(watch=watch, older=older, on_kernel_event=(hear,), loops=(watch.run, late.run))

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from uuid import UUID
 
 from enforcer.model.pools import Pool, PoolKind
 from enforcer.model.resource import DevNum
@@ -23,3 +24,14 @@ def members(root: Path) -> dict[Pool, dict[str, DevNum | None]]:
             pool = Pool(PoolKind.BTRFS, fsid.replace("-", ""))
             found[pool] = {name: sysfs.read_dev(f"{directory}/devices/{name}") for name in names}
     return found
+
+
+def is_mounted(root: Path, pool: Pool) -> bool:
+    """Tell whether the kernel lists a btrfs, also one that has a single device by now. Raises Unreadable."""
+    return bool(sysfs.children(f"{root}/sys/fs/btrfs/{UUID(pool.id)}/devices"))
+
+
+def has_all_members(root: Path, pool: Pool) -> bool:
+    """Tell whether a mounted btrfs has opened each of its devices. Raises Unreadable."""
+    directory = f"{root}/sys/fs/btrfs/{UUID(pool.id)}"
+    return len(sysfs.children(f"{directory}/devices")) >= len(sysfs.children(f"{directory}/devinfo")) > 0

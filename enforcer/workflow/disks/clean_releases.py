@@ -8,6 +8,7 @@ the old record goes back.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import replace
@@ -17,7 +18,8 @@ from functools import partial
 from enforcer.cluster.store import KeepsCleanReleases, LeaseStore
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import EnforcerError, LeaseLost
-from enforcer.model.lease import Granted, Lease
+from enforcer.model.lease import Denied, Granted, Lease, Standing
+from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.lvm.tables import is_internal
@@ -27,6 +29,7 @@ from enforcer.workflow.disks.devices import Devices
 
 log = logging.getLogger(__name__)
 STATE = Patience(4.0)  # then the lease goes without a record, because another node may wait for it
+_CONFIRM_S = 2.0
 
 
 class CleanReleases:
@@ -38,6 +41,7 @@ class CleanReleases:
         self._mounted: set[ResourceId] = set()
         self._read_only: set[ResourceId] = set()  # whose record a reader keeps
         self._unanswered: dict[ResourceId, int] = {}  # the token of each release that was sent
+        self._changed: dict[CleanRelease, str] = {}  # records that their disks contradict, with a warning or ""
 
     def granted(self, outcome: Granted) -> None:
         """Keep the records that came with a grant."""
@@ -64,10 +68,32 @@ class CleanReleases:
             return ()
         now, before = recovery.state(head), recovery.recorded(records[0])
         found = recovery.marks(now, records[0], device.path)
-        if not found and now and before and now.uuid == before.uuid and now != before:
-            said = "%s was changed outside the cluster since %s unmounted it at %s (%d mounts then, %d now)"
-            log.warning(said, device.name, records[0].node, records[0].at, before.mounts, now.mounts)
+        if now and before and now.uuid == before.uuid and now != before:
+            since = f"{records[0].node} unmounted it at {records[0].at} ({before.mounts} mounts then, {now.mounts} now)"
+            self._changed[records[0]] = "" if found else f"{device.name} was changed outside the cluster since {since}"
         return tuple(replace(mark, pulse=head[: recovery.HEAD_BYTES]) for mark in found)  # only a copy is watched
+
+    async def confirm(self, leases: Collection[Lease]) -> Denied | None:
+        """Warn of the changes that :meth:`marks` has found, if these leases still stand. Otherwise refuse the use.
+
+        A request may be held up until its node is taken over. It then reads what the next holder has written.
+        """
+        changed = [lease for lease in leases if self._before.get(lease.resource) in self._changed]
+        for lease in changed:
+            warning = self._changed.pop(self._before[lease.resource], "") if lease.resource in self._before else ""
+            try:
+                with own_limits():  # the request goes on without an answer
+                    async with asyncio.timeout(_CONFIRM_S):
+                        stored = [held.lease for held in await self._store.leases(lease.resource.lun)]
+            except (EnforcerError, TimeoutError):
+                log.info("%s has changed since its last release, perhaps under another node's lease", lease.resource)
+                continue
+            if (lease.resource, lease.token) not in ((each.resource, each.token) for each in stored):
+                self._forget(lease.resource)
+                return Denied(Standing.UNKNOWN, "its lease has gone meanwhile", remedy="try again")
+            if warning:
+                log.warning("%s", warning)
+        return None
 
     async def release(
         self, lease: Lease, *, unused: bool, wait_for: Callable[[Awaitable[None]], Awaitable[None]] = lambda call: call
@@ -97,7 +123,8 @@ class CleanReleases:
         self._forget(resource)
 
     def _forget(self, resource: ResourceId) -> None:
-        self._before.pop(resource, None)
+        if record := self._before.pop(resource, None):
+            self._changed.pop(record, None)
         self._mounted.discard(resource)
         self._read_only.discard(resource)
         self._unanswered.pop(resource, None)

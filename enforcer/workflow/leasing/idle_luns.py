@@ -51,7 +51,8 @@ class IdleLuns:
                 self._freshness.outdated(luns)  # this grant hides the one before from the next look at the store
                 # The caller reads the reservation itself. Other marks tell of users that ask no store, such as sanlock.
                 look = self._vetoes.look(disk.resources)
-                if denied := await self._vetoes.against(disk.resources, look, (), joined=True):
+                denied = await self._vetoes.against(disk.resources, look, (), joined=True)
+                if denied := await self._vetoes.cleans.confirm(outcome.leases) or denied:
                     raise _not_idle(disk, denied.reason, denied.remedy)
                 yield outcome
             finally:

@@ -78,6 +78,8 @@ class StoreComparison:
                 log.info("%s: a late grant is picked up, to be given back", resource)
             elif lease is None and held is not None and held.life.live:
                 log.critical("%s: the store does not know our lease (token %d)", resource, held.lease.token)
+            if lease is None:
+                self._vetoes.cleans.drop(resource)  # another node may have had the disk since
             self._held.happened(resource, lifecycle.Stored(lease.token if lease else None), lease)
             self._ledger.publish()
 

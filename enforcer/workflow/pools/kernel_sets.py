@@ -40,6 +40,13 @@ class KernelSets:
                 found[pool] = left
         return found
 
+    def is_whole(self, pool: Pool) -> bool:
+        """Tell whether a pool is a btrfs that has all its members here, and no unguarded one. Raises Unreadable."""
+        devices = self.btrfs().get(pool, ())
+        return (
+            bool(devices) and all(map(self._readings.is_guarded, devices)) and btrfs.has_all_members(self._root, pool)
+        )
+
     def members(self) -> Iterator[PoolMember]:
         """List the members that this node may write to, each with its pool. Raises Unreadable."""
         if not self._devices.table.grips:

@@ -64,9 +64,16 @@ class LateMembers:
             self._due_ns[pool] = now_ns + _PAUSE_NS
             answers = await all_answers(self._readings.has_left(resource, pool) for resource in leased)
             former.update(compress(leased, answers))
-            if (late := set(leased) - former) and pool not in self._warned:
+            if (late := set(leased) - former) and pool not in self._warned and self._has_stopped(pool):
                 self._warned.add(pool)
                 log.warning("the %s has stopped, but keeps its lease while %s is leased here", pool, min(late))
+
+    def _has_stopped(self, pool: Pool) -> bool:
+        """Look anew, because the labels may have been slow. The watch is a round behind, and lists no single disk."""
+        held = self._leases.of(pool.resource)
+        return held is not None and not (
+            held.permits or self._members.keeps(held.lease) or self._readings.is_mounted(pool)
+        )
 
     def _is_exempt(self, resource: ResourceId) -> bool:
         return not self._readings.is_on_for_set(self._devices.counted_for(resource))

@@ -5,11 +5,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import replace
 
-from enforcer.model.lease import Denied, Standing
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import Denied, HeldLease, Lease, Liveness, Standing
+from enforcer.model.pools import Pool, PoolKind, pools_in
 from enforcer.model.resource import DevNum
+from enforcer.model.roster import boot_of
+from enforcer.model.side_by_side import all_answers
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.pool_members import PoolMember
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -24,7 +28,8 @@ _LET_GO_S = 15.0  # a hung daemon never takes its note back
 class OlderPools:
     """``notice(kind, sentence, facts)`` writes to the audit log.
 
-    ``is_let_go(denied)`` says whether the holders are letting go of all that is in the way.
+    ``is_let_go(denied)`` says whether the holders are letting go of all that is in the way. ``in_store()`` lists the
+    leases of all nodes.
     """
 
     def __init__(
@@ -34,7 +39,9 @@ class OlderPools:
         watch: PoolWatch,
         notice: Callable[[str, str, Mapping[str, object]], None],
         is_let_go: Callable[[Denied], Awaitable[bool]] | None = None,
+        in_store: Callable[[], Awaitable[Collection[HeldLease]]] | None = None,
     ) -> None:
+        self._in_store = in_store
         self._is_let_go = is_let_go
         self._devices = devices
         self._leases = leases
@@ -53,7 +60,7 @@ class OlderPools:
             began = clock()
             denied = await self._tie(member)
             if denied is not None and denied.standing is Standing.ELSEWHERE:
-                if await self._is_excused(member.device.dev, denied):
+                if await self._is_excused(member.device.dev, denied) or await self._is_left_over(member, denied):
                     continue  # the pool has stopped there, and a later round gets its lease
                 resources = tuple(pool.resource for pool in member.pools)
                 conflicts.found(
@@ -72,6 +79,36 @@ class OlderPools:
         excused = now_s < until_s and self._is_let_go is not None and await self._is_let_go(denied)
         self._excused[dev] = tokens, until_s if excused else 0.0
         return excused
+
+    async def _is_left_over(self, member: PoolMember, denied: Denied) -> bool:
+        """Say whether only leases of pools are in the way, under which no disk is leased any more.
+
+        A holder has died between its releases then, or was evicted. One that lives may still run an unguarded half,
+        unless all of the pool is here. A round that cannot tell finds no conflict, as when the store is silent.
+        """
+        pools = {pool.resource: pool for pool in member.pools}
+        if self._in_store is None or not denied.blocking or any(h.lease.resource not in pools for h in denied.blocking):
+            return False
+        try:
+            leases = [held.lease for held in await self._in_store()]
+            for held in denied.blocking:
+                pool = pools[held.lease.resource]
+                if held.liveness is Liveness.LIVE and not self._watch.sets.is_whole(pool):
+                    return False
+                if await self._has_member(held.lease, pool, leases):
+                    return False
+        except EnforcerError as error:
+            log.info("it cannot be told whether another node runs the %s: %s", min(member.pools), error)
+        return True
+
+    async def _has_member(self, whole: Lease, pool: Pool, leases: Collection[Lease]) -> bool:
+        theirs = (lease for lease in leases if boot_of(lease.holder) == boot_of(whole.holder))
+        disks = [
+            lease.resource for lease in theirs if pool in pools_in(lease.facts) and lease.resource != pool.resource
+        ]
+        if pool.kind is PoolKind.LVM:
+            return bool(disks)  # a leg has no label
+        return not all(await all_answers(self._watch.readings.has_left(disk, pool) for disk in disks))
 
     def _is_untied(self, member: PoolMember) -> bool:
         if member.labelled is None or not self._leases.covered(member.device):

@@ -11,8 +11,10 @@ from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.side_by_side import all_answers
 from enforcer.storage.disk_access import DiskAccess, Patience
+from enforcer.storage.pools import btrfs
 from enforcer.storage.pools.labels import Label, is_luks, read_generation, read_label
 from enforcer.storage.pools.zfs import Config
+from enforcer.storage.sysfs import Unreadable
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.catalogue import KnownDevices
 
@@ -76,6 +78,13 @@ class PoolReadings:
     async def whole(self, name: bytes) -> Config:
         """One pool with its auxiliary disks."""
         return await self._disks.ask(_ZFS, name, partial(self._imported.whole, name))
+
+    def is_mounted(self, pool: Pool) -> bool:
+        """Tell whether a pool is a btrfs that the kernel lists now. Raises nothing."""
+        try:
+            return pool.kind is PoolKind.BTRFS and btrfs.is_mounted(self._disks.root, pool)
+        except Unreadable:
+            return False
 
     def is_guarded(self, dev: DevNum) -> bool:
         known = self._devices.known.get(dev)

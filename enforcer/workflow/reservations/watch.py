@@ -60,6 +60,7 @@ class Watch:
         self._stop_others = stop_others
         self._reservations, self._held, self._notice, self._root = reservations, held, notice, root
         self._alarms: dict[str, Standing] = {}
+        self._harmless: set[str] = set()  # of those LUNs: the node was evicted while it had only a lease there
         self._looks: dict[str, asyncio.Task[None]] = {}
         self._told: Mapping[str, tuple[Member, ...]] | None = None  # None: the store has not answered
 
@@ -69,7 +70,8 @@ class Watch:
 
     def alarms_by_lun(self) -> list[tuple[str, str]]:
         """List the same alarms, each after its LUN."""
-        return [(lun, f"{lun}: {_ALARMS[standing]}") for lun, standing in sorted(self._alarms.items())]
+        luns = sorted(self._alarms.keys() - self._harmless)
+        return [(lun, f"{lun}: {_ALARMS[self._alarms[lun]]}") for lun in luns]
 
     async def run(self, every_s: float) -> None:
         """For ever, unless this node reserves nothing. A LUN that hangs delays no other."""
@@ -185,10 +187,16 @@ class Watch:
         if standing not in _ALARMS:
             if not (leased or member.in_use()):
                 self._alarms.pop(lun, None)
-        elif self._alarms.get(lun) is not standing:
+                self._harmless.discard(lun)
+        elif self._alarms.get(lun) is not standing or (lun in self._harmless and member.in_use()):
             self._alarms[lun] = standing
-            log.critical("%s: %s", lun, _ALARMS[standing])
-            self._notice("alarm", f"{lun}: {_ALARMS[standing]}")
+            if standing is Standing.DEPOSED and not member.in_use():
+                self._harmless.add(lun)
+                log.info("%s: this node was evicted; nothing used the LUN here", lun)
+            else:
+                self._harmless.discard(lun)
+                log.critical("%s: %s", lun, _ALARMS[standing])
+                self._notice("alarm", f"{lun}: {_ALARMS[standing]}")
             if standing is Standing.DEPOSED:
                 try:
                     self._evicted(lun)  # first, because a shutdown may hang
