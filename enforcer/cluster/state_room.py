@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Room for the nodes' states (``model/node_state.py``) in a store whose records must all fit into one message.
 
-A state is only for people, so it gives way to all else. It goes long before the store is full, because a node of 0.3.0
+No lease needs a state, so it gives way to all else. It goes long before the store is full, because a node of 0.3.0
 cannot drop it and may need much room at once. It returns only well below that mark, so that no node writes in vain.
 """
 

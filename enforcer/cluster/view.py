@@ -9,7 +9,7 @@ then the manager has seen to it that nobody else has it.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
@@ -42,6 +42,7 @@ class Opinion:
     remedy: str = ""
     holder: str = ""
     resource: str = ""  # what the manager calls it
+    members: tuple[str, ...] = field(default=(), compare=False, repr=False)  # the names of the cluster's nodes
 
     @property
     def objects(self) -> bool:

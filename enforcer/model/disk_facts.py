@@ -16,6 +16,9 @@ entry                             means
 ``about-old-map:GROUP/VOLUME``    its map of this logical volume is older than the group
 ``about-disk:kept:LEASE WHY``     it keeps the lease TOKEN:RESOURCE although it sees no use of it
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
+``about-disk:host:NAME``          its host name, unless that is the node's name
+``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
+``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, or any for ``*``; only with a system ID
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
 ``about-disk:joined:NUMBER``      on sanlock, the generation of its host in which it has written that state
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
@@ -39,6 +42,8 @@ _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
 _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
+_HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}unleased:"
+ANY_LUN, _MOST_UNLEASED = "*", 20
 STATE = f"{_DISK}state:"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
@@ -66,7 +71,10 @@ class Published:
     kept: Mapping[str, str] = field(default_factory=dict, compare=False)  # the same: TOKEN:RESOURCE -> why
     initiators: frozenset[str] = frozenset()
     reserves: bool = False  # it keeps rosters, and its settings name LUNs to reserve
-    state: str = field(default="", compare=False)  # only for people
+    state: str = field(default="", compare=False)  # it changes no guard
+    host: str = ""
+    system_id: str = ""
+    unleased: frozenset[str] = frozenset()
 
     @property
     def older(self) -> bool:
@@ -81,6 +89,8 @@ class Published:
         said += [_OLD_MAP + name for name in sorted(self.old_maps)[:MOST_OLD_MAPS]]
         said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
         said += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
+        said += [prefix + name for prefix, name in ((_HOST, self.host), (_SYSTEM_ID, self.system_id)) if name]
+        said += [_UNLEASED + lun for lun in (self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN])]
         said += [STATE + self.state] if self.state else []
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
@@ -125,4 +135,21 @@ def read(entries: Collection[str]) -> Published:
                 disks[lun] = DiskFacts(int(size), model)
     luns, reserves = frozenset(names - former), _RESERVES in entries
     state = next((entry.removeprefix(STATE) for entry in entries if entry.startswith(STATE)), "")
-    return Published(luns, frozenset(former), disks, naming, version, old, kept, initiators, reserves, state)
+    host = next((entry.removeprefix(_HOST) for entry in entries if entry.startswith(_HOST)), "")
+    system_id = next((entry.removeprefix(_SYSTEM_ID) for entry in entries if entry.startswith(_SYSTEM_ID)), "")
+    unleased = frozenset(entry.removeprefix(_UNLEASED) for entry in entries if entry.startswith(_UNLEASED))
+    return Published(
+        luns,
+        frozenset(former),
+        disks,
+        naming,
+        version,
+        old,
+        kept,
+        initiators,
+        reserves,
+        state,
+        host,
+        system_id,
+        unleased,
+    )

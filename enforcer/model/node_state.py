@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The state that a node publishes for people on other nodes. No verdict and no lease depends on it.
+"""The state that a node publishes for other nodes. No lease depends on it, but it can excuse a mark on a disk.
 
 It is one line of JSON among the node's LUNs (``disk_facts.py``), so every store keeps it, and older nodes ignore it:
 

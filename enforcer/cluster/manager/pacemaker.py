@@ -96,7 +96,7 @@ class PacemakerView:
             log.exception("Pacemaker's answer could not be judged")
             return Opinion(Stance.OBJECTS, "the cluster's state is unknown: its answer could not be judged")
         picture = rules.Picture(votes, state, configuration, sites.get, self._lease_store, who)
-        return rules.decide(picture, use)
+        return replace(rules.decide(picture, use), members=tuple(member.name for member in state.members))
 
     async def _with_group(self, use: Use, configuration: Configuration) -> Use:
         """LVM writes to the disks of a group before and after its volumes are active. Raises StoreUnavailable."""

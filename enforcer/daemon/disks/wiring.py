@@ -84,7 +84,7 @@ def wired(base: Base, core: Core, naming: DiskNaming) -> Iterator[Disks]:
         yield Disks(
             hotplug=hotplug,
             local=local,
-            acting={"veto-clear": VetoVerb(leases.cleans, notice).clear},
+            acting={"veto-clear": VetoVerb(leases.cleans, notice, leases.vetoes).clear},
             status=(naming.status,),
             on_kernel_event=(local.hear,),
             on_verdict=(multipathd.hear,),

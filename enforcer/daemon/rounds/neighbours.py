@@ -16,6 +16,7 @@ from typing import Protocol
 from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, TellsAbsences, look_nearby
+from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
 from enforcer.model.disk_facts import STATE, Published, read
@@ -83,6 +84,7 @@ class Neighbours:
         former: FormerNames | None = None,
         initiators: Callable[[], frozenset[str]] | None = None,
         report: Reports | None = None,
+        mark_names: MarkNames | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -100,6 +102,7 @@ class Neighbours:
         self._kept = kept
         self._former, self._initiators = former, initiators
         self._report = report
+        self._mark_names = mark_names
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
 
@@ -111,6 +114,8 @@ class Neighbours:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
         state = await self._report.state(mine) if self._report else ""
+        if self._mark_names is not None:
+            mine = await self._mark_names.added_to(mine)
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}

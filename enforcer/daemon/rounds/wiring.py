@@ -13,6 +13,7 @@ from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
+from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds.covered_uses import CoveredUses, LocalLeases
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.daemon.rounds.neighbours import Neighbours, Reports
@@ -62,6 +63,7 @@ def wire(
         former=FormerNames(base.machine.former_names, me, store, notice, since_ns=base.began_ns),
         initiators=None if base.reserved.none else core.reservations.fitness.initiators,
         report=report,
+        mark_names=MarkNames(me.node, base.disks.root, devices, leases),
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)

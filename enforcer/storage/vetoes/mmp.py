@@ -50,8 +50,8 @@ def marks(head: bytes, read: Read, path: str = ANY_DEVICE) -> tuple[Mark, ...]:
             f"{says} as {device}" if device else says,
             data[4:16],
             _wall(time_s),
-            remedy=f"end its use on {node or 'that node'}; if that node is dead for certain, "
-            f"with the rule in mode audit: tune2fs -f -E clear_mmp {path}",
+            remedy=f"end its use on {node or 'that node'}"
+            + (f" (ext4 itself refuses an aborted fsck until tune2fs -f -E clear_mmp {path})" if seq == FSCK else ""),
             still_s=_still_s(head, data, seq),
         ),
     )

@@ -52,8 +52,7 @@ def marks(head: bytes, read: Read, names: Callable[[], Mapping[int, str]], path:
                 f"its slot map: mounted on {owner} in slot {slot}",
                 pulse,
                 beat_s,
-                remedy=f"umount it on {owner}; if that node is dead for certain, "
-                f"clear the slot with the rule in mode audit: fsck.ocfs2 {path}",
+                remedy=f"umount it on {owner} (the slot of a dead node stays until fsck.ocfs2 {path})",
                 still_s=_STILL_S if pulse else 0.0,
             )
         )

@@ -15,7 +15,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +37,7 @@ class SystemIds:
 
     ids: frozenset[str] = frozenset()
     missing: str = ""
+    own: str = field(default="", compare=False)  # the one of ``ids`` that it writes into its groups
 
 
 def learn(root: Path, host: str, directory: str = DIRECTORY) -> SystemIds:
@@ -47,7 +48,7 @@ def learn(root: Path, host: str, directory: str = DIRECTORY) -> SystemIds:
     except UnclearSettings as error:
         return SystemIds(missing=str(error))
     extra = settings.get("local/extra_system_ids", ())  # compared as they stand, and only by a host that has an ID
-    return SystemIds(frozenset({own, *(each for each in extra if isinstance(each, str) and each)}))
+    return SystemIds(frozenset({own, *(each for each in extra if isinstance(each, str) and each)}), own=own)
 
 
 def _own(settings: Mapping[str, Value], root: Path, host: str) -> str:

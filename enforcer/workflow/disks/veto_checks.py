@@ -5,44 +5,41 @@ The store knows only nodes that ask it. One without mount-enforcer, one with ``e
 its daemon ran: none of them holds a lease, and all of them leave marks. So the marks are read after the lease was
 granted, not instead of it: nothing here permits anything.
 
-What excuses the mark of another node is that its lease on the same storage went away: the store deletes one only for a
-clean release, or upon proof that its holder is silent. That is remembered here from what was last read of the store, as
-long as the daemon runs; the store's fencing facts and evictions are asked for beside it, only when something objects.
+The mark of another node is excused if its lease on the same storage went away: the store deletes one only for a clean
+release, or upon proof that its holder is silent. That is remembered here as long as the daemon runs. The store is asked
+for more only when something objects (``_owner_facts.py``), and ``_excuses.py`` decides.
 
-A copy of a LUN has the marks of its origin, whose owner still lives and holds nothing here. If a rule calls the LUN a
-copy, such a mark must stand still for two of its owner's intervals. That may be longer than a caller can wait. So the
-daemon remembers when it first saw the mark. No owner writes the same pulse twice, so the time between two tries counts.
+Some marks must stand still for two of their owner's intervals: that of an owner who is only known by name, and that on
+a LUN which a rule calls a copy. That may be longer than a caller can wait. So the daemon remembers when it first saw
+the mark. No owner writes the same pulse twice, so the time between two tries counts.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import functools
 import math
 import os
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from shlex import quote
 from typing import Any
 
-from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HOST, Denied, HeldLease, Liveness, Standing
 from enforcer.model.request_clock import during, left_s, own_limits
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
-from enforcer.model.roster import Role
-from enforcer.model.steps import STORE
 from enforcer.model.volumes import is_change, is_volume
 from enforcer.storage.disk_access import DiskAccess, Patience, Question
-from enforcer.storage.vetoes import local, marks, medium, ocfs2, reservation
+from enforcer.storage.vetoes import local, lvm, marks, medium, ocfs2, recovery, reservation
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
+from enforcer.workflow.disks._excuses import ANYBODY, Asker, Excuses, Sighting, sighting
+from enforcer.workflow.disks._owner_facts import EVICTED, OwnerFacts, Told, latest
 from enforcer.workflow.disks.clean_releases import CleanReleases
 from enforcer.workflow.disks.copies import or_a_copy
 from enforcer.workflow.disks.devices import Devices
@@ -52,9 +49,12 @@ MARKS = Patience(4.0, step="the marks of {}")  # each time that a disk is looked
 WATCH_S = 2.0  # between two looks, where there are two
 _FRESH_S = 8.0  # marks that have waited longer for other answers are read again
 _LAST_LOOK_S = 0.5  # of the caller's time, for the look that ends a watch
-_MOST_WATCHED = 4096  # marks of copies; a lock space of sanlock has up to 2,000
+_MOST_WATCHED = 4096  # a lock space of sanlock has up to 2,000 marks
+_RELEASE_S = 6.0  # a lease may outlive the close of its device for 5 s
+_RELEASE_POLL_S = 0.25
+_KEPT_FOR_ANSWER_S = 2.0  # of the caller's time, when it waits for that
+_CLEARED_S = 600.0  # the owner of a cleared mark may come back
 UNREADABLE = "unreadable"  # stands in for the layer
-_EVICTED = "it was evicted"
 
 _NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
 
@@ -87,9 +87,12 @@ class Vetoes:
     """Looks at disks before they are used; remembers who has let go of what."""
 
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
-        self._store, self._devices, self._uses, self._node, self._disks = store, devices, uses, node, disks
+        self._devices, self._uses, self._node, self._disks = devices, uses, node, disks
+        self._owner_facts = OwnerFacts(store, node)
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
-        self._first_seen_s: dict[tuple[tuple[ResourceId, ...], Mark], float] = {}  # of the marks on copies
+        self._first_seen_s: dict[Sighting, float] = {}  # of the marks that must stand still
+        self._cleared_until_s: dict[Sighting, float] = {}
+        self.grants = 0  # counts them
         self.cleans = CleanReleases(store, devices, disks)
 
     def heard(self, lun: str, before: OnLun, now: OnLun) -> None:
@@ -108,6 +111,7 @@ class Vetoes:
 
     def granted(self, resources: Collection[ResourceId], others: Callable[[str], OnLun]) -> None:
         """We were granted these: what others held of them, when the store was last read, they hold no more."""
+        self.grants += 1
         for lun in {r.lun for r in resources}:
             for resource, held in others(lun).items():
                 if any(resource.meets(mine) for mine in resources):
@@ -142,13 +146,14 @@ class Vetoes:
         *,
         shared: bool = False,
         joined: bool = False,
+        asker: Asker = ANYBODY,
     ) -> Denied | None:
         """Why ``wanted``, whose leases are ours and which nobody uses here, cannot be used. Raises nothing.
 
         ``answers``: what the disks have answered to the questions of ``look``, since the leases are ours.
 
         Takes one look; a second one, WATCH_S later, only if there is a mark that moves when its owner lives and that
-        would be no objection otherwise. The mark of a copy may need more looks.
+        would be no objection otherwise. A mark that must stand still needs more looks.
         ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
         ``joined``: the storage has just taken this node as a writer, whether it names its initiators or not.
         """
@@ -161,7 +166,9 @@ class Vetoes:
             before = _seen(look, await self._renewed(look, answers), theirs)
             if not any(before.values()):
                 return None
-            facts = await self._facts(wanted, look, before)
+            for device, mark in _each(before):
+                self._still_at_s(device, mark)  # the time for the store's answers counts too
+            facts = await self._after_releases(before, await self._facts(wanted, look, before, asker))
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
                 await self._watch(look, before, facts, theirs)
@@ -169,9 +176,8 @@ class Vetoes:
             return refused.denied()
         return None
 
-    async def _watch(self, look: Look, before: Looked, facts: MarkOwners, theirs: Collection[str]) -> None:
+    async def _watch(self, look: Look, before: Looked, facts: Excuses, theirs: Collection[str]) -> None:
         """Look again until no mark can have a living owner. Raises _Refused."""
-        self._unwatched_s(before, facts, time.monotonic(), within_s=math.inf)
         pause_s = WATCH_S
         while pause_s > 0:
             await asyncio.sleep(pause_s)
@@ -183,23 +189,26 @@ class Vetoes:
                     raise _Refused(device, objection)
             pause_s = min(WATCH_S, self._unwatched_s(after, facts, asked_s, within_s=left_s() - _LAST_LOOK_S))
 
-    def _unwatched_s(self, looked: Looked, facts: MarkOwners, asked_s: float, *, within_s: float) -> float:
-        """Note the marks that only ``copy = true`` excuses, and tell how much longer they must stand still.
+    def _unwatched_s(self, looked: Looked, facts: Excuses, asked_s: float, *, within_s: float) -> float:
+        """Note the marks that no fact about their owner excuses, and tell how much longer they must stand still.
 
         ``asked_s``: when the look began. Raises _Refused if they need more than ``within_s``.
         """
         most_s = 0.0
-        for device, found in looked.items():
-            for mark in (each for each in found if each.still_s and not facts.excuse(each)):
-                # The remedy names the path by which the mark was read, and that may change.
-                first_s = self._first_seen_s.setdefault((device.resources, replace(mark, remedy="")), time.monotonic())
-                if len(self._first_seen_s) > _MOST_WATCHED:
-                    del self._first_seen_s[next(iter(self._first_seen_s))]
-                missing_s = first_s + mark.still_s - asked_s
+        for device, mark in _each(looked):
+            if mark.still_s and not facts.at_once(device, mark):
+                missing_s = self._still_at_s(device, mark) - asked_s
                 if missing_s > max(0.0, within_s):
                     raise _Refused(device, _too_early(mark, missing_s))
                 most_s = max(most_s, missing_s)
         return most_s
+
+    def _still_at_s(self, device: Device, mark: Mark) -> float:
+        """Note the mark, and tell when it will have stood still for long enough."""
+        first_s = self._first_seen_s.setdefault(sighting(device, mark), time.monotonic())
+        if len(self._first_seen_s) > _MOST_WATCHED:
+            del self._first_seen_s[next(iter(self._first_seen_s))]
+        return first_s + mark.still_s
 
     async def _renewed(self, look: Look, answers: Sequence[Any]) -> Sequence[Any]:
         """Ask those disks again whose answers have grown old beside a slow one."""
@@ -211,7 +220,7 @@ class Vetoes:
         return [new.get(each, answer) for each, answer in zip(look.questions, answers, strict=True)]
 
     async def foresee(
-        self, wanted: Collection[ResourceId], holders: Iterable[HeldLease], *, shared: bool
+        self, wanted: Collection[ResourceId], holders: Iterable[HeldLease], *, shared: bool, asker: Asker = ANYBODY
     ) -> Denied | None:
         """Find a mark that would refuse the use even after these holders were evicted. Raises nothing.
 
@@ -224,48 +233,77 @@ class Vetoes:
             with own_limits():  # the eviction goes on without an answer
                 seen = _seen(look, await self._disks.ask_in_turn(look.questions, in_order=0), theirs)
             if any(seen.values()):
-                evicted = [(name, Silence(time.time(), _EVICTED)) for held in holders for name in _names(held)]
-                facts = await self._facts(wanted, look, seen, evicted)
+                evicted = [(name, Silence(time.time(), EVICTED)) for held in holders for name in _names(held)]
+                facts = await self._facts(wanted, look, seen, asker, evicted)
                 self._judge(seen, facts)
-                self._unwatched_s(seen, facts, asked_s, within_s=0.0)  # the eviction needs the caller's time
+                # A guest of a holder writes its mark until the eviction, so only the marks of copies are watched now.
+                copied = {x: tuple(m for m in found if not facts.when_still(x, m)) for x, found in seen.items()}
+                self._unwatched_s(copied, facts, asked_s, within_s=0.0)  # the eviction needs the caller's time
         except _Refused as refused:
             return None if refused.objection.layer == UNREADABLE else refused.denied()
         return None
 
-    async def _facts(
-        self, wanted: Collection[ResourceId], look: Look, seen: Looked, more: Iterable[tuple[str, Silence]] = ()
-    ) -> MarkOwners:
-        """The store is asked only if something objects without it."""
-        facts = MarkOwners((await asyncio.to_thread(look.here)).names, _latest([*self._released(wanted), *more]))
-        if not any(marks.objections(found, facts) for found in seen.values()):
-            return facts
-        told = [*await self._fenced(), *await self._evicted(wanted)]
-        return MarkOwners(facts.own, _latest([*facts.silent.items(), *told]))
+    async def clear(self, resources: Collection[ResourceId]) -> tuple[list[Mark], float]:
+        """Excuse the marks of other machines for a while, because the administrator says that they are off.
 
-    async def _evicted(self, wanted: Collection[ResourceId]) -> list[tuple[str, Silence]]:
-        """The nodes that the storage refuses now. Without an answer there are none."""
-        if self._rosters is None:
-            return []
+        Returns the marks, and how much longer they must stand still first. Unless that is 0, nothing is excused.
+        Raises EnforcerError if a disk cannot be read.
+        """
+        look, asked_s = self.look(resources), time.monotonic()
         try:
-            rosters = await during(STORE, self._rosters.all())
-        except EnforcerError:
-            return []
-        members = [member for lun in {r.lun for r in wanted} for member in rosters.get(lun, ())]
-        names = {name for each in members if each.role is Role.EVICTED for name in (each.node, each.host) if name}
-        return [(name, Silence(time.time(), _EVICTED)) for name in names]
+            answers = await self._disks.ask_in_turn(look.questions, in_order=0)
+            seen = _seen(look, answers, {reservation.LAYER, recovery.LAYER})
+        except _Refused as refused:
+            raise EnforcerError(refused.denied().reason, hint=refused.objection.remedy) from None
+        own = MarkOwners((await asyncio.to_thread(look.here)).names)
+        found = [(device, mark) for device, mark in _each(seen) if not own.excuse(mark)]
+        missing_s = max([0.0, *(self._still_at_s(device, mark) - asked_s for device, mark in found if mark.still_s)])
+        if not missing_s:
+            self._cleared_until_s |= {sighting(device, mark): asked_s + _CLEARED_S for device, mark in found}
+        return [mark for _, mark in found], missing_s
 
-    @functools.cached_property
-    def _rosters(self) -> Rosters | None:
-        return self._store.rosters() if isinstance(self._store, HasRosters) else None
+    async def _facts(
+        self, wanted: Collection[ResourceId], look: Look, seen: Looked, asker: Asker, evicting: Told | None = None
+    ) -> Excuses:
+        """The store is asked only if something objects without it, or would need the long watch."""
+        now_s = time.monotonic()
+        self._cleared_until_s = {each: end_s for each, end_s in self._cleared_until_s.items() if now_s < end_s}
+        own, let_go, evicting = (await asyncio.to_thread(look.here)).names, self._released(wanted), evicting or []
+        facts = Excuses(MarkOwners(own, latest([*let_go, *evicting])), asker, look.media, set(self._cleared_until_s))
+        if all(facts.at_once(device, mark) for device, mark in _each(seen)):
+            return facts
+        peers = await self._owner_facts.peers()
+        silent = await self._owner_facts.silent(wanted, peers, let_go, evicting)
+        return await self._with_leases(seen, replace(facts, owners=MarkOwners(own, silent), peers=peers))
 
-    def _judge(self, looked: Looked, facts: MarkOwners) -> None:
-        for device, found in looked.items():
-            for mark in found:
-                for objection in marks.objections((mark,), facts):
-                    if not mark.excusable:  # a reservation belongs to the LUN itself, and is not copied
-                        raise _Refused(device, objection)
-                    if not self.are_copies(device.resources):
-                        raise _Refused(device, replace(objection, remedy=or_a_copy(objection.remedy)))
+    async def _with_leases(self, seen: Looked, facts: Excuses) -> Excuses:
+        """Read the leases on the disks that have a system ID."""
+        luns = {r.lun for device, mark in _each(seen) if mark.layer == lvm.LAYER for r in device.resources}
+        return replace(facts, leases=await self._owner_facts.leases(luns))
+
+    async def _after_releases(self, seen: Looked, facts: Excuses) -> Excuses:
+        """Wait a moment for the owner of a system ID. It may have stopped the group just now."""
+        end_s = time.monotonic() + _RELEASE_S
+        while time.monotonic() < end_s and left_s() > _KEPT_FOR_ANSWER_S:
+            if not any(facts.lacks_only_a_release(device, mark) for device, mark in _each(seen)):
+                break
+            await during(("the release of the volume group by its owner", None), asyncio.sleep(_RELEASE_POLL_S))
+            if any(peer.unleased for peer in facts.peers):
+                facts = replace(facts, peers=await self._owner_facts.peers())
+            facts = await self._with_leases(seen, facts)
+        return facts
+
+    def _judge(self, looked: Looked, facts: Excuses) -> None:
+        for device, mark in _each(looked):
+            if facts.at_once(device, mark) or facts.when_still(device, mark):
+                continue
+            (objection,) = marks.objections((mark,), facts.owners)
+            if not mark.excusable:  # a reservation belongs to the LUN itself, and is not copied
+                raise _Refused(device, objection)
+            if not self.are_copies(device.resources):
+                doubt = facts.doubt(device, mark)
+                sentence = f"{mark.says}, and {doubt}" if doubt else objection.sentence
+                raise _Refused(device, replace(objection, sentence=sentence, remedy=or_a_copy(_remedy(device, mark))))
 
     def are_copies(self, resources: Collection[ResourceId]) -> bool:
         """Tell whether a rule calls the LUNs of all these resources copies."""
@@ -275,16 +313,6 @@ class Vetoes:
         near = [each for lun in {r.lun for r in wanted} for each in self._let_go.get(lun, {}).items()]
         known = [silent for r, silent in near if any(r.meets(mine) for mine in wanted)]
         return [each for silent in known for each in silent.items()]
-
-    async def _fenced(self) -> list[tuple[str, Silence]]:
-        """The store's fencing facts; without an answer none, and so the objection stands."""
-        found = []
-        with contextlib.suppress(EnforcerError):
-            for (node, _boot_id), text in (await during(STORE, self._store.fences())).items():
-                with contextlib.suppress(ValueError):  # a time that is none
-                    at = datetime.fromisoformat(text)
-                    found.append((node, Silence(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), "it was fenced")))
-        return found
 
     def _media(self, wanted: Collection[ResourceId]) -> list[list[Device]]:
         """What to look at: each entry is one medium, by all its paths; what is in use here leaves marks of our own."""
@@ -337,15 +365,19 @@ def _names(held: HeldLease) -> set[str]:
     return {held.lease.holder.node, held.lease.facts.get(HOST, held.lease.holder.node)}
 
 
-def _latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:
-    found: dict[str, Silence] = {}
-    for node, fact in known:
-        found[node] = max(fact, found.get(node, fact))
-    return found
+def _each(looked: Looked) -> Iterator[tuple[Device, Mark]]:
+    return ((device, mark) for device, found in looked.items() for mark in found)
+
+
+def _remedy(device: Device, mark: Mark) -> str:
+    """Add the way out that needs nothing of the owner."""
+    if mark.layer == recovery.LAYER:
+        return mark.remedy  # it names that already
+    return f"{mark.remedy}; if that machine is off for certain: enforcer veto clear {device.path}"
 
 
 def _too_early(mark: Mark, missing_s: float) -> Objection:
-    why = f"on a copy it must stand still for {mark.still_s:g} s, and this caller cannot wait so long"
+    why = f"it must stand still for {mark.still_s:g} s, and this caller cannot wait so long"
     remedy = f"try again in {math.ceil(missing_s)} s; if this refusal comes again, the mark is still being written"
     return Objection(mark.layer, f"{mark.says}; {why}", mark.owner or "", remedy)
 

@@ -21,5 +21,5 @@ async def foreseen(vetoes: Vetoes, denied: Denied, wanted: Collection[ResourceId
     if later is not None and later.unread:
         return None  # a write of a holder may be in the way, and only its eviction ends that
     if later is None and not want.raw:
-        later = await vetoes.foresee(wanted, denied.blocking, shared=want.mode is Mode.CW)
+        later = await vetoes.foresee(wanted, denied.blocking, shared=want.mode is Mode.CW, asker=want.asker)
     return later and replace(not_evicted(denied, later.reason), remedy=later.remedy, veto=later.veto)

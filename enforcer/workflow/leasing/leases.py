@@ -101,6 +101,11 @@ class Leases:
         return self._partitions
 
     @property
+    def vetoes(self) -> Vetoes:
+        """The checks of the marks on the disks."""
+        return self._vetoes
+
+    @property
     def uses(self) -> Uses:
         """What the kernel's counts say of the use of a device."""
         return self._uses

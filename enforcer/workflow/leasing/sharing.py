@@ -19,6 +19,7 @@ from enforcer.cluster.claims import join
 from enforcer.model.lease import CLAIM, Denied, Handover, Standing
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.storage import clusterfs
+from enforcer.workflow.disks._excuses import ANYBODY, Asker
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.lease_entries import HeldDevices
 from enforcer.workflow.disks.readers import Readers
@@ -39,6 +40,7 @@ class Want:
     check: Callable[[], Awaitable[Denied | None]] | None = None  # is made after the grant, before anybody can write
     read_under: int = 0  # a reader is to become a writer: the token of the lease under which it has read
     raw: bool = False  # a block volume that pods share: the marks on it are theirs, and no objection
+    asker: Asker = ANYBODY
 
 
 EXCLUSIVE = Want()

@@ -307,7 +307,8 @@ class Taking:
                 return Denied(Standing.UNKNOWN, str(trouble), remedy=f"end what has the device open, then {then}")
         shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
         looks = stale and not in_use and not want.raw
-        denied = await self._vetoes.against(stale, look, marks, shared=shared, joined=joined) if looks else None
+        against = partial(self._vetoes.against, shared=shared, joined=joined, asker=want.asker)
+        denied = await against(stale, look, marks) if looks else None
         denied = await self._vetoes.cleans.confirm([self._held[r].lease for r in stale if r in self._held]) or denied
         for resource in () if denied else stale:
             self._held.happened(resource, lifecycle.Freshened())

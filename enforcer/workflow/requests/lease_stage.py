@@ -24,6 +24,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
+from enforcer.workflow.requests._askers import asker_of
 from enforcer.workflow.requests.consent import Consent
 from enforcer.workflow.requests.purpose import Purpose, purpose_of
 from enforcer.workflow.requests.read_only import read_only_way
@@ -129,7 +130,7 @@ class LeaseStage:
                 request.permit_number,
                 {name: fact for name, fact in facts.items() if fact},
                 budget_s=max(LEAST_S, (request.deadline_ns - boot_ns()) / 1e9 - ANSWER_S),
-                want=request.want,
+                want=replace(request.want, asker=asker_of(request, device)),
                 vouched=request.opinion.stance is Stance.VOUCHES,
                 others=tuple(other.dev for other in request.found.others),
                 pools=request.pools,

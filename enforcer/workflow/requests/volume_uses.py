@@ -90,7 +90,7 @@ class VolumeUses:
                 parts.upkeep.start(parts.upkeep.keep_permit(request.permit_number, request.entry.tgid))
         if request.want.handover is not None:
             parts.double_writes.begin(device.resources)
-        if opens and verdict.blocking and request.caller.exe.endswith(LIBVIRT):
+        if opens and (verdict.blocking or verdict.source is Source.VETO) and request.caller.exe.endswith(LIBVIRT):
             return replace(verdict, errno=errno.EROFS)
         by_sectors = any(not any(map(held.lease.resource.meets, device.resources)) for held in verdict.blocking)
         old = await check() if by_sectors else None  # then this map is at fault, not the other node's

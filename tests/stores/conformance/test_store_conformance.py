@@ -10,11 +10,14 @@ import pytest
 from lab_asking import play
 from lab_cluster import Cluster
 
+from enforcer.model import node_state
 from enforcer.model.disk_facts import DiskFacts, Published, read
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Granted, Standing
 from enforcer.model.lease_names import name_of, resource_of
+from enforcer.model.node_state import Guard, LunGuard, NodeState
 from enforcer.model.resource import Mode, ResourceId
+from enforcer.workflow.disks._peers import peers_in
 
 
 def test_of_many_who_race_for_one_resource_exactly_one_wins(cluster: Cluster) -> None:
@@ -183,6 +186,21 @@ def test_what_a_node_says_of_its_disks_reaches_the_others_whole(cluster: Cluster
         assert (heard.luns, heard.former, heard.older) == (luns, said.former, False)
         assert 50 < len(heard.disks) < 400, "as many as all nodes together have room for"
         assert heard.disks.items() <= disks.items()
+
+    play(cluster, scenario)
+
+
+def test_the_others_can_tell_whose_a_mark_is_and_that_its_owner_enforces(cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        one = await c.boot("node-1")
+        state = NodeState(one.holder.boot_id, guards={"a": LunGuard(Guard.ENFORCE)})
+        said = Published(frozenset("a"), state=node_state.write(state, "a"), host="db1.example.org", system_id="7" * 32)
+        await one.store.nodes()  # an external store needs a look to know that the state fits
+        await one.store.publish(said.entries(), "digest")
+        reader = one if c.kind == "sqlite" else await c.boot("node-2")
+        (peer,) = peers_in(await reader.store.nodes(), "node-2")
+        assert peer.names == {"node-1", said.host, said.system_id}
+        assert not peer.doubt([ResourceId("a")]) and peer.doubt([ResourceId("b")])
 
     play(cluster, scenario)
 

@@ -39,7 +39,7 @@ def test_a_clean_ext4_has_no_mark(ext4: Ext4) -> None:
 def test_a_mounted_ext4_names_node_and_device(ext4: Ext4) -> None:
     mark = only(ext4.mounted("node-2", time_s=1_795_000_000))
     assert (mark.layer, mark.owner, mark.written_s) == ("ext4-mmp", "node-2", 1_795_000_000)
-    assert mark.says == "its MMP block: mounted on node-2 as sda1" and "clear_mmp" in mark.remedy
+    assert mark.says == "its MMP block: mounted on node-2 as sda1" and mark.remedy == "end its use on node-2"
     assert ext4.reads == 2
 
 

@@ -87,6 +87,10 @@ def test_what_the_programs_say_is_judged(cluster: Cluster) -> None:
     assert cluster.opinion().stance is Stance.VOUCHES
 
 
+def test_an_opinion_names_the_nodes_of_the_cluster(cluster: Cluster) -> None:
+    assert {"ha1", "ha2"} <= set(cluster.opinion().members)
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("program", ["crm_mon", "cibadmin"])
 @pytest.mark.parametrize(

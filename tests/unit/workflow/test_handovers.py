@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 from lab_court import refuses
 from lab_handovers import DEFER, DEFERS, DISKS, FILE, LISTENS, RELEASED, SOCKET, THERE, Side, here
+from lab_marks import mmp
 from lab_node import A1, MAP, ME, OTHER, PART, PATH2, SECOND, A, B, multipath, run
 from lab_volumes import GUEST, X, resource
 from lab_waiting import LONG_S, until
@@ -353,6 +354,10 @@ def test_libvirts_own_open_of_a_lun_fails_as_on_a_read_only_disk(side, monkeypat
     side.other_holds(B)
     side.tries = 0
     assert refuses(run(side.open(SECOND)), errno.EROFS)
+    side.store.records.clear()
+    side.node.disks.write(SECOND, 0, mmp("guest"))  # libvirt goes on, and its QEMU is excused
+    refusal = run(side.open(SECOND))
+    assert refuses(refusal, errno.EROFS) and refusal.veto == "ext4-mmp"
 
 
 # -- both write --------------------------------------------------------------------------------------------------------

@@ -27,7 +27,7 @@ MAP = DevNum(254, 0)
 REMEDY = (
     "first look for the other machine; only if this LUN is a copy that the storage has made, set copy = true in its "
     "rule; otherwise end its use on node-2; "
-    "if that node is dead for certain, with the rule in mode audit: tune2fs -f -E clear_mmp /dev/sdb"
+    "if that machine is off for certain: enforcer veto clear /dev/sdb"
 )
 
 

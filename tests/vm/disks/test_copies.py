@@ -41,7 +41,8 @@ class Backup:
     def snapshot(self) -> None:
         self.cluster.nodes[0].run("sync", check=True)
         with self.cluster.private.image.open("r+b") as copy:
-            copy.write(self.cluster.forgotten.image.read_bytes())
+            # The MMP mark of a node of the cluster would need no key.
+            copy.write(self.cluster.forgotten.image.read_bytes().replace(b"host-of-node1", b"host-of-other"))
 
     def refusal(self, node: Node, command: str) -> dict[str, str]:
         before = self.cluster.now_ns(node)
@@ -58,7 +59,7 @@ def backup(cluster: Cluster, spoils: None) -> Backup:
 
 
 def test_the_copy_of_a_mounted_ext4_with_mmp_mounts_with_the_key(backup: Backup, story: Story, one: Node, two: Node):
-    story.works(one, f"mkfs.ext4 -qF -O mmp {backup.origin} && mount {backup.origin} {MOUNT_POINT}")
+    story.works(one, f"mkfs.ext4 -qF -O mmp,^metadata_csum {backup.origin} && mount {backup.origin} {MOUNT_POINT}")
     story.works(one, f"echo books >{MOUNT_POINT}/file")
     backup.snapshot()
     mount = f"mount {backup.copy} {MOUNT_POINT}"

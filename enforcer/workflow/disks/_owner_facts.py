@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Asks the lease store about the owners of marks. A question without an answer excuses nobody."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+
+from enforcer.cluster.rosters import HasRosters, Rosters
+from enforcer.cluster.store import LeaseStore
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import HeldLease
+from enforcer.model.request_clock import during
+from enforcer.model.resource import ResourceId
+from enforcer.model.roster import Role
+from enforcer.model.steps import STORE
+from enforcer.storage.vetoes.marks import Silence
+from enforcer.workflow.disks._peers import Peer, peers_in
+
+EVICTED = "it was evicted"
+
+#: Names, each with a fact about its node.
+Told = list[tuple[str, Silence]]
+
+
+def latest(known: Iterable[tuple[str, Silence]]) -> dict[str, Silence]:
+    """Keep the newest fact for each name."""
+    found: dict[str, Silence] = {}
+    for name, fact in known:
+        found[name] = max(fact, found.get(name, fact))
+    return found
+
+
+class OwnerFacts:
+    """Raises nothing for the store's sake."""
+
+    def __init__(self, store: LeaseStore, node: str) -> None:
+        self._store = store
+        self._node = node
+
+    async def peers(self) -> list[Peer]:
+        """List the other nodes."""
+        try:
+            return peers_in(await during(STORE, self._store.nodes()), self._node)
+        except EnforcerError:
+            return []
+
+    async def leases(self, luns: Iterable[str]) -> list[HeldLease] | None:
+        """List the leases on these LUNs. None without an answer."""
+        try:
+            return [held for lun in sorted(luns) for held in await during(STORE, self._store.leases(lun))]
+        except EnforcerError:
+            return None
+
+    async def silent(
+        self, wanted: Collection[ResourceId], peers: Sequence[Peer], let_go: Told, evicting: Told
+    ) -> dict[str, Silence]:
+        """Add fencings and evictions to the known facts, and give each fact to the other names of its node.
+
+        A fencing or a release passes to these names only while it is the last that is known of the node.
+        """
+        fenced = await self._fenced()
+        evicted = [*evicting, *await self._evicted(wanted)]
+        told = [*let_go, *evicted, *((node, fact) for (node, _), fact in fenced.items())]
+        for peer in peers:
+            facts = [fact for name, fact in evicted if name == peer.node]
+            if not peer.live and (fact := fenced.get((peer.node, peer.boot_id))):
+                facts.append(fact)
+            if not peer.live and not peer.may_write_unasked(wanted):
+                facts += [fact for name, fact in let_go if name == peer.node]
+            told += [(name, fact) for name in peer.names for fact in facts]
+        return latest(told)
+
+    async def _fenced(self) -> Mapping[tuple[str, str], Silence]:
+        found = {}
+        with contextlib.suppress(EnforcerError):
+            for boot, text in (await during(STORE, self._store.fences())).items():
+                with contextlib.suppress(ValueError):  # a time that is none
+                    at = datetime.fromisoformat(text)
+                    found[boot] = Silence(at.replace(tzinfo=at.tzinfo or UTC).timestamp(), "it was fenced")
+        return found
+
+    async def _evicted(self, wanted: Collection[ResourceId]) -> Told:
+        """List the nodes that the storage refuses now."""
+        if self._rosters is None:
+            return []
+        try:
+            rosters = await during(STORE, self._rosters.all())
+        except EnforcerError:
+            return []
+        members = [member for lun in {r.lun for r in wanted} for member in rosters.get(lun, ())]
+        names = {name for each in members if each.role is Role.EVICTED for name in (each.node, each.host) if name}
+        return [(name, Silence(time.time(), EVICTED)) for name in names]
+
+    @functools.cached_property
+    def _rosters(self) -> Rosters | None:
+        return self._store.rosters() if isinstance(self._store, HasRosters) else None

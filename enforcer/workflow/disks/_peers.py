@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The other nodes as owners of marks: their names, and how they treat a disk, by what they have published. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from enforcer.model import disk_facts, node_state
+from enforcer.model.lease import NodeRecord
+from enforcer.model.node_state import Gate, Guard, NodeState
+from enforcer.model.resource import ResourceId
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """Another node of the lease store."""
+
+    node: str
+    boot_id: str  # its present or last one
+    live: bool
+    names: frozenset[str]  # that it may have in a mark
+    state: NodeState | None  # of that boot
+    unleased: frozenset[str]  # see ``Published.unleased``
+
+    def may_write_unasked(self, disk: Collection[ResourceId]) -> bool:
+        """True if it has said that it is detached, only records, or leaves a part of the disk unguarded."""
+        if self.state is None:
+            return False
+        is_off = self.state.gate is Gate.OFF or self.state.mode != "enforce"
+        return is_off or bool(self._guards(disk) - {Guard.ENFORCE})
+
+    def doubt(self, disk: Collection[ResourceId]) -> str:
+        """Say why it may use the disk without a lease. "" if it enforces on all of it, in a live session."""
+        if not self.live:
+            return "has no session"
+        if self.state is None:
+            return "has not told how it guards this disk"
+        if self.may_write_unasked(disk) or self.state.gate is not Gate.ON or not self._guards(disk):
+            return "does not enforce leases on this disk"
+        if not self.unleased.isdisjoint({disk_facts.ANY_LUN, *(resource.lun for resource in disk)}):
+            return "may have a use of this disk that has no lease yet"
+        return ""
+
+    def _guards(self, disk: Collection[ResourceId]) -> set[Guard]:
+        found = set()
+        for resource in disk:
+            if lun := self.state and self.state.guards.get(resource.lun):
+                found.add(lun.of(resource.path))
+                found.update(guard for path, guard in lun.parts if path[: len(resource.path)] == resource.path)
+        return found
+
+
+def peers_in(records: Iterable[NodeRecord], here: str) -> list[Peer]:
+    """Make one peer of all records of a node. After a reboot, a store may have one for each boot."""
+    by_node: dict[str, list[NodeRecord]] = {}
+    for record in sorted(records, key=lambda record: (not record.live, not record.luns)):
+        by_node.setdefault(record.holder.node, []).append(record)
+    return [_peer(found) for node, found in by_node.items() if node != here]
+
+
+def _peer(records: list[NodeRecord]) -> Peer:
+    holder = records[0].holder
+    told = disk_facts.read(next((each.luns for each in records if each.luns), ()))
+    state = node_state.read(told.state, told.luns | told.former)
+    names = frozenset({holder.node, told.host, told.system_id} - {""})
+    is_present = state is not None and state.boot_id == holder.boot_id
+    return Peer(holder.node, holder.boot_id, records[0].live, names, state if is_present else None, told.unleased)

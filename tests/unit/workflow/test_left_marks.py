@@ -1,0 +1,435 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A daemon that has seen no lease go excuses the marks of peers and guests, and those of nobody else."""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from lab_court import entry, mount
+from lab_marks import PV, mmp, ocfs2, sanlock
+from lab_node import A1, A2, DISK, OTHER, PART, PART2, SECOND, A, B, disk
+from lab_reserving import story
+from lab_view import View
+from lab_waiting import LONG_S
+
+from enforcer.cluster.claims import refusal
+from enforcer.cluster.view import Opinion, Stance
+from enforcer.daemon.disks.veto_verb import VetoVerb
+from enforcer.model import node_state, request_clock
+from enforcer.model.disk_facts import ANY_LUN, Published
+from enforcer.model.errors import EnforcerError
+from enforcer.model.intent import Effect
+from enforcer.model.lease import Denied, Granted, HeldLease, Holder, Liveness, NodeRecord
+from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
+from enforcer.model.resource import DevNum, ResourceId
+from enforcer.model.volumes import METADATA, inside
+from enforcer.workflow.disks import veto_checks
+from enforcer.workflow.disks._excuses import ANYBODY, Asker
+from enforcer.workflow.leasing.foresight import foreseen
+from enforcer.workflow.leasing.sharing import Want
+from enforcer.workflow.requests import _askers, callers
+from tools.rig.disks import Does
+
+ID, HOST = "ha1", "db2.example.org"  # the system ID in PV
+ENFORCES = LunGuard(Guard.ENFORCE)
+BOOKS = inside(B, "lv-books")
+VOLUME, MAP, PATH2 = DevNum(253, 1), DevNum(253, 9), DevNum(8, 48)
+LOOSE = {
+    "rule in mode audit": {"guard": LunGuard(Guard.AUDIT)},
+    "no rule": {"guard": LunGuard(Guard.OFF)},
+    "a volume without a rule": {"guard": LunGuard(Guard.ENFORCE, ((BOOKS.path, Guard.OFF),))},
+    "many parts without a rule": {"guard": LunGuard(Guard.MIXED)},
+    "daemon in mode audit": {"mode": "audit"},
+    "detached": {"gate": Gate.OFF},
+}
+UNPROVEN = {
+    "no session": {"live": False},
+    "no state": {"guard": None},
+    "state of another boot": {"boot_id": "boot-8"},
+    "does not see the disk": {"luns": ("wwn-c",)},
+    "unpinned": {"gate": Gate.UNPINNED},
+    "an older use": {"unleased": (B.lun,)},
+    "has not looked for older uses": {"unleased": (ANY_LUN,)},
+}
+
+
+def peer(holder=OTHER, *, live=True, guard=ENFORCES, luns=(A.lun, B.lun), unleased=(), names=(HOST, ID), **state):
+    """Make the record of a node, as its daemon would publish it."""
+    state = NodeState(**{"boot_id": holder.boot_id, "guards": dict.fromkeys(luns, guard), **state})
+    told = Published(frozenset(luns), host=names[0], system_id=names[1], unleased=frozenset(unleased))
+    told = replace(told, state=node_state.write(state, luns) if guard else "")
+    return NodeRecord(holder, "digest", tuple(told.entries()), live)
+
+
+class Site:
+    """The second LUN has ``content(now_s)``. A look at its marks takes a second, and so does a read of its leases."""
+
+    def __init__(self, node, monkeypatch):
+        self.node, self.store = node, node.store
+        self.now_s = 0
+        self.content = lambda _: PV
+        self.notices = []
+        self.store.seen = (peer(),)
+        self.store.during = self._call
+        node.disks.first[Does.MARKS, SECOND] = self._look
+        monkeypatch.setattr(veto_checks, "time", SimpleNamespace(time=time.time, monotonic=lambda: self.now_s))
+        monkeypatch.setattr(veto_checks, "WATCH_S", 0.001)
+        monkeypatch.setattr(veto_checks, "_RELEASE_POLL_S", 0.001)
+
+    def _look(self):
+        self.now_s += 1
+        self.node.disks.write(SECOND, 0, self.content(self.now_s))
+
+    async def _call(self, call):
+        self.now_s += call == "leases"
+
+    async def asks(self, device=SECOND, asker=ANYBODY, deadline_s=200):
+        device = self.node.there[device] if isinstance(device, DevNum) else device
+        with request_clock.running(deadline_s):
+            outcome = await self.node.leases.acquire(device, 1, {}, budget_s=LONG_S, want=Want(asker=asker))
+        self.node.leases.permit_over(1)
+        await self.node.leases.release_unused()
+        return outcome
+
+    async def lvm_asks(self, **more):
+        """LVM needs only the lease of the metadata, which no lease of a volume is in the way of."""
+        return await self.asks(replace(self.node.there[SECOND], resources=(inside(B, METADATA),)), **more)
+
+    async def qemu_asks(self, dev=SECOND, **more):
+        return await self.asks(dev, Asker(guest_disk=self.node.there[dev]), **more)
+
+    async def clear(self, resource=B):
+        verb = VetoVerb(self.node.leases.cleans, lambda *said: self.notices.append(said), self.node.leases.vetoes)
+        return await verb.clear({"resources": [str(resource)]})
+
+
+@pytest.fixture
+def site(node, monkeypatch):
+    return Site(node, monkeypatch)
+
+
+def works(outcome):
+    assert isinstance(outcome, Granted) or outcome.veto, outcome
+    return isinstance(outcome, Granted)
+
+
+# -- system IDs --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("record", "excused"),
+    [
+        (peer(), True),
+        (peer(names=(ID, "")), True),
+        (peer(replace(OTHER, node=ID), names=("", "")), True),  # also a node of 0.4.0
+        (peer(names=("", "")), False),
+        (peer(names=("ha1.example.org", "ha11")), False),
+    ],
+)
+@story
+async def test_a_system_id_is_excused_if_it_is_one_of_an_enforcing_peer(site, record, excused):
+    site.store.seen = (record,)
+    assert works(await site.lvm_asks()) is excused
+    assert site.node.looked() == [SECOND]
+
+
+@pytest.mark.parametrize("how", [*LOOSE, *UNPROVEN])
+@story
+async def test_a_peer_that_is_not_proven_to_enforce_excuses_no_system_id(site, how):
+    site.store.seen = (peer(**(LOOSE | UNPROVEN)[how]),)
+    denied = await site.lvm_asks()
+    assert denied.veto == "lvm-system-id" and f"{ID}, and node-2 " in denied.reason
+
+
+@story
+async def test_all_nodes_with_one_system_id_must_enforce(site):
+    site.store.seen += (peer(Holder("node-3", "boot-3", "session-3"), mode="audit"),)
+    assert "node-3 does not enforce" in (await site.lvm_asks()).reason
+
+
+@story
+async def test_the_live_record_of_a_peer_counts_and_not_that_of_its_boot_before(site):
+    before = peer(replace(OTHER, boot_id="boot-8"), live=False, gate=Gate.OFF)
+    site.store.seen = (before, peer())
+    assert works(await site.lvm_asks())
+
+
+@story
+async def test_an_owner_that_holds_a_volume_refuses_and_one_that_is_letting_go_is_awaited(site):
+    site.store.hold(BOOKS)
+    assert "node-2 still holds a lease" in (await site.lvm_asks()).reason
+    gone_s = site.now_s + 4
+
+    async def lets_go(call):
+        site.now_s += call == "leases"
+        if site.now_s == gone_s:
+            site.store.records.pop((BOOKS, OTHER.node), None)
+
+    site.store.during = lets_go
+    assert works(await site.lvm_asks())
+
+
+@story
+async def test_an_owner_whose_older_use_has_just_ended_is_awaited(site):
+    async def next_round(call):
+        site.now_s += call == "leases"
+        site.store.seen = (peer(unleased=(B.lun,) if site.now_s < 4 else ()),)
+
+    site.store.during = next_round
+    assert works(await site.lvm_asks())
+
+
+@story
+async def test_a_caller_without_time_does_not_wait_for_the_owner(site):
+    site.store.hold(BOOKS)
+    assert not works(await site.lvm_asks(deadline_s=1))
+    assert site.store.calls.count("leases") == 1
+
+
+@story
+async def test_neither_another_partition_nor_another_node_speaks_against_the_owner(site):
+    site.node.disks.write(PART2, 0, PV)
+    site.store.seen = (peer(guard=LunGuard(Guard.ENFORCE, ((A1.path, Guard.AUDIT),))),)
+    site.store.hold(A1)
+    site.store.hold(inside(A2, "lv-books"), Holder("node-3", "boot-3", "session-3"))
+    assert works(await site.asks(replace(site.node.there[PART2], resources=(inside(A2, METADATA),))))
+
+
+@pytest.mark.parametrize("call", ["nodes", "leases"])
+@story
+async def test_a_store_that_does_not_answer_excuses_no_peer(site, call):
+    async def fails(asked):
+        site.store.out_of_reach = asked == call
+
+    site.store.during = fails
+    assert not works(await site.lvm_asks(deadline_s=1))
+
+
+@pytest.mark.parametrize(
+    ("liveness", "more", "excused"),
+    [(Liveness.SILENT, {}, True), (Liveness.STRANDED, {}, False), (Liveness.SILENT, {"gate": Gate.OFF}, False)],
+)
+@story
+async def test_an_owner_whose_leases_may_be_taken_over_is_silent(site, liveness, more, excused):
+    async def leases(_lun):
+        return (HeldLease(site.store.hold(BOOKS), liveness),)
+
+    site.store.seen = (peer(live=False, **more),)
+    site.store.leases = leases
+    assert works(await site.lvm_asks()) is excused
+
+
+@pytest.mark.parametrize(("boot", "excused"), [(OTHER.boot_id, True), ("boot-8", False)])
+@story
+async def test_the_fencing_of_its_last_boot_excuses_a_nodes_system_id(site, boot, excused):
+    site.store.seen = (peer(live=False),)
+    site.store.fenced = {(OTHER.node, boot): datetime.now(UTC).isoformat()}
+    assert works(await site.lvm_asks()) is excused
+
+
+@pytest.mark.parametrize(
+    ("how", "excused"),
+    [({"live": False}, True), ({"live": False, "gate": Gate.OFF}, False), ({"mode": "audit"}, False)],
+)
+@story
+async def test_a_release_that_was_seen_excuses_the_system_id_of_a_node_that_has_left_enforcing(site, how, excused):
+    site.store.seen = (peer(**how),)
+    site.store.hold(B)
+    await site.node.leases.refresh()
+    site.store.records.clear()
+    assert works(await site.asks()) is excused
+
+
+async def before_eviction(site, asker=ANYBODY):
+    site.store.seen = (peer(live=False),)
+    denied = refusal((HeldLease(site.store.hold(B), Liveness.PREEMPTIBLE),))
+    return await foreseen(site.node.leases.vetoes, denied, [B], Want(asker=asker))
+
+
+@story
+async def test_neither_the_system_id_of_a_holder_nor_the_mark_of_its_guest_prevents_its_eviction(site):
+    assert await before_eviction(site) is None
+    site.content = lambda now_s: mmp("guest", beat=now_s)
+    assert await before_eviction(site, Asker(guest_disk=site.node.there[SECOND])) is None
+    assert (await before_eviction(site)).veto == "ext4-mmp"
+
+
+@pytest.mark.parametrize("stance", [Stance.VOUCHES, Stance.NO_OBJECTION])
+@pytest.mark.parametrize("content", [PV, mmp("db2")], ids=["system ID", "MMP"])
+def test_a_cluster_manager_that_vouches_needs_no_word_of_the_store(site, court, content, stance):
+    site.store.seen, site.content = (), lambda _: content
+    court.view = View()
+    court.view.opinions = [Opinion(stance, "it is starting here", members=("db1", "db2"))]
+    assert (court.judge(mount())[1].effect is Effect.PERMIT) is (stance is Stance.VOUCHES)
+
+
+# -- MMP ---------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("owner", [OTHER.node, HOST])
+@pytest.mark.parametrize("how", [{}, {"live": False}, {"guard": None}, {"luns": ("wwn-c",)}], ids=str)
+@story
+async def test_the_mmp_mark_of_a_peer_is_excused_after_two_intervals(site, owner, how):
+    site.store.seen, site.content = (peer(**how),), lambda _: mmp(owner)
+    assert works(await site.asks())
+    assert site.now_s == 6 + 2  # the first look and the last one do not count
+
+
+@pytest.mark.parametrize("owner", ["stranger", "db2", "db2.example.com", ""])
+@story
+async def test_the_mmp_mark_of_a_stranger_refuses_without_a_watch(site, owner):
+    site.content = lambda _: mmp(owner)
+    assert not works(await site.asks()) and site.now_s == 1
+
+
+@pytest.mark.parametrize("how", LOOSE)
+@story
+async def test_a_peer_that_can_write_unasked_excuses_no_mmp_mark(site, how):
+    site.store.seen, site.content = (peer(**LOOSE[how]),), lambda _: mmp(HOST)
+    assert "node-2 does not enforce" in (await site.asks()).reason
+
+
+@pytest.mark.parametrize(
+    ("owner", "member", "excused"),
+    [(HOST, "db2", True), ("db2", HOST, True), (HOST, "db2.example.com", False), ("stranger", "db2", False)],
+)
+@story
+async def test_a_cluster_manager_may_know_a_host_with_or_without_its_domain(site, owner, member, excused):
+    site.store.seen, site.content = (), lambda _: mmp(owner)
+    assert works(await site.asks(asker=Asker(vouched=True, members=(member,)))) is excused
+
+
+@pytest.mark.parametrize("owner", [HOST, "guest"])
+@story
+async def test_a_mark_that_is_written_late_in_the_watch_refuses(site, owner):
+    site.content = lambda now_s: mmp(owner, beat=1 + now_s // 6)
+    denied = await (site.asks() if owner == HOST else site.qemu_asks())
+    assert denied.reason.endswith("still being written")
+
+
+@story
+async def test_a_watch_beyond_the_deadline_ends_with_the_next_try(site):
+    site.content = lambda _: mmp(HOST)
+    denied = await site.asks(deadline_s=3)
+    assert denied.remedy.startswith("try again in 6 s") and not site.store.ours()
+    site.now_s += 6
+    assert works(await site.asks(deadline_s=3))
+
+
+@pytest.mark.parametrize("content", [ocfs2(3), sanlock(2)], ids=["ocfs2", "sanlock"])
+@story
+async def test_other_marks_are_excused_neither_for_a_peer_nor_for_qemu(site, content):
+    site.content = lambda _: content
+    site.store.seen = (peer(names=("sanlock host 2", "")),)
+    assert not works(await site.asks(asker=Asker(True, (), site.node.there[SECOND])))
+
+
+# -- QEMU --------------------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_qemu_gets_the_disk_with_the_mmp_mark_of_its_guest_after_two_intervals(site):
+    site.content = lambda _: mmp("guest")
+    assert works(await site.qemu_asks()) and site.now_s == 6 + 2
+    assert not works(await site.asks())
+
+
+@pytest.mark.parametrize("resource", [B, BOOKS], ids=["leased whole", "leased alone"])
+@story
+async def test_qemu_gets_the_disk_of_a_foreign_group_and_none_of_its_volumes(site, resource):
+    site.store.seen = ()
+    site.node.add(disk(VOLUME, "dm-1", resource, below=(SECOND,)))
+    assert works(await site.qemu_asks())
+    assert (await site.qemu_asks(VOLUME)).veto == "lvm-system-id"
+    assert (await site.asks()).veto == "lvm-system-id"
+
+
+@story
+async def test_qemu_gets_a_group_in_a_partition_in_its_own_volume_and_behind_a_map(site):
+    node = site.node
+    site.store.seen = ()
+    node.disks.write(PART2, 0, PV)
+    node.add(disk(VOLUME, "dm-1", A1, below=(PART, DISK)))
+    node.disks.write(VOLUME, 0, PV)
+    assert works(await site.qemu_asks(DISK)) and works(await site.qemu_asks(VOLUME))
+    node.add(disk(PATH2, "sdd", B))
+    node.add(disk(MAP, "dm-9", B, below=(SECOND, PATH2), carrier=True))
+    node.disks.fail(Does.MARKS, MAP)  # so the mark is read by a path, which lies below the map
+    node.disks.write(PATH2, 0, PV)
+    assert works(await site.qemu_asks(MAP)) and not works(await site.asks(MAP))
+
+
+@pytest.mark.parametrize("lacks", ["", "the name", "the place", "the file", "an open"])
+def test_only_an_open_by_the_hosts_own_program_counts_as_qemu(site, court, monkeypatch, lacks):
+    """This interpreter plays QEMU. Another file at its path is what a container shows."""
+    running = Path("/proc/self/exe").resolve()
+    program = Path("/bin/sh").resolve() if lacks == "the file" else running
+    if lacks != "the name":
+        monkeypatch.setattr(_askers, "is_qemu", lambda name: name == program.name)
+    monkeypatch.setattr(_askers, "_PLACES", () if lacks == "the place" else (str(program.parent),))
+    describe = callers.describe
+    monkeypatch.setattr(callers, "describe", lambda *a, **k: replace(describe(*a, **k), exe=str(program)))
+    site.store.seen = ()
+    asked = (mount if lacks == "an open" else entry)(tid=os.getpid(), tgid=os.getpid(), comm=b"qemu-system-x86")
+    assert court.judge(asked)[1].veto == ("lvm-system-id" if lacks else "")
+
+
+# -- the remedy --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("content", [PV, mmp("stranger"), ocfs2(3), sanlock(2)], ids=range(4))
+@story
+async def test_the_remedy_ends_the_refusal_for_ten_minutes(site, content):
+    site.store.seen, site.content = (peer(live=False),), lambda _: content
+    assert (await site.asks()).remedy.endswith(": enforcer veto clear /dev/sdb")
+    site.now_s += (await site.clear()).get("wait_s", 0)
+    assert (await site.clear())["cleared"] and site.notices[-1][0] == "veto-clear"
+    assert works(await site.asks(deadline_s=1))
+    site.now_s += 600
+    assert not works(await site.asks())
+
+
+@story
+async def test_a_mark_that_is_being_written_cannot_be_cleared(site):
+    site.content = lambda now_s: mmp("stranger", beat=1 + now_s // 5)
+    for _ in range(2):
+        answer = await site.clear()
+        assert not answer["cleared"] and not site.notices
+        site.now_s += answer["wait_s"]
+    assert not works(await site.asks())
+
+
+@story
+async def test_a_cleared_mark_refuses_again_when_its_owner_is_back(site):
+    site.content = lambda _: mmp("stranger")
+    site.now_s += (await site.clear())["wait_s"]
+    assert (await site.clear())["cleared"]
+    site.content = lambda _: mmp("stranger", beat=31)
+    assert not works(await site.asks())
+
+
+@story
+async def test_a_system_id_is_cleared_on_all_disks_of_its_group_and_another_mark_on_one(site):
+    site.store.seen = ()
+    site.node.disks.write(PART, 0, PV)
+    site.node.disks.write(PART2, 0, sanlock(2))
+    await site.clear()
+    site.content = lambda _: sanlock(2)
+    await site.clear()
+    assert works(await site.asks(PART)) and isinstance(await site.asks(PART2), Denied)
+
+
+@story
+async def test_there_is_nothing_to_clear_without_the_mark_of_another_machine(site):
+    site.content = lambda now_s: mmp("node-1", beat=now_s)
+    assert await site.clear() == {"resources": [str(B)], "cleared": False}
+    assert not (await site.clear(ResourceId("wwn-unknown")))["cleared"]
+    site.node.disks.fail(Does.MARKS, SECOND)
+    with pytest.raises(EnforcerError, match="cannot be read"):
+        await site.clear()
