@@ -48,30 +48,24 @@ class Judging(Feature):
     requests: PendingRequests
 
 
-@asynccontextmanager
-async def wired(
+def _make_judge(
     base: Base,
     core: Core,
-    kernel: Gate,
     *,
     resolver: Resolver,
     consent: Consent,
     fences: Fences,
     fencings: ManagerFencings,
     volumes: Volumes,
-    preparation: Preparation,
-    look_soon: Callable[[DevNum], None],
     pods: PodStages,
-    pools: PoolWatch | None = None,
-) -> AsyncIterator[Judging]:
-    """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
+    pools: PoolWatch,
+) -> PoolJudge:
+    """Join all stages. The unit tests of the workflow call this too, so that a new stage meets every old test."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
     tables, devices, leases = core.tables, core.devices, core.leases
-    pools = pools or PoolWatch(devices, leases, disks, policy, base.store_state)
     whole = WholePool(core.client, leases, devices.table.pools, pools.readings)
     lease = LeaseStage(base.me.node, devices, leases, consent, fencings, fences, whole)
     agreement = Agreement(consent, lease, volumes.wishes, DefaultWait(core.client, volumes.wishes))
-    letting_go = LettingGo(devices, leases, volumes.wishes)
     tools = ReservationTools(settings.fencing.reservation_tools, core.client, base.reserved, disks)
     of_volumes = volumes.stages(settings.lvm.programs, agreement)
     judge = Judge(
@@ -92,7 +86,40 @@ async def wired(
     def record(request: Request, verdict: Verdict) -> None:
         recorder.verdict(request.intent, replace(verdict, store=base.store.name), request.caller_began, request.noticed)
 
-    with_pools = PoolJudge(judge, devices, leases, pools, disks, record)
+    return PoolJudge(judge, devices, leases, pools, disks, record)
+
+
+@asynccontextmanager
+async def wired(
+    base: Base,
+    core: Core,
+    kernel: Gate,
+    *,
+    resolver: Resolver,
+    consent: Consent,
+    fences: Fences,
+    fencings: ManagerFencings,
+    volumes: Volumes,
+    preparation: Preparation,
+    look_soon: Callable[[DevNum], None],
+    pods: PodStages,
+    pools: PoolWatch | None = None,
+) -> AsyncIterator[Judging]:
+    """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
+    policy, recorder = base.policy, base.recorder
+    tables, devices, leases = core.tables, core.devices, core.leases
+    with_pools = _make_judge(
+        base,
+        core,
+        resolver=resolver,
+        consent=consent,
+        fences=fences,
+        fencings=fencings,
+        volumes=volumes,
+        pods=pods,
+        pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
+    )
+    letting_go = LettingGo(devices, leases, volumes.wishes)
     in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
     passed = PassedMounts(devices, policy, recorder, base.store.name)
     requests = PendingRequests(tables, in_time, leases, recorder, kernel.answer)

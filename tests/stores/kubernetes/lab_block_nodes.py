@@ -10,7 +10,6 @@ import shutil
 import sys
 import tarfile
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 
 sys.path += [str(Path(__file__).parents[2] / "unit" / part) for part in ("storage", "workflow")]
@@ -22,18 +21,14 @@ from lab_node import SECOND, B, disk
 from released_versions import V0_2B
 
 from enforcer.cluster.kubernetes.pods import Pods
-from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.storage import kubelet_mounts
-from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.workflow.disks.lent_flags import LentFlags
 from enforcer.workflow.disks.passive_maps import PassiveMaps
-from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import resolver
 from enforcer.workflow.requests.driver_maps import DriverMaps
 from enforcer.workflow.requests.judge import PodStages
 from enforcer.workflow.requests.pod_stage import PodStage
 from enforcer.workflow.requests.shared_writers import SharedWriters
-from enforcer.workflow.volumes.parts import VolumeParts
 
 DEVICES = "/var/lib/kubelet/plugins/kubernetes.io/csi/volumeDevices"
 
@@ -51,6 +46,7 @@ class BlockNode:
         self.node.add(disk(SECOND, "sdb", B))
         monkeypatch.setattr(kubelet_mounts, "_number", self._number)
         monkeypatch.setattr(resolver, "companions", Court(self.node).companions)
+        lab_node.refuse_at_once(monkeypatch)
         self._write_mounts()
         self.start()
 
@@ -71,10 +67,6 @@ class BlockNode:
         passive = PassiveMaps(node.devices, node.current, node.disks)
         maps = DriverMaps(self.pods, passive, node.devices, node.leases, node.disks)
         self.court = Court(node, pods=PodStages(stage.recognise, stage.share, join=self.writers.join, load=maps.load))
-        # The stages for LVM judge every open, also on a plain disk.
-        client = LeaseClient(store, self.member.holder, lambda: None)
-        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
-        self.court.volumes = partial(Volumes(client, parts).stages, ())
 
     def write(self, path, content):
         (file := self.node.sysfs / path).parent.mkdir(parents=True, exist_ok=True)

@@ -4,37 +4,42 @@
 from __future__ import annotations
 
 import errno
+import operator
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, TypeVar
 
-from lab_node import ME, SAN, SECOND, Node, run
+from lab_node import SAN, SECOND, Node, run
 
 from enforcer.cluster.view import ClusterView, NoCluster
+from enforcer.daemon.judging import wiring
+from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.policy.rules import Defaults, Policy, Rule
+from enforcer.settings import Settings
 from enforcer.storage import dmtable
 from enforcer.storage.companions import Companions
 from enforcer.storage.dmtable import DmTable, DmTableError
+from enforcer.storage.lvm.maps import VolumeMaps
+from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
-from enforcer.workflow.requests.agreement import Agreement
+from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
-from enforcer.workflow.requests.judge import Judge, PodStages, VolumeStages
-from enforcer.workflow.requests.lease_mode import LeaseMode
-from enforcer.workflow.requests.lease_stage import LeaseStage
-from enforcer.workflow.requests.partition_stage import PartitionStage
-from enforcer.workflow.requests.policy_stage import PolicyStage
+from enforcer.workflow.requests.judge import PodStages
+from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
-from enforcer.workflow.requests.reader_stage import ReaderStage
-from enforcer.workflow.requests.request import Entry, Request, Stage
+from enforcer.workflow.requests.request import Entry, Request
 from enforcer.workflow.requests.resolver import Resolver
+from enforcer.workflow.volumes.parts import VolumeParts
 
+T = TypeVar("T")
 LOCAL = DevNum(8, 32)  # no rule speaks of it
 BROKEN = DevNum(8, 48)
 ONLY_SWAP = replace(SAN, on=frozenset({UseKind.SWAP}))
@@ -51,19 +56,44 @@ class Court:
     fences: Fences | None = None
     runs: Any = None
     clearing: Any = None
-    volumes: Callable[[Agreement], VolumeStages] = lambda _: VolumeStages()
-    pods: PodStages | None = None
-    pools: Stage | None = None
-    whole: Any = None
-    default_wait: Any = None
+    pods: PodStages = field(default_factory=PodStages)
+    whole_groups: tuple[str, ...] = ()
+    managers: Any = None  # of guests
+    recorded: list[tuple[Intent, Verdict]] = field(default_factory=list)  # about the single disks of a ZFS command
+    _made: dict[str, tuple[tuple[object, ...], Any]] = field(default_factory=dict)
+
+    def _kept(self, name: str, make: Callable[[], T], *inputs: object) -> T:
+        """As in a daemon, a part outlasts a request. It is made anew after a restart, or if an input is replaced."""
+        inputs = (self.node.leases, *inputs)
+        if name not in self._made or not all(map(operator.is_, inputs, self._made[name][0])):
+            self._made[name] = inputs, make()
+        return self._made[name][1]
+
+    @property
+    def parts(self) -> VolumeParts:
+        node = self.node
+        maps = VolumeMaps(node.disks, self.whole_groups)
+        make = partial(VolumeParts, node.client, node.devices, node.leases, maps, lambda *_: None)
+        return self._kept("parts", make, self.whole_groups)
+
+    @property
+    def volumes(self) -> Volumes:
+        make = partial(Volumes, self.node.client, self.parts, managers=self.managers)
+        return self._kept("volumes", make, self.parts, self.managers)
+
+    @property
+    def watch(self) -> PoolWatch:
+        node = self.node
+        make = partial(PoolWatch, node.devices, node.leases, node.disks, node.current, SimpleNamespace(adopted=True))
+        return self._kept("watch", make)
 
     def judge(self, entry: Entry) -> tuple[Intent, Verdict]:
         """The verdict about a new request, and the request as its record tells it."""
         return run(self.judging(entry))
 
-    async def judging(self, entry: Entry, stages: Any = None) -> tuple[Intent, Verdict]:
+    async def judging(self, entry: Entry) -> tuple[Intent, Verdict]:
         request = Request.of(replace(entry, asked_ns=boot_ns()))
-        verdict = await self.in_time(stages).verdict(request)
+        verdict = await self.in_time().verdict(request)
         return request.intent, verdict
 
     def in_time(self, stages: Any = None) -> AnswerInTime:
@@ -83,23 +113,39 @@ class Court:
         find = Resolver(node.devices, node.leases, node.tables, node.disks).find
         return Preparation(node.current, self.runs, find, self.clearing)
 
-    def stages(self) -> Judge:
+    def stages(self) -> PoolJudge:
+        return self._kept("stages", self._wire, self.view, self.fences, self.volumes, self.pods)
+
+    def _wire(self) -> PoolJudge:
+        """Call the daemon's own wiring."""
         node = self.node
-        consent = Consent(self.view, node.leases)
-        fencings = ManagerFencings(self.view, node.store, ME.node)
-        lease = LeaseStage(ME.node, node.devices, node.leases, consent, fencings, self.fences, self.whole)
-        agreement = Agreement(consent, lease, default_wait=self.default_wait)
-        volumes = self.volumes(agreement)
-        return Judge(
-            Resolver(node.devices, node.leases, node.tables, node.disks),
-            PartitionStage(node.leases, node.disks),
-            PolicyStage(node.current, node.devices),
-            LeaseMode(node.tables, node.disks),
-            agreement,
-            volumes,
-            ReaderStage(node.leases, node.devices, node.disks, (volumes.use, agreement.reach)),
+        base: Any = SimpleNamespace(
+            settings=Settings(),
+            me=node.client.me,
+            policy=node.current,
+            store=node.store,
+            recorder=SimpleNamespace(verdict=lambda intent, verdict, *_: self.recorded.append((intent, verdict))),
+            disks=node.disks,
+            reserved=ReservedLuns((), node.sysfs, node.client.me.boot_id),
+            run_dir=node.sysfs,
+        )
+        core: Any = SimpleNamespace(
+            tables=node.tables,
+            devices=node.devices,
+            client=node.client,
+            leases=node.leases,
+            reservations=node.reserving,
+        )
+        return wiring._make_judge(
+            base,
+            core,
+            resolver=Resolver(node.devices, node.leases, node.tables, node.disks),
+            consent=Consent(self.view, node.leases),
+            fences=self.fences,
+            fencings=ManagerFencings(self.view, node.store, node.client.me.node),
+            volumes=self.volumes,
             pods=self.pods,
-            **({"pools": self.pools} if self.pools else {}),
+            pools=self.watch,
         )
 
     def rules(self, *rules: Rule, **defaults: Any) -> None:

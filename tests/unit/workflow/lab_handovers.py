@@ -38,8 +38,6 @@ class Side(Shared):
         self.answers = threading.Event()
         self.answers.set()
         self.store.during = self._note_wishes
-        stages = court.stages()
-        monkeypatch.setattr(court, "stages", lambda: stages)  # as in a daemon, they outlast a request
         monkeypatch.setattr(guests, "process", lambda _: guests.Process.of("kvm", f"-id 1 {self.options}".split()))
         monkeypatch.setattr(agreement, "SOON_POLL_S", 0.001)
         monkeypatch.setattr(agreement, "soon_ns", self._soon_ns)

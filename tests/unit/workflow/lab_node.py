@@ -34,6 +34,7 @@ from enforcer.workflow.leasing import leases as leases_module
 from enforcer.workflow.leasing import releases, session_life
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests import default_wait
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from tools.rig.disks import Does, LabDisks
 from tools.rig.tables import DictTables
@@ -45,6 +46,7 @@ DISK, PART, PART2, SECOND = DevNum(8, 0), DevNum(8, 1), DevNum(8, 2), DevNum(8, 
 A, A1, A2, B = ResourceId("wwn-a"), ResourceId("wwn-a", ("p1",)), ResourceId("wwn-a", ("p2",)), ResourceId("wwn-b")
 SAN = Rule("san", frozenset(UseKind) - {UseKind.UMOUNT}, match=Match(device=("wwn-*",)))
 SECONDS = 1_000_000_000
+MOMENTS = {name: getattr(default_wait, name) for name in ("_MOMENT_NS", "_AUDIT_MOMENT_NS")}
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -279,10 +281,11 @@ class Node:
             system=lambda **_: SystemDevices(self.system),
             deadline=self.sessions,
         )
-        client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
+        self.client = LeaseClient(self.store, ME, lambda: self.session_until_ns, multi_attached=self.multi_attached)
         uses = Uses(self.tables, self.disks)
+        self.reserving = self.reservations()
         self.leases = Leases(
-            client, self.devices, uses, self.disks, self.reservations(), lambda *what: self.tell(*what)
+            self.client, self.devices, uses, self.disks, self.reserving, lambda *what: self.tell(*what)
         )
         for dev in self.there:
             self.devices.classify(dev)
@@ -362,6 +365,12 @@ class Node:
         return {lease.resource: (lease.token, str(hold)) for lease, hold in self.leases.held()}
 
 
+def refuse_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give a holder no moment to let go, or each refusal would take a second. test_default_wait.py tests that."""
+    for name in MOMENTS:
+        monkeypatch.setattr(default_wait, name, 0)
+
+
 def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     node = Node(tmp_path / "root")
     node.add(disk(DISK, "sda", A))
@@ -371,6 +380,7 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     node.build()
 
     monkeypatch.setattr(veto_checks, "WATCH_S", 0.01)
+    refuse_at_once(monkeypatch)
     monkeypatch.setattr(leases_module, "boot_ns", node.now)
     monkeypatch.setattr(releases, "boot_ns", node.now)
     monkeypatch.setattr(session_life, "boot_ns", node.now)

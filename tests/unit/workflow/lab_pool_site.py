@@ -7,7 +7,7 @@ import os
 from types import SimpleNamespace
 
 from lab_court import entry
-from lab_node import DISK, ME, OTHER, SECOND, disk
+from lab_node import DISK, OTHER, SECOND, disk
 from lab_pool_labels import ZFS_LIST_AT, zfs_label
 
 from enforcer.kernel.abi import GuardFlag, Op
@@ -16,14 +16,10 @@ from enforcer.model.resource import DevNum, ResourceId
 from enforcer.storage import mounts
 from enforcer.storage.pools import md
 from enforcer.storage.pools.zfs import Config
-from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.pools import watch
 from enforcer.workflow.pools.late_members import LateMembers
 from enforcer.workflow.pools.older_pools import OlderPools
 from enforcer.workflow.requests import pool_judge
-from enforcer.workflow.requests.pool_judge import PoolJudge
-from enforcer.workflow.requests.pool_stage import PoolStage
-from enforcer.workflow.requests.whole_pool import WholePool
 from tools.rig.disks import SIZE
 from tools.rig.labels import md_label
 
@@ -42,7 +38,7 @@ class Site:
     def __init__(self, court, monkeypatch):
         self.court, self.node, self.store = court, court.node, court.node.store
         self.in_md, self.imported, self.suspended, self.tool_runs = {}, {}, False, True
-        self.recorded, self.conflicts, self.config = [], [], Config()
+        self.conflicts, self.config = [], Config()
         court.paths |= PATHS
         self.node.add(disk(THIRD, "sde", C))
         for dev in PATHS.values():
@@ -62,12 +58,17 @@ class Site:
 
     def start(self):
         node = self.node
-        self.watch = watch.PoolWatch(node.devices, node.leases, node.disks, node.current, SimpleNamespace(adopted=True))
-        self.court.pools = PoolStage(self.watch, node.devices.table.pools, node.tables, node.disks).choose
-        client = LeaseClient(self.store, ME, lambda: None)
-        self.court.whole = WholePool(client, node.leases, node.devices.table.pools, self.watch.readings)
+        self.watch = self.court.watch
         self.late = LateMembers(node.devices, node.leases, self.watch.readings)
         self.older = OlderPools(node.devices, node.leases, self.watch, lambda *_: None)
+
+    @property
+    def recorded(self):
+        return [(intent.dev, verdict.effect) for intent, verdict in self.court.recorded]
+
+    @property
+    def last_recorded(self):
+        return self.court.recorded[-1][1]
 
     def label(self, pool, *devices):
         at, label = (4096, md_label(bytes.fromhex(pool.id))) if pool.kind is PoolKind.MD else (ZFS_LIST_AT, None)
@@ -79,13 +80,7 @@ class Site:
 
     async def asks(self, dev, comm="mdadm", op=Op.FILE_OPEN, **more):
         node, self.tool_runs = self.node, True
-
-        def record(request, verdict):
-            self.recorded.append((request.found.dev, verdict.effect))
-            self.last_recorded = verdict
-
-        judge = PoolJudge(self.court.stages(), node.devices, node.leases, self.watch, node.disks, record)
-        verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more), judge))[1]
+        verdict = (await self.court.judging(entry(op, dev, comm=comm.encode(), tid=os.getpid(), **more)))[1]
         node.leases.permit_over(5)
         return verdict
 

@@ -9,7 +9,6 @@ import pytest
 from lab_court import TABLE, Court, entry
 from lab_node import ME, SECOND, B, disk
 
-from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.kernel import abi
 from enforcer.model.extents import Extents
 from enforcer.model.intent import Verdict
@@ -18,14 +17,11 @@ from enforcer.model.volumes import inside
 from enforcer.storage import dmtable
 from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.storage.lvm import tables
-from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import Group, Segment, Volume
 from enforcer.storage.names import LvmUuid
-from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.volumes.groups import Groups, Seen
 from enforcer.workflow.volumes.loads import VolumeTable
 from enforcer.workflow.volumes.old_maps import OldMaps
-from enforcer.workflow.volumes.parts import VolumeParts
 
 GROUP = "g" * 32
 X, Y = DevNum(253, 1), DevNum(253, 2)
@@ -54,10 +50,8 @@ class Shared:
         self.court, self.node, self.written = court, court.node, dict[str, tuple[int, int]]()
         node = self.node
         node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
-        client = LeaseClient(node.store, ME, lambda: None)
-        self.parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks), lambda *_: None)
-        self.volumes = Volumes(client, self.parts, managers=managers)
-        court.volumes = lambda agreement: self.volumes.stages((), agreement)
+        court.managers = managers
+        self.parts, self.volumes = court.parts, court.volumes
         monkeypatch.setattr(dmtable, "named", lambda _disks, table: table)
         monkeypatch.setattr(Groups, "on", self._seen)
         monkeypatch.setattr(OldMaps, "_table", self._table)

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from lab_court import Court, entry, mount, refuses
-from lab_node import A1, A2, DISK, ME, OTHER, PART, SAN, SECOND, B, run, turn
+from lab_node import A1, A2, DISK, ME, MOMENTS, OTHER, PART, SAN, SECOND, B, run, turn
 
 from enforcer.cluster.etcd.records import trim_facts
 from enforcer.kernel.abi import EventKind
@@ -21,12 +21,9 @@ from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES
 from enforcer.policy.parse import parse
 from enforcer.policy.rules import RuleMode
-from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import default_wait
-from enforcer.workflow.requests.default_wait import DefaultWait
 from enforcer.workflow.volumes import letting_go
 from enforcer.workflow.volumes.letting_go import LettingGo, entry_in_notes
-from enforcer.workflow.volumes.wishes import Wishes
 
 NOTE = ResourceId(WISHES, ("leaving-1",))
 
@@ -47,9 +44,10 @@ class Site:
         monkeypatch.setattr(clock, "time", SimpleNamespace(**vars(time) | still))
         for module in default_wait, letting_go:
             monkeypatch.setattr(module, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": self._sleep}))
-        client = LeaseClient(node.store, ME, lambda: None)
-        self.wishes = Wishes(client)
-        self.court = Court(node, default_wait=DefaultWait(client, self.wishes))
+        for name, ns in MOMENTS.items():
+            monkeypatch.setattr(default_wait, name, ns)
+        self.court = Court(node)
+        self.wishes = self.court.volumes.wishes
 
     async def _sleep(self, seconds):
         self.now_s += max(0.001, seconds)

@@ -14,7 +14,6 @@ from lab_node import ME, OTHER, SAN, SECOND, B, disk, run
 from enforcer.audit import record, tell
 from enforcer.audit.view import Record
 from enforcer.cli import group_table
-from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.kernel.abi import AskFlag
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect
@@ -23,12 +22,9 @@ from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import CHANGE, METADATA, WISHES, inside
 from enforcer.policy.rules import Match, RuleMode
 from enforcer.storage import guests, sources
-from enforcer.storage.lvm.maps import VolumeMaps
 from enforcer.storage.lvm.metadata import BadMetadata, Group, Segment, Volume
-from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.requests import callers, volume_changes, volume_uses, volume_words
 from enforcer.workflow.volumes import groups, old_maps
-from enforcer.workflow.volumes.parts import VolumeParts
 
 FAR_DISK, FAR = DevNum(8, 64), ResourceId("wwn-0x5000c5000000fa00")
 THIRD_DISK, THIRD = DevNum(8, 80), ResourceId("wwn-0x5000c5000000fb00")
@@ -43,12 +39,8 @@ class Lvm:
         self.names, self.readable, self.damaged = {"xid": "x", "farid": "far"}, {SECOND: "near"}, False
         node = court.node
         node.add(disk(SECOND, "sdb", B, start=0, size_bytes=1 << 24))
-        client = LeaseClient(node.store, ME, lambda: None)
-        parts = VolumeParts(client, node.devices, node.leases, VolumeMaps(node.disks, whole), lambda *_: None)
-        court.volumes = lambda agreement: Volumes(client, parts).stages(("lvm",), agreement)
-        stages = court.stages()
-        monkeypatch.setattr(court, "stages", lambda: stages)
-        monkeypatch.setattr(callers, "runs", lambda _tid, program: program == "lvm")
+        court.whole_groups = whole
+        monkeypatch.setattr(callers, "runs", lambda _tid, program: program.endswith("/lvm"))
         monkeypatch.setattr(guests, "command_line", lambda _pid: self.line.split())
         self.paths = {b"/dev/sdb": SECOND, b"/dev/sde": FAR_DISK, b"/dev/sdf": THIRD_DISK}
         monkeypatch.setattr(sources, "resolve", lambda _tid, path: self.paths.get(path))

@@ -32,7 +32,6 @@ class Maps:
     def __init__(self, court):
         self.court = court
         self.node = court.node
-        self.stages = court.stages()
         self.has(LOCAL)
         for dev in (MAP, TOP):
             self.node.add(self.node.there[dev])
@@ -54,7 +53,7 @@ class Maps:
     async def load(self, dev):
         self.caller(IN_CALL)
         self.court.table = DmTable("own", "", MAP, _linear(dev))
-        return (await self.court.judging(TABLE, self.stages))[1].effect
+        return (await self.court.judging(TABLE))[1].effect
 
     def unguarded(self):
         return {dev for dev in (MAP, TOP) if self.node.entry(dev) and self.node.state(dev) is GuardState.UNGUARDED}
