@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from enforcer.linux.descriptors import pidfd_open
 from enforcer.lost import single_instance
 from enforcer.model.errors import EnforcerError
 from tools.chaos import __main__ as chaos
@@ -47,7 +48,7 @@ def test_busy_processes_weigh_as_much_as_a_machine_and_end_with_the_run(end):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", RUN], cwd=ROOT, start_new_session=True, **pipes) as run:
         machine, *busy = map(int, run.stdout.readline().split())
-        handles = [os.pidfd_open(pid) for pid in busy]
+        handles = [pidfd_open(pid) for pid in busy]
         assert [weight(pid) for pid in busy] == [weight(machine)] * 2
         for pid in (machine, *busy):  # until then, setpriv may not have asked for the signal
             while Path(f"/proc/{pid}/comm").read_text() == "setpriv\n":

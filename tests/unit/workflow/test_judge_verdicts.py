@@ -12,7 +12,7 @@ import pytest
 from lab_court import BROKEN, LATE, LOCAL, MISTAKE, ONLY_SWAP, TABLE, Court, entry, mount, refuses
 from lab_marks import mmp
 from lab_node import OTHER, PART, SAN, SECOND, B, disk, run
-from lab_waiting import HANG_S
+from lab_waiting import in_vain
 
 from enforcer.kernel import abi
 from enforcer.kernel.abi import AskFlag, GuardState, Op
@@ -264,13 +264,15 @@ def test_at_the_deadline_nothing_is_recorded_of_what_was_found_half(
 ) -> None:
     """The device behind a path is known by then; the other stages were not asked about it."""
     court.paths[b"/dev/disk"] = SECOND
-    court.rules(SAN, deadline_s=0.1)
+    court.rules(SAN, deadline_s=3600.0)  # so no slow stage before the store can reach it
+    asked = []
 
     async def silent(*_: object, **__: object) -> None:
-        await asyncio.sleep(HANG_S)
+        asked.append(True)
+        await asyncio.Event().wait()
 
     monkeypatch.setattr(court.node.leases, "acquire", silent)
-    intent, verdict = court.judge(mount(None, source=b"/dev/disk"))
+    intent, verdict = run(in_vain(court.judging(mount(None, source=b"/dev/disk")), lambda: asked))
     assert refuses(verdict, errno.EAGAIN) and verdict.source is Source.DEADLINE
     assert (intent.dev, intent.device, intent.source) == (None, None, "/dev/disk")
 

@@ -79,7 +79,8 @@ def test_a_release_takes_no_more_calls_if_many_are_due_at_once(node: Node, name:
         giving_back.cancel()
         await node.leases.release_unused()
         # How often the loop turns depends on the threads.
-        ours = (each for each in profile.getstats() if "/lib/python" not in each.code.co_filename)
+        in_python = (each for each in profile.getstats() if not isinstance(each.code, str))  # 3.15 lists builtins too
+        ours = (each for each in in_python if "/lib/python" not in each.code.co_filename)
         return sum(each.callcount for each in ours) / len(numbers)
 
     async def scenario() -> None:
