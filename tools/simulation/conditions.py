@@ -44,8 +44,8 @@ class Conditions:
         self._ended_s[name] = world.now
 
     def hit(self, names: Collection[str], kind: str = "") -> Fault | None:
-        """Find the newest of these faults that hits a request of this kind."""
-        for fault in reversed(self.faults):
+        """Find the newest of these faults that hits a request of this kind. No other fault ends an outage."""
+        for fault in (*(each for each in self.faults if each.name == "away"), *reversed(self.faults)):
             if fault.name in names and fault.aim in ("", kind):
                 fault.hits += 1
                 return fault
