@@ -129,11 +129,11 @@ def test_a_few_lost_reads_excuse_no_lost_session():
 
 
 def test_a_failure_shrinks_to_the_steps_that_it_needs():
-    """A cut trusts etcd's clock, so a session that ends early costs a healthy holder its disk."""
+    """A cut trusts etcd's clock, so a session that ends early breaks its promise."""
     needed = Step("mount", for_s=9, at_s=READY_S), Step("expire", at_s=READY_S + 1)
     others = [Step(what, 1, at_s=READY_S, disk=1) for what in ("open", "reload", "slow-disks", "mount", "starve")]
     plan = Plan(1, Setup(takeover="cut", ttl_s=12), (*others[:2], needed[0], *others[2:], needed[1]))
-    assert runs.shrink(plan, "evicted").steps == needed
+    assert runs.shrink(plan, "broken-cut").steps == needed
 
 
 @pytest.mark.parametrize(("after_s", "judges"), [(0.1, []), (5, ["exception"])])

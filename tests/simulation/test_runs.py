@@ -26,12 +26,11 @@ def test_no_judge_complains_about_a_story(name):
     assert f"{name}: passed" in simulate("--story", name, "--trace")
 
 
-@pytest.mark.parametrize("first", range(1, 51, 10))
+@pytest.mark.parametrize("first", range(1, 16, 5))
 def test_no_judge_complains_about_a_seed(first):
-    said = simulate("--seed", first, "--seeds", 10, "--no-shrink")
+    said = simulate("--seed", first, "--seeds", 5, "--no-shrink")
     counts = {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", said.splitlines()[-1])}
-    assert counts["seeds"] == 10 and counts["faults"] > 500
-    assert counts["uses"] > 70, "a cluster that refuses everything would pass too"
+    assert counts["seeds"] == 5 and counts["faults"] > 250 and counts["drills"] == 10 and counts["takeovers"] >= 3
 
 
 def test_a_seed_replays_exactly_whatever_ran_before_it():

@@ -31,6 +31,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from tools.mutants import (
+    _failover,
     chaos,
     cluster,
     cut,
@@ -62,6 +63,7 @@ from tools.packaging import bpf
 
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
+    _failover,
     *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)

@@ -29,6 +29,7 @@ class Device:
     down: bool = False
     gone: bool = False
     cut: bool = False  # by the revoker
+    astray: Lun | None = None  # the storage array has put this LUN behind the disk, and the kernel does not know
     outdated: bool = False  # another node has written since its cache was dropped
 
     @property
@@ -120,6 +121,18 @@ class BlockLayer:
         self.machine.lun(disk.name, disk.dev, lun.name, size=SECTORS)
         return self.add(disk)
 
+    def restore(self, disk: Device) -> Device:
+        """Find a deleted disk again, as a new one. A scan may have done that already."""
+        found = (each for each in self.disks() if each.lun is disk.lun and each.login == disk.login)
+        return disk if disk.lun is None else next(found, None) or self.add_disk(disk.lun, disk.login)
+
+    def revive(self, disk: Device) -> Device:
+        """End the fault of a disk that is down or gone. It does not end a cut."""
+        if not disk.cut:
+            disk = self.restore(disk)
+            self.set_down(disk, disk.cut)
+        return disk
+
     def remove(self, device: Device) -> None:
         device.gone = True
         del self.devices[device.dev]
@@ -130,7 +143,8 @@ class BlockLayer:
         """Let a disk fail its commands, or take them again. md drops such a member, unless it is the last one."""
         disk.down = down
         (self.mapper.failed.add if down else self.mapper.failed.discard)(disk.dev)
-        self.machine.write(self.machine.dirs[disk.name] / "device/state", "transport-offline" if down else "running")
+        state = "offline" if disk.cut else "transport-offline" if down else "running"
+        self.machine.write(self.machine.dirs[disk.name] / "device/state", state)
         members = [file for file in self.files if file.holder == "md0" and file.writes]
         if any(file.device.paths() for file in members):
             for file in members:

@@ -18,6 +18,7 @@ from enforcer.storage.usage import Usage, Writer
 from enforcer.storage.vetoes.medium import SgIo
 from tools.rig import disks
 from tools.rig.array import ScsiPath
+from tools.rig.machine import naa, page83
 from tools.simulation.block import Device
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import sleep, world
@@ -55,6 +56,10 @@ class Disks(disks.Disks):
 
     def behind(self, tid: int, path: bytes) -> DevNum | None:
         return next((dev for dev, each in self._block.devices.items() if path == f"/dev/{each.name}".encode()), None)
+
+    def inquiry(self, dev: DevNum, code: int) -> bytes:
+        astray = self._block.devices[dev].astray if dev in self._block.devices and code == 0x83 else None
+        return page83(naa(astray.name.removeprefix("wwn-0x"))) if astray else super().inquiry(dev, code)
 
     def is_live(self, dev: DevNum) -> bool:
         return dev in self._block.devices and self._kernel.gate.live(self._block.devices[dev])

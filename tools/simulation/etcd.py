@@ -15,6 +15,7 @@ from tools.simulation.scheduler import world
 Json = dict[str, Any]
 ROOT = "/enforcer/sim/"
 _Pairs = dict[str, Json]
+_Snapshot = tuple[list[_Pairs], dict[str, str]]
 _MOST_OPS = 128
 _HOLDS = {"EQUAL": operator.eq, "LESS": operator.lt, "GREATER": operator.gt}
 
@@ -39,10 +40,27 @@ class Etcd:
         pairs = self._history[-1]
         return {key.removeprefix(prefix): _value(pairs[key]["value"]) for key in pairs if key.startswith(prefix)}
 
+    def session_end_s(self, boot_id: str) -> float | None:
+        """Tell when the session of this boot ends, unless it is renewed. None if it has none."""
+        sessions = (pair for key, pair in self._history[-1].items() if key.startswith(f"{ROOT}node/"))
+        own = (pair for pair in sessions if _value(pair["value"])["boot_id"] == boot_id)
+        return max((self._ends_s[pair["lease"]] for pair in own), default=None)
+
     def end_session(self, node: str) -> None:
         """End a session before its time, as a former leader of etcd can."""
         if pair := self._history[-1].get(f"{ROOT}node/{node}"):
             self.call("/v3/lease/revoke", {"ID": pair["lease"]}, "a fault")
+
+    def snapshot(self) -> _Snapshot:
+        return list(self._history), dict(self._ttls)
+
+    def restore(self, snapshot: _Snapshot) -> None:
+        """Go back in time. Each session gets its full ttl again."""
+        self._history = list(snapshot[0])
+        self._ttls = dict(snapshot[1])
+        world.say("etcd", f"is restored to revision {len(self._history) - 1}")
+        for lease in self._ttls:
+            self._keepalive({"ID": lease}, {})
 
     def call(self, path: str, body: Json, who: str) -> tuple[int, Json]:
         """Carry a request out. Returns the HTTP status and the answer."""

@@ -9,13 +9,14 @@ from collections.abc import Mapping
 
 from enforcer.kernel.abi import GuardFlag
 from tools.simulation import messages
+from tools.simulation._promises import Promises
 from tools.simulation.block import Device, File
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import world
 from tools.simulation.storage import Lun, Setup
 
-_OF_RENEWALS = ("kill-keeper", "stop-keeper", "slow-state")
+_OF_RENEWALS = ("kill-keeper", "stop-keeper", "slow-state", messages.RESTORED)
 
 
 class Judges:
@@ -28,15 +29,37 @@ class Judges:
         self._etcd = etcd
         self._lapsed: set[str] = set()  # see messages.LAPSE
         self._sessions: set[str] = set()
+        self._promises = Promises(etcd, setup.ttl_s)
+        self.switched_off: set[str] = set()  # the boots that a fence agent has ended
 
     @property
     def kernels(self) -> list[Kernel]:
         return [kernel for kernel in self.boots if kernel.host.on]
 
+    def changed(self, who: str) -> None:
+        """Judge a revision of etcd that this process has written."""
+        self._promises.changed(who)
+        self._promises.of_fences(self.kernels)
+        self.check()
+
+    def oust(self, node: str) -> None:
+        """Permit the eviction of a node that has a session, because a cluster manager asks for it."""
+        boots = {kernel.boot_id for kernel in self.kernels if kernel.host.name == node}
+        self._promises.ousted |= boots
+        self._lapsed |= boots
+
+    def lose_leases(self) -> None:
+        """Note that etcd is about to forget all leases. Each writer needs one again from its next one on."""
+        self._promises.forget_leases()
+        for file in (file for kernel in self.kernels for file in kernel.block.files):
+            file.unprotected = True
+
     def check(self) -> None:
         """Judge the present moment. Call it when a use begins or ends, and when store, array or paths change."""
         leases = self._etcd.records("res/")
         self._follow_sessions(leases)
+        for kernel in self.kernels:
+            self._promises.of_deadline(kernel)
         files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
         writers = [(kernel, file) for kernel, file in files if file.device.writable()]
         for (kernel, file), (other, theirs) in itertools.product(writers, files):
@@ -44,10 +67,11 @@ class Judges:
                 theirs.overtaken = kernel.boot_id
         events = next(world.numbers)
         for kernel, file in writers:
-            self._of_writer(kernel, file, [key for key, each in leases.items() if each["boot_id"] == kernel.boot_id])
+            self._of_writer(kernel, file, {key: x for key, x in leases.items() if x["boot_id"] == kernel.boot_id})
             if file.mirror and file.device.lun:
                 file.device.lun.events = events
         for kernel, file in files:
+            self._promises.of_file(kernel, file)
             for path in file.device.paths() if file.device.lun else ():
                 if path.lun and not path.lun.array.admits(path.login):
                     self.evicted(kernel, f"the array refuses its writes by {path.name}")
@@ -74,14 +98,16 @@ class Judges:
                 if boot in self._sessions and boot not in holders and not used:
                     self._lapsed.remove(boot)
 
-    def _of_writer(self, kernel: Kernel, file: File, leases: list[str]) -> None:
+    def _of_writer(self, kernel: Kernel, file: File, leases: Mapping[str, Json]) -> None:
         device = file.device
         if device.lun is None:
             return
         if file.overtaken:
             world.wrong("two-writers", f"{kernel.boot_id} can write to {device.name}, beside or after {file.overtaken}")
-        if any(key.startswith((f"{device.lun.name}//", f"{device.lun.name}/{device.part}/")) for key in leases):
+        covering = f"{device.lun.name}//", f"{device.lun.name}/{device.part}/"
+        if own := [lease for key, lease in leases.items() if key.startswith(covering)]:
             file.unprotected = False
+            self._promises.of_writer(kernel, file, own)
         elif not file.unprotected:
             world.wrong("no-lease", f"{kernel.boot_id} can write to {device.name}, and etcd has no lease for that")
         if f"{device.lun.name}/{device.part}" in self._etcd.records("clean/"):
@@ -93,6 +119,9 @@ class Judges:
     def begins(self, kernel: Kernel, file: File) -> None:
         """Judge a file that has just become a writer."""
         device = file.device
+        inside = {str(boot_id) for _, boot_id in device.lun.array.inside} if device.lun else set()
+        for boot_id in inside - {kernel.boot_id}:
+            world.wrong("two-writers", f"{kernel.boot_id} uses {device.name}, and a write of {boot_id} can still land")
         if device.outdated and device.writable() and not file.direct:
             world.wrong("old-cache", f"{kernel.boot_id} uses {device.name} with blocks from before another's writes")
 
@@ -140,7 +169,7 @@ class Judges:
 
     def refusal(self, kernel: Kernel, reason: str) -> None:
         """Every writer here is a node of the cluster, so no veto may name a stranger."""
-        if any(words in reason for words in messages.FALSE_REFUSALS):
+        if any(words in reason for words in messages.FALSE_REFUSALS) and not self._had(kernel, messages.REMAPPED):
             world.wrong("false-veto", f"{kernel.boot_id}: {reason}")
 
     def warning(self, kernel: Kernel, text: str) -> None:

@@ -276,6 +276,15 @@ class Kernel:
         self.machine.restack(mapped.name, *(path.name for path in paths))
         self.block.announce("change", mapped)
 
+    def drop_paths(self, mapped: Device) -> None:
+        """Give a multipath map the revoker's error table, about which the gate does not ask."""
+        mapped.below = []
+        for file in [file for file in self.block.files if file.holder == mapped.name]:
+            self.close(file)
+        self.block.mapper.multipath[mapped.dev] = []
+        self.machine.restack(mapped.name)
+        self.block.announce("change", mapped)
+
 
 def _source(device: Device) -> object:
     return c_text(f"/dev/{device.name}", 1024)

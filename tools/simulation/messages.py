@@ -16,6 +16,8 @@ OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has 
 NO_SESSION = "no-session"
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
+REMAPPED = "remapped"  # the storage array has put another LUN behind a path
+RESTORED = "restored"  # etcd has gone back in time
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 FALSE_REFUSALS = ("does not know has mounted", "none of ours", "the array has put", "an internal error")
 _HELD_UP = ("stop-daemon", "starve", "slow-state")
@@ -33,6 +35,9 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
     "^a reload does not apply|^the last session has a ttl": (EDITED,),
+    "is not fenced, and not tried again": tuple(ANYWHERE + each for each in ("off", LAPSE)),
+    "the array has put .* behind": (REMAPPED,),
+    "the lease store went back in time": (RESTORED,),
     "is not handed over to": (ANYWHERE + "migrate",),
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),

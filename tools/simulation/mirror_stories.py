@@ -121,6 +121,8 @@ def _member_refused_by_a_rule(site: Site) -> None:
     assert site.nodes[0].boot.verb("policy-reload")["ok"]
     assert Use(site, Step("mount", disk=_OLD)).worked()
     assert "rule no" in site.nodes[0].refusals[0]
+    (site.nodes[0].place / "policy.d/10-no.toml").unlink()
+    assert site.nodes[0].boot.verb("policy-reload")["ok"]
 
 
 def _edit_rule(site: Site, old: str, new: str) -> None:

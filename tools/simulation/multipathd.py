@@ -69,5 +69,6 @@ class Multipathd:
                     self.paths_changed()
                 return False
             world.say(self._process.name, told)
+            mapped.cut = False
             self._changed()
             return True

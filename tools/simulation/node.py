@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
 import threading
@@ -19,10 +20,11 @@ from enforcer.daemon.core import Start
 from enforcer.daemon.loop import Loop
 from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
-from enforcer.lost import files, single_instance
-from enforcer.model.clock import boot_ns
+from enforcer.lost import single_instance
 from tools.rig.uevents import Uevents
-from tools.simulation.conditions import Conditions
+from tools.simulation._agents import Agent, Switch
+from tools.simulation._revoker import Revoker
+from tools.simulation.conditions import Conditions, Fault
 from tools.simulation.disks import Disks
 from tools.simulation.judges import Judges
 from tools.simulation.kernel import Kernel
@@ -30,7 +32,7 @@ from tools.simulation.loop import VirtualLoop
 from tools.simulation.messages import NO_SESSION
 from tools.simulation.multipathd import Multipathd
 from tools.simulation.network import PORT, Network
-from tools.simulation.scheduler import Host, Process, sleep, world
+from tools.simulation.scheduler import Host, Process, world
 from tools.simulation.storage import Lun, Setup
 
 _SETTINGS = """
@@ -52,6 +54,7 @@ renew = "{renew_s}s"
 hypervisor_pauses = "no"
 """
 _TAKEOVERS = {"none": "", "cut": 'cut = "3s"', "reserve": 'reservation = ["wwn-*"]'}
+_AGENT = '[fencing.node-{n}]\nagent = "{place}/fence_switch"\noptions = {{ plug = "node-{n}" }}\n'
 _POLICY = """
 [[rule]]
 id = "san"
@@ -68,7 +71,17 @@ _FILES = {
 
 
 class _DaemonLoop(Loop, VirtualLoop):
-    """The daemon's own loop, with its pool of threads."""
+    """The daemon's own loop, with its pool of threads. Its only child process is the fence agent."""
+
+    switches: dict[str, Switch]
+
+    async def subprocess_exec(self, protocol_factory: Any, program: Any, *_: Any, **how: Any) -> Any:
+        if not program.endswith("/fence_switch"):
+            world.wrong("simulation", f"the product has tried to run {program}")
+        protocol = protocol_factory()
+        agent = Agent(self.switches, protocol, how["stdin"], how["stdout"])
+        protocol.connection_made(agent)
+        return agent, protocol
 
 
 class Node:
@@ -82,24 +95,46 @@ class Node:
         self.network = network
         self.judges = judges
         self.conditions = Conditions()
+        self._off = contextlib.ExitStack()
         self.audit_only = False
         self.starts = Counter[str]()
         self.refusals: list[str] = []  # the reasons, as the journal has them
+        self.switch = Switch(self.conditions, lambda: self.boot.host.on, self._switched_off)
+        self.switches: dict[str, Switch] = {}  # of all nodes
         (place / "policy.d").mkdir(parents=True)
         (place / "policy.d/50-san.toml").write_text(_POLICY + f'wait = "{setup.wait_s}s"' * bool(setup.wait_s))
         text = _SETTINGS.format(place=place, ttl_s=setup.ttl_s, renew_s=setup.ttl_s // 6)
-        (place / "enforcer.toml").write_text(text + _TAKEOVERS[setup.takeover])
+        (place / "enforcer.toml").write_text(text + _TAKEOVERS[setup.takeover] + self._fencing())
         self.settings = settings.load(place / "enforcer.toml")
         self.boot = Boot(self)
 
+    def _fencing(self) -> str:
+        """Install the fence agent, and return its settings."""
+        if not self.setup.agents:
+            return ""
+        self.place.chmod(0o755)
+        (self.place / "fence_switch").touch(0o755)
+        tables = "".join(_AGENT.format(n=n, place=self.place) for n in range(self.setup.nodes))
+        return f"\n[fencing]\non_demand = {str(self.setup.agents == 'on-demand').lower()}\n{tables}"
+
+    def _switched_off(self) -> None:
+        self.judges.evicted(self.boot.kernel, "a fence agent switches it off")
+        self.judges.switched_off.add(self.boot.id)
+        self.power_off()
+
     def power_off(self) -> None:
-        self.boot.judge_tasks(midway=True)
-        self.boot.host.on = False
-        shutil.rmtree(self.boot.host.root)
+        if self.boot.host.on:
+            world.say(self.boot.id, "is off")
+            self.boot.judge_tasks(midway=True)
+            self.boot.host.on = False
+            self._off.enter_context(self.conditions.under(Fault("off", hits=1)))
+            shutil.rmtree(self.boot.host.root)
 
     def power_on(self) -> None:
-        self.boot = Boot(self)
-        self.boot.install()
+        if not self.boot.host.on:
+            self._off.close()
+            self.boot = Boot(self)
+            self.boot.install()
 
 
 class Boot:
@@ -133,7 +168,9 @@ class Boot:
         self.start("keeper")
         self.start("daemon")
         if self.node.setup.takeover == "cut":
-            Process(f"{self.id} revoker", self.host).spawn(self._revoke)
+            deletes = self.node.setup.stack not in ("partitions", "volumes")
+            revoker = Revoker(self.kernel, self.multipathd, self.node.judges, deletes=deletes)
+            Process(f"{self.id} revoker", self.host).spawn(revoker.run)
 
     def read_settings(self) -> None:
         """Load the settings for the next start of a program. That depends on the machine that reads them."""
@@ -165,6 +202,7 @@ class Boot:
         if any(file.dirty for file in self.kernel.block.files):  # only a look tells it from an older writer
             self.node.conditions.note("older-reader")
         loop = _DaemonLoop()
+        loop.switches = self.node.switches
         self._loops["daemon"] = loop
         self.kernel.uevents = _Uevents(loop)
         start = Start(
@@ -203,8 +241,10 @@ class Boot:
         for error in (error for loop in self._loops.values() for error in loop.unheard(midway=midway)):
             world.wrong("exception", f"a task on {self.id}: {''.join(traceback.format_exception(error))}")
 
-    def verb(self, verb: str, **request: object) -> dict[str, Any]:
+    def verb(self, verb: str, within_s: float = 10, **request: object) -> dict[str, Any]:
         """Ask the control socket. The answer is empty if the daemon does not give one."""
+        if verb == "evict":
+            self.node.judges.oust(str(request.get("node")))
         answer: dict[str, Any] = {}
         done = threading.Event()
 
@@ -214,27 +254,9 @@ class Boot:
 
         if loop := self._loops.get("daemon"):
             loop.call_server(json.dumps({"verb": verb, **request}).encode() + b"\n", answered)
-            done.wait(10)
+            done.wait(within_s)
         world.say(self.id, f"{verb}: {answer.get('error', 'done') if answer else 'no answer'}")
         return answer
-
-    def _revoke(self) -> None:
-        """Stand in for the revoker: cut the disks that the daemon has promised, at the keeper's deadline."""
-        run_dir = self.host.root / "run"
-        block = self.kernel.block
-        files.write_beat(run_dir, files.Beat(boot_ns() + 10**15, 0, removes=True))
-        while True:
-            sleep(0.5)
-            used = any(file.writes for file in block.files)
-            deadline = files.read_deadline(run_dir) if used else None
-            due = used and (deadline is None or boot_ns() >= deadline.stop_ns)
-            promised = {name for each in files.read_promises(run_dir) for name in each.lowest} if due else ()
-            for device in block.devices.values():
-                if device.name in promised and not device.cut:
-                    world.say(self.id, f"{device.name} is cut")
-                    self.node.judges.not_renewed(self.kernel, "cuts its disks")
-                written = any(file.writes and file.device.lun is device.lun for file in block.files)
-                device.cut = device.name in promised or (device.cut and written)
 
 
 class _Uevents(Uevents):

@@ -13,13 +13,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tools.simulation import disks, network
+from tools.simulation import _agents, disks, network
+from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
 
 _STORM_S = 60
-_PLAIN = ("mount", "mount", "fsconfig", "open")
+_PLAIN = ("mount", "mount", "mount", "fsconfig", "fsconfig", "open", "open", "fsck")
 _MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
 _WORST = {"grant": "overtaken-writes", "rewrite": "late-answers", "release": "stuck-writes"}  # they come more often
 _SILENCES = (("away",), ("stop-keeper",), ("stop-keeper", "stop-daemon"), ("stop-keeper", "stop-daemon"), ("power",))
@@ -32,6 +33,7 @@ class Plan:
     seed: int
     setup: Setup
     steps: tuple[Step, ...]
+    drills: tuple[Drill, ...] = ()  # after the steps; that of an older use comes before them
 
 
 def make(seed: int, **fixed: Any) -> Plan:
@@ -45,8 +47,49 @@ def make(seed: int, **fixed: Any) -> Plan:
         wait_s=dice.choice((0, 0, 0, 0, 3)),
         install_s=dice.choice((0, 1)),
     )
+    agents = dice.choice(("", "by-hand", "on-demand"))
     setup = replace(setup, **fixed)
-    return Plan(seed, setup, tuple(_Scenes(dice, setup).all()))
+    setup = replace(setup, agents=fixed.get("agents", agents * (setup.takeover == "none")))
+    drills = _drills(dice, setup)
+    return Plan(seed, setup, tuple(_Scenes(dice, setup).all(installs=not drills[0].older)), drills)
+
+
+def _drills(dice: random.Random, setup: Setup) -> tuple[Drill, ...]:
+    """Plan a takeover, and one more drill. Only mirrors often have an older use, because the scenes need those too."""
+    older = bool(setup.install_s) and dice.random() < (0.7 if setup.stack == "md" else 0.25)
+    evicts = ("evict",) * (setup.takeover == "reserve" and not older)
+    first = dice.choice(("move", "move", "move", "away") if older else ("move", "shutdown", "reboot", *evicts))
+    return _drill(dice, setup, first, older=older), _drill(dice, setup, dice.choice(SILENCES), older=False)
+
+
+def _drill(dice: random.Random, setup: Setup, ending: str, *, older: bool) -> Drill:
+    uses = ("mount", "fsconfig") * (4 if setup.stack in MIRRORS else 1) + ("open", "fsck", "guest")
+    holder = 0 if older else dice.randrange(setup.nodes)
+    holds = dice.choice((*uses, *("grow",) * 6 * (setup.stack == "btrfs" and not older)))
+    drill = Drill(
+        ending,
+        holds,
+        dice.choice(uses),
+        holder,
+        (holder + dice.randrange(ending != "reboot", setup.nodes)) % setup.nodes,
+        dice.randrange(1 if setup.stack == "btrfs" else 2),
+        older=older,
+        probe=dice.random() < 0.3,
+    )
+    if drill.holder != drill.taker and dice.random() < 0.7:
+        drill = drill._replace(meanwhile=dice.choice((*RESTARTS, *LAPSES, "race", "rival", "hiccup")))
+    others = [node for node in range(setup.nodes) if node != holder]
+    if setup.stack in ("disks", "partitions", "volumes") and drill.meanwhile != "outage" and not older:
+        drill = drill._replace(beside=dice.choice((None, *others)))
+    mirrored = setup.stack == "md" and {holds, drill.takes} <= {"mount", "fsconfig"}
+    if (mirrored or setup.stack == "multipath") and ending != "evict" and dice.random() < (0.8 if older else 0.3):
+        return drill._replace(half=True, meanwhile=drill.meanwhile * (drill.meanwhile in RESTARTS))
+    if (setup.agents or setup.takeover != "none") and dice.random() < 0.5:
+        cue = dice.choice(("grant", *("roster", "reserve") * 2 * (setup.takeover == "reserve")))
+        upsets = ["kill-daemon", *(disks.FAULTS if cue == "reserve" else ("lost-answers", "late-writes", "repeats"))]
+        upsets += ["lost-abort"] * 2 * (setup.takeover == "reserve")
+        drill = drill._replace(upset=dice.choice(_agents.FAULTS if setup.agents else upsets), cue=cue)
+    return drill
 
 
 class _Scenes:
@@ -76,7 +119,8 @@ class _Scenes:
         self._steps: list[Step] = []
         self._scene = Step("")  # its time, its node and its disk
 
-    def all(self) -> list[Step]:
+    def all(self, *, installs: bool) -> list[Step]:
+        """``installs``: the scenes begin with the cluster, and not after a drill."""
         setup = self._setup
         scenes = (
             [self._race] * 8
@@ -85,7 +129,7 @@ class _Scenes:
         )
         scenes += [self._split] * 5 * (setup.stack in (*MIRRORS, "multipath"))
         scenes += [self._migration] * 3 * (setup.stack not in MIRRORS)
-        if setup.install_s:
+        if setup.install_s and installs:
             self._installation()
         at_s = READY_S
         while at_s < _STORM_S:

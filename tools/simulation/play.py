@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from tools.simulation import disks, network
+from tools.simulation._quiet import CALM_S, Attempt, nothing_stays, settle
 from tools.simulation.conditions import Fault
 from tools.simulation.node import Boot
 from tools.simulation.scheduler import TURN_S, Thread, sleep, until, world
@@ -19,8 +20,6 @@ DELAYS = (*network.FAULTS, *disks.FAULTS, "slow-state", "slow-look", "slow-calle
 BLOWS = ("kill-daemon", "kill-keeper", "stop-daemon", "stop-keeper", "restart", "starve", "power", "reload", "expire")
 LOSSES = ("disk-down", "disk-gone")
 _CUE_S = 10.0  # then a step is left out
-_CALM_S = 90.0
-_RECORDS = ("res", "conflict", "roster", "mount")
 
 
 def play(site: Site, steps: Iterable[Step]) -> None:
@@ -34,32 +33,20 @@ def begin(site: Site, step: Step) -> Thread:
 
 
 def calm(site: Site) -> None:
-    """Wait for the end of all uses. Then every lease, key and record must go, and each node must mount each disk."""
+    """Let the cluster settle. Then each node must get each disk at the first try."""
     world.say("plan", "the faults have ended")
-    for node in site.nodes:
-        for thread in node.boot.users.threads:
-            thread.join()
-    until(lambda: not site.network.on_the_way, _CALM_S)
-    for node in site.nodes:
-        if f"{node.name}/{node.boot.id}" in site.etcd.records("fenced/"):  # it was taken over, and asks for a reboot
-            node.power_off()
-            node.power_on()
-    _nothing_stays(site, *_RECORDS)
+    settle(site)
+    use_free_disks(site)
+
+
+def use_free_disks(site: Site) -> None:
+    """Let each node of a cluster that has settled use each disk."""
+    dice = world.dice("free disks")
     for number, node in enumerate(site.nodes):
-        if site.setup.stack == "partitions":  # partx --update, which a refusal would ask for
-            node.boot.users.spawn(node.boot.kernel.block.reread, node.boot.kernel.block.disks()[0]).join()
         for disk in range(1 if site.setup.stack in (*MIRRORS, "multipath") else 2):
-            step = Step("mount", number, disk=disk)
-            if not until(lambda: Use(site, step).worked(), _CALM_S, every_s=2):  # noqa: B023, it is called at once
-                world.wrong("stuck", f"{node.name} cannot mount the free disk {disk}: {node.refusals[-1:]}")
-        _nothing_stays(site, "res")
+            Attempt(site, Step(dice.choice(("mount", "fsconfig")), number, disk=disk)).must_work("stuck").worked()
+        nothing_stays(site, "res")
         node.boot.judge_tasks()
-
-
-def _nothing_stays(site: Site, *kinds: str) -> None:
-    if not until(lambda: not site.judges.left_over(*kinds), _CALM_S):
-        left = site.judges.left_over(*kinds)
-        world.wrong(f"left-{left[0].partition('/')[0]}", f"{_CALM_S:g} s after the last use and fault: {left}")
 
 
 def _do(site: Site, step: Step) -> None:
@@ -101,9 +88,7 @@ def _lose_disk(site: Site, boot: Boot, step: Step) -> None:
     with boot.node.conditions.under(Fault(f"{disk.name} down", hits=1)):
         sleep(step.for_s)
     if boot.host.on:
-        disk = block.add_disk(disk.lun, disk.login) if disk.gone else disk
-        block.set_down(disk, False)
-        world.say(boot.id, f"{disk.name} is back")
+        world.say(boot.id, f"{block.revive(disk).name} is back")
         boot.multipathd.paths_changed()
         site.judges.check()
 
@@ -130,7 +115,7 @@ def _strike(site: Site, boot: Boot, step: Step) -> None:
         sleep(step.for_s)
         process.turn_s = TURN_S
     elif what == "restart" and process and boot.terminate():
-        if not until(lambda: not process.alive, _CALM_S):
+        if not until(lambda: not process.alive, CALM_S):
             world.wrong("no-end", f"{process.name} does not end")
     elif what == "reload":
         boot.verb("policy-reload")

@@ -8,6 +8,8 @@ from argparse import Namespace
 from collections import Counter
 
 from tools.simulation import (  # noqa: F401, for their stories
+    _drill_stories,
+    _rare_stories,
     drift,
     mirror_stories,
     neighbour_stories,
@@ -60,5 +62,5 @@ def _show_shrunk(plan: plans.Plan, judge: str) -> None:
     plan = runs.shrink(plan, judge)
     print(runs.run(runs.story_of(plan), plan.setup, plan.seed).trace)
     print(f"These steps are enough for {judge}, with {plan.setup}:")
-    for step in plan.steps:
+    for step in (*plan.steps, *plan.drills):
         print(f"  {step!r}")

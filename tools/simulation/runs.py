@@ -20,8 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from tools.simulation import system
+from tools.simulation._drills import hold_drill
+from tools.simulation._quiet import settle
 from tools.simulation.plans import Plan
-from tools.simulation.play import calm, play
+from tools.simulation.play import play, use_free_disks
 from tools.simulation.scheduler import Host, Process, world
 from tools.simulation.site import Site
 from tools.simulation.storage import Setup
@@ -106,8 +108,14 @@ def run(story: Callable[[Site], object], setup: Setup, seed: int = 0) -> Result:
 
 def story_of(plan: Plan) -> Callable[[Site], None]:
     def story(site: Site) -> None:
+        for drill in (drill for drill in plan.drills if drill.older):
+            hold_drill(site, drill)
         play(site, plan.steps)
-        calm(site)
+        world.say("plan", "the faults have ended")
+        settle(site)
+        for drill in (drill for drill in plan.drills if not drill.older):
+            hold_drill(site, drill)
+        use_free_disks(site)
 
     return story
 
@@ -130,7 +138,13 @@ def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result]
 
 
 def shrink(plan: Plan, judge: str) -> Plan:
-    """Leave out ever shorter rows of steps, as long as this judge still complains."""
+    """Leave out drills, and ever shorter rows of steps, as long as this judge still complains."""
+    for drill in plan.drills:
+        fewer = replace(plan, drills=tuple(each for each in plan.drills if each is not drill))
+        if judge in run(story_of(fewer), plan.setup, plan.seed).complaints:
+            plan = fewer
+    if plan.drills and judge in run(story_of(replace(plan, steps=())), plan.setup, plan.seed).complaints:
+        return replace(plan, steps=())
     size = len(plan.steps)
     while size > 1:
         size = (min(size, len(plan.steps)) + 1) // 2

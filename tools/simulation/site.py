@@ -30,13 +30,15 @@ class Site:
         self.nodes = [
             Node(place / f"node-{n}", setup, self.luns, self.network, self.judges) for n in range(setup.nodes)
         ]
+        for node in self.nodes:
+            node.switches = {each.name: each.switch for each in self.nodes}
         logging.logThreads = False
         logging.basicConfig(level=logging.INFO, handlers=[_Log(self.judges)], force=True)
         for number, node in enumerate(self.nodes):
             world.after(0 if number else setup.install_s, node.boot.install)
 
     def _changed(self, deleted: list[str], who: str) -> None:
-        self.judges.check()
+        self.judges.changed(who)
         self.counts["takeovers"] += any(key.startswith("res/wwn") and key.split("/")[-1] not in who for key in deleted)
         if any(key.startswith("res/") for key in deleted):
             self.network.let_arrive("overtaken-writes")

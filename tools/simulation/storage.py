@@ -28,6 +28,7 @@ class Setup:
     wait_s: int = 0
     install_s: float = 0.0
     volumes: int = 2  # of the stack "volumes"
+    agents: str = ""  # each node has a fence agent, which runs "by-hand" or "on-demand"
 
 
 class Lun:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The programs that use the disks: mount, dd, mdadm, btrfs, sfdisk and QEMU."""
+"""The programs that use the disks: mount, dd, fsck, tune2fs, mdadm, btrfs, sfdisk and QEMU."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tools.simulation.steps import Step
 from tools.simulation.storage import MIRROR_UUID, SECTORS, label_btrfs
 from tools.simulation.tasks import Task, running
 
-USES = ("mount", "fsconfig", "open", "repartition", "grow", "guest", "migrate", "restore")
+USES = ("mount", "fsconfig", "open", "fsck", "probe", "repartition", "grow", "guest", "migrate", "restore")
 _INCOMING = {"guest": (), "migrate": ("-incoming", "tcp:0:4444"), "restore": ("-incoming", "exec:cat state")}
 _WRITE_BACK_S = 6.0
 _LABEL_S = 9.0  # nearly half of a caller's deadline
@@ -36,7 +36,9 @@ class Use:
         self._free = [lun for lun in site.luns if self._kernel.gate.enforces and site.judges.is_free(lun)]
         self._name = f"{step.what} {step.disk}"
         self.began = False
+        self.ready = False  # all its steps are done, and it only lasts
         self.error = 0
+        self.left_out = False  # a mirror has started without a working member that was refused
         self.thread: Thread = self._boot.users.spawn(self._run)
 
     def worked(self) -> bool:
@@ -44,9 +46,20 @@ class Use:
         self.thread.join()
         return self.began and not self.error
 
+    def end(self) -> None:
+        """End it now, if it lasts."""
+        if self.ready and not self.thread.ended and self._boot.host.on:
+            self.thread.wake()
+            self.thread.join()
+
     def _run(self) -> None:
         of_stack = {"md": self._assemble, "btrfs": self._btrfs}.get(self._site.setup.stack, self._ext4)
-        programs: dict[str, Callable[[], None]] = {"open": self._dd, "repartition": self._sfdisk}
+        programs: dict[str, Callable[[], None]] = {
+            "open": self._dd,
+            "fsck": self._fsck,
+            "probe": self._tune2fs,
+            "repartition": self._sfdisk,
+        }
         try:
             self._need(self._is_covered(), "the product promises nothing yet")
             self._say("...")
@@ -108,6 +121,7 @@ class Use:
     def _last(self) -> None:
         conditions = self._kernel.conditions
         conditions.cue("begin")
+        self.ready = True
         end_s = world.now + self._step.for_s
         all(conditions.wait_for(cue, end_s - world.now) for cue in self._step.until.split(" "))
         self._judges.check()
@@ -132,6 +146,21 @@ class Use:
         if dirty:
             sleep(_WRITE_BACK_S)
             self._kernel.close(reader)
+
+    def _fsck(self) -> None:
+        """Ask by an exclusive read whether the disk is in use, and then open it for writing."""
+        device = self._target()
+        with self._task("e2fsck", "-p", f"/dev/{device.name}") as task:
+            self._kernel.close(self._kernel.open(task, device, exclusive=True, read_only=True))
+            file = self._kernel.open(task, device, exclusive=True)
+            self._begin(file)
+            self._last()
+            self._kernel.close(file)
+
+    def _tune2fs(self) -> None:
+        device = self._target()
+        with self._task("tune2fs", "-l", f"/dev/{device.name}") as task:
+            self._kernel.close(self._kernel.open(task, device, exclusive=True, read_only=True))
 
     def _ext4(self, device: Device | None = None) -> None:
         device = device or self._target()
@@ -163,19 +192,18 @@ class Use:
     def _assemble(self) -> None:
         """Start the array with whichever members it gets, as ``mdadm --assemble --run`` does, and mount it.
 
-        The daemon takes over only for an mdadm whose options it can read. So the twists "whole" and "half" show them.
-        With "half", mdadm asks for the step's disk alone. With "pause", it waits after each probe.
+        With the twist "half", mdadm asks for the step's disk alone. With "pause", it waits after each probe.
         """
         self._need(not self._boot.assembling, "the array runs")
         self._boot.assembling = True
         array = Device("md0", DevNum(9, 0), None)
         members = list[File]()
-        options = ("--assemble", "--run", "/dev/md0") if self._step.twist in ("whole", "half") else ()
         try:
-            with self._task("mdadm", *options) as task:
+            with self._task("mdadm", "--assemble", "--run", "/dev/md0") as task:
                 refused = self._add_members(task, array, members)
                 if not members:
                     raise Refused(errno.EBUSY) if refused else OSError(errno.ENXIO, "no disks")
+                self.left_out = bool(refused)
                 self._judges.starts_mirror(self._kernel, array.below, refused)
                 self._begin(*members)
                 self._block.announce("change", array)

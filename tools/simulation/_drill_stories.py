@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Stories of failovers: each way of takeover, for each kind of disk and use, whatever the seeds happen to draw."""
+
+from __future__ import annotations
+
+from tools.simulation._drills import Drill, hold_drill
+from tools.simulation._quiet import settle
+from tools.simulation.site import Site
+from tools.simulation.storage import Setup
+from tools.simulation.story import story
+
+_TTL_S = 12  # each virtual second costs CPU
+
+
+def _hold(site: Site, *drills: Drill) -> None:
+    if not drills[0].older:
+        settle(site)
+    for drill in drills:
+        hold_drill(site, drill)
+
+
+@story(Setup(ttl_s=_TTL_S))
+def _takeovers_by_hand(site: Site) -> None:
+    _hold(
+        site,
+        Drill("away", "open", "fsck", meanwhile="rival"),
+        Drill("reboot", takes="guest", meanwhile="restart"),
+        Drill("move", "open", meanwhile="lapse"),
+        Drill("shutdown", "open"),
+    )
+
+
+@story(Setup("partitions", ttl_s=_TTL_S, agents="by-hand"))
+def _takeovers_by_fence_run(site: Site) -> None:
+    _hold(site, Drill("away", meanwhile="rival"), Drill("away", upset="switch-stuck"))
+
+
+@story(Setup(ttl_s=_TTL_S, agents="on-demand"))
+def _takeovers_by_an_agent(site: Site) -> None:
+    _hold(
+        site,
+        Drill("away", meanwhile="outage", probe=True),
+        Drill("stopped", "open", holder=1, taker=0, upset="switch-says-off"),
+    )
+
+
+@story(Setup(takeover="cut", ttl_s=_TTL_S))
+def _takeovers_after_a_cut(site: Site) -> None:
+    _hold(
+        site,
+        Drill("away", takes="fsck", meanwhile="race", probe=True),
+        Drill("stopped", "open", "guest", meanwhile="kill-daemon"),
+        Drill("move", meanwhile="hiccup"),
+    )
+
+
+@story(Setup("multipath", "cut", ttl_s=_TTL_S))
+def _map_after_a_cut(site: Site) -> None:
+    _hold(site, Drill("away", meanwhile="lapse"))
+
+
+@story(Setup("volumes", "cut", ttl_s=_TTL_S))
+def _volume_after_a_cut(site: Site) -> None:
+    _hold(site, Drill("away", "guest", "guest", meanwhile="lapse", beside=1))
+
+
+@story(Setup("md", "cut", ttl_s=_TTL_S))
+def _mirror_after_a_cut(site: Site) -> None:
+    _hold(site, Drill("away", half=True))
+
+
+@story(Setup(takeover="reserve", ttl_s=_TTL_S))
+def _takeovers_by_reservation(site: Site) -> None:
+    _hold(
+        site,
+        Drill("away", takes="fsck", meanwhile="race", probe=True),
+        Drill("stopped", "open", meanwhile="outage", upset="lost-abort"),
+        Drill("evict", meanwhile="kill-daemon"),
+    )
+
+
+@story(Setup("volumes", "reserve", nodes=3, ttl_s=_TTL_S))
+def _eviction_beside_a_third_node(site: Site) -> None:
+    _hold(site, Drill("away", "guest", "guest", beside=2))
+
+
+@story(Setup("multipath", "reserve", ttl_s=_TTL_S))
+def _eviction_from_a_map(site: Site) -> None:
+    _hold(site, Drill("away", upset="kill-daemon", cue="reserve"), Drill("reboot", half=True))
+
+
+@story(Setup("md", "reserve", ttl_s=_TTL_S))
+def _eviction_from_a_mirror(site: Site) -> None:
+    _hold(site, Drill("away", meanwhile="restart"), Drill("evict"))
+
+
+@story(Setup("btrfs", "reserve", ttl_s=_TTL_S))
+def _btrfs_moves_by_fsconfig(site: Site) -> None:
+    """btrfs opens its disks before the gate can ask. The daemon must be asked all the same."""
+    _hold(site, Drill("move", takes="fsconfig"), Drill("power", "grow", "fsconfig"))
+
+
+@story(Setup("md", ttl_s=_TTL_S, install_s=1))
+def _older_mirror_moves_without_a_half(site: Site) -> None:
+    """md's own open of the dead half is no sign of unwritten pages."""
+    _hold(site, Drill("move", half=True, older=True))
