@@ -96,9 +96,9 @@ class Attempt:
         return Attempt(self._site, self._step)
 
     def _refusal(self, field: str) -> str:
-        """Read a field of its first refusal."""
+        """Read a field of its first refusal that has it. mdadm may be refused a dead disk too."""
         until(lambda: self._refusals()[self._before :], 1)
-        return next((str(each[field]) for each in self._refusals()[self._before :]), "")
+        return next((str(each[field]) for each in self._refusals()[self._before :] if each[field]), "")
 
     def _refusals(self) -> list[dict[str, object]]:
         log = self._node.place / "log/audit.jsonl"
