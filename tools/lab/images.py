@@ -21,14 +21,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
-from tools.lab import pace
+from tools.lab import _new_mount, pace
 from tools.lab.kernels import Kernel, cache_dir
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 KEPT = 3  # images of one kind: whoever goes from one state of the sources to another and back waits once
 # Big, and of no use to a guest of the lab. What is missing here costs seconds, no more.
 NOT_IN_USR = (
-    *("games", "include", "lib32", "libx32", "local", "src"),
+    *("games", "include", "lib32", "libx32", "src"),
     *(f"lib/{name}" for name in ("chromium", "debug", "firmware", "gcc", "git-core", "google-cloud-sdk", "jvm")),
     *(f"lib/{name}" for name in ("node_modules", "postgresql", "rustlib", "x86_64-linux-gnu/dri")),
     *(f"share/{name}" for name in ("doc", "fonts", "icons", "info", "locale", "man", "qemu", "vim")),
@@ -71,13 +71,14 @@ def listing(top: Path, leave: Sequence[str] = ()) -> list[tuple[str, int, int]]:
 
 
 def programs(say: Callable[[str], None]) -> Path:
-    """The host's /usr and /etc. ``say`` is told if it takes some time."""
+    """The host's /usr and /etc, with a newer mount(8). ``say`` is told if it takes some time."""
     state = Path("/var/lib/dpkg/status").stat()
     leave = [f"usr/{name}" for name in NOT_IN_USR] + [str(path)[1:] for path in _compilers()]
-    key = digest([state.st_mtime_ns, state.st_size, listing(Path("/etc")), leave])
+    content = {"usr": Path("/usr"), "etc": Path("/etc"), **_new_mount.files()}
+    key = digest([state.st_mtime_ns, state.st_size, listing(Path("/etc")), leave, content])
     if not (cache_dir() / f"images/programs.{key}.erofs").exists():
         say(f"what this machine has installed is packed for the guests, once: about {pace.here(15)}")
-    return _image("programs", key, {"usr": Path("/usr"), "etc": Path("/etc")}, leave)
+    return _image("programs", key, content, leave)
 
 
 def _compilers() -> Iterator[Path]:
@@ -133,7 +134,7 @@ def _make(target: Path, content: dict[str, Path], leave: Sequence[str]) -> None:
     steps = ["set -e", f"mount -t tmpfs stage {shlex.quote(str(stage))}"]
     for inside, source in content.items():
         where = shlex.quote(str(stage / inside))
-        steps += [f"mkdir -p {where}", f"mount --bind {shlex.quote(str(source))} {where}"]
+        steps += [f"test -e {where} || mkdir {where}", f"mount --bind {shlex.quote(str(source))} {where}"]
     options = " ".join(f"--exclude-path={shlex.quote(path)}" for path in leave)
     options += " --exclude-regex='^usr/lib/modules/.'"  # the directory itself is where the guest's own are mounted
     steps.append(f"mkfs.erofs --quiet --preserve-mtime {options} {shlex.quote(str(draft))} {shlex.quote(str(stage))}")

@@ -48,6 +48,7 @@ STORY = (  # two virtual machines, their disks and their lease store
     "iproute2",
     "kmod",
     "nbdkit",
+    "patchelf",
     "procps",
     "qemu-system-x86",
     "util-linux",
