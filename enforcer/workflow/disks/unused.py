@@ -55,8 +55,17 @@ def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
     if devices.carries(dev):
         return False
+    # The probe is a claim itself. btrfs claims its members before it asks, and would take a busy one for missing.
+    known = devices.known.get(dev)
+    if known is not None and all(disks.is_open(each) is False for each in (dev, *_whole_of(known.device))):
+        return False
     is_open = _is_internal_map_open(devices, disks, dev)
     return claims.probe_exclusive(disks, dev) is not False if is_open is None else is_open
+
+
+def _whole_of(device: Device) -> tuple[DevNum, ...]:
+    """The disk of a partition, whose claim counts for the partition too."""
+    return device.below[:1] if device.start and not device.name.startswith("dm-") else ()
 
 
 def _is_internal_map_open(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool | None:

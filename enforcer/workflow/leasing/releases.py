@@ -299,7 +299,8 @@ class Releases:
             sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
             waits_on = partial(self._waits_on, held) if place else None
             if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, not held.refused, waits_on)):
-                _keep(held, doubt)
+                if self.idle(resource, held):  # otherwise a use has begun meanwhile, and explains it
+                    _keep(held, doubt)
                 sure = False
             unused = sure and self.idle(resource, held)
             looked = True
