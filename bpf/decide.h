@@ -29,6 +29,8 @@ struct enf_question {
 	__u64 pad;
 	__u32 pool;	 /* md or ZFS opens it */
 	__u32 reopen;	 /* ZFS does, and has it open still, or had a moment ago */
+	__u32 will_ask;	 /* early: no gate has judged the mount yet, as with fsconfig(2) */
+	__u32 pad2;
 };
 
 static inline __attribute__((always_inline)) int enf_live(__u32 state, __u32 guard_flags, __u64 now_ns, __u64 deadline_ns)
@@ -74,8 +76,8 @@ static inline __attribute__((always_inline)) int enf_decide(const struct enf_que
 	if (q->in_mount && q->asked && q->reader && q->guard_flags & ENF_GUARD_READER)
 		return ENF_PASS; /* the device is read-only, and stays so */
 	if (q->in_mount && q->early && !q->asked &&
-	    (q->state != ENF_ELSEWHERE || (q->reader && q->guard_flags & (ENF_GUARD_BESIDE | ENF_GUARD_READER))))
-		return ENF_PASS_BEFORE_ASK; /* btrfs before 7.x: sb_alloc_security checks all of them after the ask */
+	    (q->will_ask || q->state != ENF_ELSEWHERE || (q->reader && q->guard_flags & (ENF_GUARD_BESIDE | ENF_GUARD_READER))))
+		return ENF_PASS_BEFORE_ASK; /* btrfs only reads; sb_alloc_security checks all its members after the ask */
 	if (q->state == ENF_UNKNOWN && q->unknown_allow)
 		return ENF_PASS; /* the policy says so: unknown = "allow" */
 	if (q->guard_flags & ENF_GUARD_AUDIT)

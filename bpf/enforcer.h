@@ -268,6 +268,16 @@ struct enf_use {
 	__u32 pad;
 };
 
+struct enf_writers { /* of one device; written by the kernel only */
+	__s64 files;      /* open for writing, with a permit; those of mounts are not among them */
+	__u64 mount_file; /* struct file * by which a mount has claimed it, or 0 */
+	__u64 super;      /* struct super_block * of that mount, once it has succeeded */
+	__u64 bdev;       /* struct block_device *, since the daemon has looked for older uses */
+	__u64 holder;     /* its bd_holder at the last look */
+	__u32 mounter;    /* TID */
+	__u32 member_before; /* the device that the same mount has claimed before this one, or 0 */
+};
+
 struct enf_handover { /* a count of the gate before this one */
 	__u64 file; /* key in uses; 0 if it is about opens in flight */
 	__s64 n;    /* is added to the count: 1 or -1 for a file */

@@ -161,11 +161,29 @@ static __always_inline bool take_permit(struct enf_task *t, struct enf_frame *f)
 /* Not static: the verifier goes through a global function once, and not once for each member. */
 __noinline int member_usable(__u32 dev, __u32 frame_flags)
 {
+	if (frame_flags & ENF_FRAME_NO_ANSWER) /* even with a lease by now: only the daemon checks what was read before it */
+		return needs_no_lease(bpf_map_lookup_elem(&guard, &dev));
 	return (frame_flags & ENF_FRAME_READER && has_reader(dev)) || usable(dev, false);
+}
+
+/* btrfs lets a mount share the members that another one has opened, also while that one waits for its verdict. */
+static __always_inline bool shares_members(struct enf_frame *f)
+{
+	__u32 mounter = f->flags & ENF_FRAME_OPENS_EARLY ? mounter_of(f->dev) : 0;
+
+	return mounter && mounter != (__u32)bpf_get_current_pid_tgid();
+}
+
+/* True if the guard will see no further open of this mount. */
+static __always_inline bool has_opened(struct enf_frame *f)
+{
+	return f->flags & ENF_FRAME_OPENED || (f->flags & ENF_FRAME_OPENS_EARLY && mounter_of(f->dev));
 }
 
 static __always_inline bool early_usable(struct enf_frame *f)
 {
+	if (shares_members(f) && !member_usable(f->dev, f->flags))
+		return false;
 	if (f->early_used > ENF_EARLY)
 		return false; /* more than can be followed */
 #pragma unroll
@@ -241,7 +259,7 @@ int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 	a = new_ask(ENF_OP_SB_ALLOC);
 	if (!a) {
 		f->flags |= ENF_FRAME_ASKED;
-		return has_dev ? 0 : -EBUSY; /* no room to ask: the guard decides, and where there is none, refuse */
+		return has_dev && !has_opened(f) ? 0 : -EBUSY; /* no room to ask: the guard decides, and where it cannot, refuse */
 	}
 	fc = (void *)f->fc;
 	if (f->intent && !(f->flags & ENF_FRAME_ASKED))
@@ -276,7 +294,7 @@ int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 	if (!error)
 		return 0; /* permitted, or left to the guard, which knows each dev_t */
 	f->refused = error;
-	if (!has_dev || f->flags & ENF_FRAME_OPENED)
+	if (!has_dev || has_opened(f))
 		return bounded(error); /* no device open follows that could carry the errno: the caller sees ENOMEM */
 	return 0; /* noted: the guard delivers the errno at the device open, before anything is read */
 }

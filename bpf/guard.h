@@ -62,6 +62,12 @@ static __always_inline void report_guard(__u32 kind, __u32 dev, const struct enf
 	bpf_ringbuf_submit(e, BPF_RB_FORCE_WAKEUP);
 }
 
+/* True in a mount(2) that gate_sb_mount has asked about by its device, or has asked about in vain. */
+static __always_inline bool has_mount_verdict(struct enf_task *t)
+{
+	return t && t->permit_ns && (t->permit_dev || t->permit_flags & ENF_PERMIT_NO_ANSWER) && judged_by_sb_mount();
+}
+
 SEC("cgroup/dev")
 int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 {
@@ -114,6 +120,7 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 	q.in_mount = !!f;
 	q.asked = f && f->flags & ENF_FRAME_ASKED;
 	q.early = f && f->flags & ENF_FRAME_OPENS_EARLY;
+	q.will_ask = q.early && !has_mount_verdict(t);
 	q.refused = f && f->refused;
 	q.cluster = f ? f->flags & ENF_FRAME_CLUSTER && f->dev == dev : class == OTHER && starts_heartbeat(t, dev);
 	q.reader = f && f->flags & (q.asked ? ENF_FRAME_READER : ENF_FRAME_READ_ONLY);

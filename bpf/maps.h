@@ -23,16 +23,6 @@ struct enf_fstype_key { char name[ENF_FSTYPE_BYTES]; };
 
 struct enf_source_key { char path[ENF_SOURCE_BYTES]; };
 
-struct enf_writers { /* of one device; user space does not read it */
-	__s64 files;      /* open for writing, with a permit; those of mounts are not among them */
-	__u64 mount_file; /* struct file * by which a mount has claimed it, or 0 */
-	__u64 super;      /* struct super_block * of that mount, once it has succeeded */
-	__u64 bdev;       /* struct block_device *, since the daemon has looked for older uses */
-	__u64 holder;     /* its bd_holder at the last look */
-	__u32 mounter;    /* TID */
-	__u32 member_before; /* the device that the same mount has claimed before this one, or 0 */
-};
-
 TABLE(config, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_config);
 TABLE(selves, BPF_MAP_TYPE_ARRAY, ENF_SELVES, __u32, struct enf_self);	/* one element per writer */
 TABLE(stats, BPF_MAP_TYPE_ARRAY, 1, __u32, struct enf_stats);

@@ -66,17 +66,21 @@ static __always_inline bool live(const struct enf_guard *g, __u32 dev)
 	return enf_live(g->state, flags_now(g, dev), bpf_ktime_get_boot_ns(), node_deadline_ns());
 }
 
+static __always_inline bool needs_no_lease(const struct enf_guard *g)
+{
+	struct enf_config *c = the_config();
+
+	return g ? g->state == ENF_UNGUARDED || g->flags & ENF_GUARD_AUDIT : c && c->unknown_allow;
+}
+
 /* After an answer the table is asked once more: a permit that waited for its caller may be old. */
 static __always_inline bool usable(__u32 dev, bool cluster)
 {
 	struct enf_guard *g = bpf_map_lookup_elem(&guard, &dev);
-	struct enf_config *c = the_config();
 
-	if (!g)
-		return c && c->unknown_allow;
-	if (g->state == ENF_UNGUARDED || g->flags & ENF_GUARD_AUDIT)
+	if (needs_no_lease(g))
 		return true;
-	if (!enf_covers(g->flags, cluster) || has_reader(dev))
+	if (!g || !enf_covers(g->flags, cluster) || has_reader(dev))
 		return false;
 	return live(g, dev);
 }

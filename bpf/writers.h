@@ -64,6 +64,14 @@ static __always_inline void note_member(struct enf_frame *f, struct file *file, 
 	f->last_member = dev;
 }
 
+/* The thread of the mount that has claimed a device, or 0. */
+static __always_inline __u32 mounter_of(__u32 dev)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
+
+	return w && w->mount_file ? w->mounter : 0;
+}
+
 struct member_walk {
 	__u64 super;
 	__u32 dev;

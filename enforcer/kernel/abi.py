@@ -247,6 +247,15 @@ class Use(C.Structure):
     )
 
 
+class Writers(C.Structure):
+    _fields_ = (
+        ("files", _s64),
+        *((name, _u64) for name in ("mount_file", "super", "bdev", "holder")),
+        ("mounter", _u32),
+        ("member_before", _u32),
+    )
+
+
 class Handover(C.Structure):
     _fields_ = (("file", _u64), ("n", _s64), ("use", Use))
 
@@ -358,6 +367,8 @@ class DecideArguments(C.Structure):
         ("pad", _u64),
         ("pool", _u32),
         ("reopen", _u32),
+        ("will_ask", _u32),
+        ("pad2", _u32),
     )
 
 
@@ -378,6 +389,7 @@ MIRRORS: dict[str, type[C.Structure]] = {
     "enf_use": Use,
     "enf_handover": Handover,
     "enf_part": Part,
+    "enf_writers": Writers,
     "enf_super": Super,
     "enf_self": Self,
     "enf_frame": Frame,

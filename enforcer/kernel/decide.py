@@ -38,6 +38,7 @@ class GuardQuestion:
     reader: bool = False  # the mount is read-only, and once it has asked, it was permitted as a reader
     pool: bool = False  # md or ZFS opens it
     reopen: bool = False  # ZFS does, and has it open still, or had a moment ago
+    will_ask: bool = False  # early, and no gate has judged the mount yet, as with fsconfig(2)
 
 
 def live(state: GuardState, flags: GuardFlag, now_ns: int, deadline_ns: int) -> bool:
@@ -75,7 +76,7 @@ def decide(q: GuardQuestion) -> GuardDecision:
     if q.in_mount and q.asked and q.reader and GuardFlag.READER in q.guard_flags:
         return GuardDecision.PASS
     beside = q.reader and bool(q.guard_flags & (GuardFlag.BESIDE | GuardFlag.READER))
-    if q.in_mount and q.early and not q.asked and (q.state is not GuardState.ELSEWHERE or beside):
+    if q.in_mount and q.early and not q.asked and (q.will_ask or q.state is not GuardState.ELSEWHERE or beside):
         return GuardDecision.PASS_BEFORE_ASK
     if q.state is GuardState.UNKNOWN and q.unknown_allow:
         return GuardDecision.PASS

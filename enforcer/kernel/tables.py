@@ -95,6 +95,7 @@ class Tables:
         self.changes = Table(maps.get("changes", -1), abi.Changes, "changes")  # these three since ABI 14
         self.locals = Table(maps.get("locals", -1), abi.Local, "locals")
         self.local_names = Table(maps.get("local_names", -1), Number, "local_names", abi.SOURCE_BYTES)
+        self.writers = Table(maps.get("writers", -1), abi.Writers, "writers")  # only enforcerd reads it
         self.uses = Table(maps["uses"], abi.Use, "uses", 8)
         self.supers = Table(maps.get("supers", -1), abi.Super, "supers", 8)  # nobody but enforcerd reads it
         self.fstypes = Table(maps["fstypes"], Number, "fstypes", abi.FSTYPE_BYTES)

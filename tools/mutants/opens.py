@@ -9,7 +9,42 @@ OPENS, ENDS = "tests/vm/gate/test_kernel_opens.py", "tests/vm/uses/test_ends.py"
 LOOPS = "tests/vm/gate/test_loop_devices.py"
 LOCAL = "tests/vm/gate/test_local_disks.py"
 
+_EARLY = "tests/simulation/test_early_opens.py"
+_MOVES = "tests/vm/lives/test_btrfs_moves.py"
+
 MUTANTS = (
+    Mutant(
+        "early-open-never-asks",
+        "A btrfs that is mounted by fsconfig(2) reaches the daemon, although another node seems to hold it.",
+        "enforcer/kernel/decide.py",
+        "(q.will_ask or q.state",
+        "(q.state",
+        f"{_EARLY}::test_it_is_taken_over_at_the_first_try",
+    ),
+    Mutant(
+        "early-open-never-asks-in-the-kernel",
+        "The same holds for the guard itself.",
+        "bpf/decide.h",
+        "(q->will_ask || q->state",
+        "(q->state",
+        f"{_MOVES}::test_it_is_taken_over_with_its_log_after_a_confirmed_fencing",
+    ),
+    Mutant(
+        "early-read-trusted",
+        "A btrfs does not begin on a member that has fallen behind while its mount waited.",
+        "enforcer/workflow/requests/_early_reads.py",
+        "return late[chosen].generation == newest",
+        "return True",
+        f"{_EARLY}::test_a_waiting_mount_goes_on_only_if_the_member_that_it_chose_is_still_the_newest",
+    ),
+    Mutant(
+        "refused-btrfs-goes-on",
+        "A refused btrfs writes nothing, although its opens have passed under a lease.",
+        "bpf/gate.h",
+        "if (!has_dev || has_opened(f))",
+        "if (!has_dev || f->flags & ENF_FRAME_OPENED)",
+        f"{_MOVES}::test_a_mount_that_a_rule_refuses_writes_nothing_although_the_node_has_the_lease",
+    ),
     Mutant(
         "io-uring-ends-an-open",
         "An open that waits is restarted after a completion of the caller's io_uring.",

@@ -25,6 +25,7 @@ NAMES = (
     "deadline",
     "supers",
     "uses",
+    "writers",
 )
 
 

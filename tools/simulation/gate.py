@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 from enforcer.daemon.gate import Gate as RealGate
@@ -43,6 +43,8 @@ class Frame:
     syscall_nr: int
     fstype: str = ""
     reply: abi.Reply | None = None
+    will_ask: bool = False  # no gate has judged the mount yet
+    early: list[Device] = field(default_factory=list)  # opened before the ask, and without a lease
 
     def fields(self) -> dict[str, Any]:
         """List the fields that an ask and a refusal have in common."""
@@ -191,8 +193,11 @@ class Gate(FakeGate):
         facts = self._facts(file.device)
         early = file.holder == "btrfs"
         pool = file.holder.startswith("md")
-        question = decide.GuardQuestion(*facts, True, in_mount, not early, False, False, early=early, pool=pool)
-        if self.enforces and decide.decide(question) is decide.GuardDecision.REFUSE:
+        more = {"early": early, "pool": pool, "will_ask": frame.will_ask}
+        decision = decide.decide(decide.GuardQuestion(*facts, True, in_mount, not early, False, False, **more))
+        if decision is decide.GuardDecision.PASS_BEFORE_ASK:
+            frame.early.append(file.device)
+        if self.enforces and decision is decide.GuardDecision.REFUSE:
             unanswered = reply.intent if reply and not reply.nonce else 0
             flags = EventFlag.WRITE | EventFlag.IN_MOUNT * in_mount | EventFlag.FAIL_MODE * bool(unanswered)
             flags |= EventFlag.POOL * (pool and GuardFlag.POOL not in facts[1])
@@ -213,7 +218,8 @@ class Gate(FakeGate):
         if self.attached:
             file.key = next(world.numbers)
             flags = UseFlag.BY_PROGRAM | UseFlag.UNPERMITTED if file.pid else 0
-            self.tables.uses.put(file.key, abi.Use(dev=file.device.dev.to_kernel(), tgid=file.pid, flags=flags))
+            use = abi.Use(dev=file.device.dev.to_kernel(), since_ns=boot_ns(), tgid=file.pid, flags=flags)
+            self.tables.uses.put(file.key, use)
             counts = self.counts(file.device)
             counts.uses += 1
             counts.opened += 1
@@ -228,6 +234,14 @@ class Gate(FakeGate):
         """Let a file waive the deadline of its device."""
         if use := self.tables.uses.get(file.key):
             use.flags |= UseFlag.WRITER
+
+    def note_member(self, file: File, task: Task) -> None:
+        """Note that a mount has claimed a device."""
+        self.tables.writers.put(file.device.dev.to_kernel(), abi.Writers(mount_file=file.key, mounter=task.pid))
+
+    def note_mounted(self, file: File, superblock: int) -> None:
+        if writers := self.tables.writers.get(file.device.dev.to_kernel()):
+            writers.super = superblock
 
     def uncount(self, file: File) -> None:
         use = self.tables.uses.get(file.key)

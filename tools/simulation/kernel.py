@@ -120,6 +120,8 @@ class Kernel:
                 self._void_permit(self, file.device)
             raise
         self.gate.count(self._opened(file))
+        if frame.fstype and file.exclusive:
+            self.gate.note_member(file, frame.task)
         self.gate.report(EventKind.USE_BEGIN, file.device.dev, frame.task, flags=EventFlag.HOLDER * file.exclusive)
         return file
 
@@ -132,6 +134,7 @@ class Kernel:
         if self.gate.enforces and not fsconfig:
             more = {"target": c_text(target, 1024), "options": c_text("degraded" * (fstype == "btrfs"), 1024)}
             permit = _permit(self.gate.ask(frame, Op.SB_MOUNT, 0, source=_source(device), **more))
+        frame.will_ask = permit is None
         opened = list[File]()
         try:
             superblock = (self._btrfs if fstype == "btrfs" else self._ext4)(frame, members, permit, opened)
@@ -159,7 +162,7 @@ class Kernel:
         """Find or make the superblock. ``permit``: of mount(2). Each new file goes to ``opened``."""
         device = members[0]
         if not self._mounted(device):
-            self._ask_for_super(frame, device, permit, opened)
+            self._ask_for_super(frame, device, permit)
         if joined := self._mounted(device):
             return joined
         _permit(frame.reply or abi.Reply())
@@ -174,26 +177,31 @@ class Kernel:
         if joined := self._mounted(members[0]):
             return joined
         opened.extend(self._open_inside(frame, File(each, holder=frame.fstype, exclusive=True)) for each in members)
-        self._ask_for_super(frame, members[0], permit, opened)
-        if (frame.reply and frame.reply.verdict) or not all(map(self.gate.usable, members)):
+        self._ask_for_super(frame, members[0], permit)
+        reply = frame.reply
+        unchecked = (
+            reply and not reply.nonce and any(self.gate.entry(x).state != GuardState.UNGUARDED for x in frame.early)
+        )
+        if (reply and reply.verdict) or unchecked or not all(map(self.gate.usable, members)):
             raise Refused(errno.ENOMEM)  # alloc_super() has no other errno
         return Superblock(frame.fstype, _ANONYMOUS, opened[1:])
 
-    def _ask_for_super(self, frame: Frame, device: Device, permit: abi.Reply | None, opened: list[File]) -> None:
+    def _ask_for_super(self, frame: Frame, device: Device, permit: abi.Reply | None) -> None:
         """Give the frame its reply: that to mount(2) if it fits, or a new one."""
         number = device.dev.to_kernel()
         frame.reply = permit
         if self.gate.enforces and (permit is None or (permit.nonce and permit.dev != number)):
-            flags = AskFlag.REQUIRES_DEV | AskFlag.OPENED * bool(opened)
-            self._hold_back(opened, 1)
+            flags = AskFlag.REQUIRES_DEV | AskFlag.OPENED * bool(frame.early)
+            self._hold_back(frame.early, 1)
             frame.reply = self.gate.ask(frame, Op.SB_ALLOC, dev=number, flags=flags, source=_source(device))
-            self._hold_back(opened, -1)
+            self._hold_back(frame.early, -1)
 
     def _note_super(self, superblock: Superblock) -> None:
         if superblock not in self.superblocks:
             self.superblocks.append(superblock)
         for file in superblock.files:
             self.gate.count_writer(file)
+            self.gate.note_mounted(file, superblock.key)
         supers = self.gate.tables.supers
         if self.gate.attached and supers.get(superblock.key) is None:
             name = c_text(superblock.fstype, abi.FSTYPE_BYTES)
@@ -218,9 +226,9 @@ class Kernel:
             gate.report(EventKind.ALARM, device.dev, frame.task, mode=abi.Alarm.UNLEASED_SUPERBLOCK)
             raise Refused(gate.error(device))
 
-    def _hold_back(self, files: list[File], change: int) -> None:
-        for file in files:
-            self.gate.counts(file.device).unpermitted += change
+    def _hold_back(self, devices: list[Device], change: int) -> None:
+        for device in devices:
+            self.gate.counts(device).unpermitted += change
 
     def umount(self, superblock: Superblock) -> None:
         superblock.mounts.pop()

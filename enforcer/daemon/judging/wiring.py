@@ -20,6 +20,7 @@ from enforcer.model.resource import DevNum
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.pools.watch import PoolWatch
+from enforcer.workflow.requests._early_reads import EarlyReads
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
@@ -81,6 +82,7 @@ def _make_judge(
         dead_maps=partial(refuse_dead_map, leases.gone),
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
+        early=EarlyReads(leases, disks),
     )
 
     def record(request: Request, verdict: Verdict) -> None:

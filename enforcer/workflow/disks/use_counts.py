@@ -16,7 +16,8 @@ kernel's table, because the keeper, the ways out and the next daemon read it the
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 from enforcer.kernel.abi import REOPEN_MS, Reader, UseFlag
@@ -44,6 +45,7 @@ class Uses:
 
     def __init__(self, tables: Tables, disks: DiskAccess) -> None:
         self._tables, self._disks = tables, disks
+        self._awaited = Counter[DevNum]()
 
     @property
     def readers(self) -> Table[Reader]:
@@ -75,7 +77,31 @@ class Uses:
     def permitted(self, dev: DevNum) -> int:
         """How many files of the device are in use: without those that wait for a verdict or were refused."""
         counts = self._tables.ledger.get(dev.to_kernel())
-        return max(0, counts.uses - counts.unpermitted) if counts is not None else 0
+        left_behind = dev in self._awaited and self._is_left_behind(dev)
+        return max(0, counts.uses - counts.unpermitted - left_behind) if counts is not None else 0
+
+    def claim_ns(self, dev: DevNum) -> int:
+        """The boot clock at which a mount that has not succeeded yet has claimed the device, or 0."""
+        writers = self._tables.writers.get(dev.to_kernel())
+        use = self._tables.uses.get(writers.mount_file) if writers is not None and not writers.super else None
+        return int(use.since_ns) if use is not None else 0
+
+    def await_verdict(self, members: Collection[DevNum]) -> Callable[[], None]:
+        """Note that a mount waits for its verdict with these members claimed. Call the result when it has one."""
+        self._awaited.update(iter(members))
+
+        def end() -> None:
+            self._awaited -= Counter(iter(members))
+
+        return end
+
+    def _is_left_behind(self, dev: DevNum) -> bool:
+        """Tell whether the mount that has claimed a device waits no more, so that the kernel counts its file as a use.
+
+        btrfs keeps that file open for a second mount, which may wait much longer.
+        """
+        writers = self._tables.writers.get(dev.to_kernel())
+        return bool(writers and self.claim_ns(dev) and self._tables.asks.get(writers.mounter) is None)
 
     def closed(self, dev: DevNum) -> int:
         """Count the files of the device that have been closed so far."""

@@ -13,6 +13,7 @@ from functools import partial
 
 from enforcer.model.intent import Effect, Verdict
 from enforcer.workflow.requests import self_test
+from enforcer.workflow.requests._early_reads import EarlyReads
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.lease_mode import LeaseMode
 from enforcer.workflow.requests.partition_stage import PartitionStage
@@ -70,9 +71,11 @@ class Judge:
         pods: PodStages | None = None,
         pools: Stage = _go_on,
         dead_maps: Stage = _go_on,
+        early: EarlyReads | None = None,
     ) -> None:
         pods = pods or PodStages()
         self._resolver = resolver
+        self._early = early
 
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
@@ -112,6 +115,8 @@ class Judge:
                 (partitions.judge, "the partitions of {}"),
             ),
             "store": (
+                # Has btrfs read its members already? The permit is checked against that
+                (early.note if early else _go_on, "the members that btrfs has opened"),
                 # Is that table what the group says, and is the volume in use?
                 (volumes.load, "the check of a volume's table on {}"),
                 # Is it LVM that changes a group?
@@ -160,6 +165,8 @@ class Judge:
                 if steps is not None:
                     steps.begin(task, (words, request.found.dev))
                 if (verdict := await stage(request)) is not None:
+                    if self._early is not None and request.found.fstype == "btrfs":
+                        verdict = await self._early.check(request, verdict)
                     carrier = verdict.carrier or request.found.no_use or request.volume is not None
                     return replace(verdict, stages_ns=request.stages_ns(), carrier=carrier)
         raise AssertionError("the last stage always comes to a verdict")

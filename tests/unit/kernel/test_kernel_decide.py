@@ -30,7 +30,7 @@ int names_(int i) { int all[] = { ENF_PASS, ENF_REFUSE, ENF_WOULD_REFUSE, ENF_PA
 NOW = 1 << 40
 BOOLEANS = ("claim", "in_mount", "asked", "refused", "unknown_allow", "early", "cluster", "reader")
 OF_POOLS = ("pool", "reopen")
-ALL = (*BOOLEANS, *OF_POOLS)
+ALL = (*BOOLEANS, *OF_POOLS, "will_ask")
 FLAGS = [GuardFlag(number) | more for number in range(8) for more in (0, GuardFlag.BESIDE, GuardFlag.READER)]
 WAIVED = GuardFlag.WAIVER | GuardFlag.WRITTEN
 FLAGS += [GuardFlag.DEADLINE | more for more in (GuardFlag.WAIVER, GuardFlag.WRITTEN, WAIVED)]
@@ -66,6 +66,21 @@ def of_pools() -> Iterator[GuardQuestion]:
         yield GuardQuestion(state, flag, NOW, deadline, True, False, False, False, False, pool=True, reopen=reopen)
 
 
+def before_any_verdict() -> Iterator[GuardQuestion]:
+    """The same for a mount by fsconfig(2) of a type that opens early."""
+    for state, flag, *words in itertools.product(GuardState, FLAGS, *[(False, True)] * 3):
+        asked, refused, reader = words
+        yield GuardQuestion(state, flag, NOW, 0, True, True, asked, refused, False, True, reader=reader, will_ask=True)
+
+
+def test_an_early_open_reaches_its_ask_whoever_holds_the_device_and_gains_nothing_after_it() -> None:
+    for q in before_any_verdict():
+        if q.asked or q.refused:
+            assert decide(q) is decide(replace(q, will_ask=False)), q
+        else:
+            assert decide(q) in (GuardDecision.PASS, GuardDecision.PASS_BEFORE_ASK), q
+
+
 def test_layout(library: Any) -> None:
     assert library.size_() == C.sizeof(abi.DecideArguments)
     assert [library.names_(number) for number in range(4)] == list(GuardDecision)
@@ -74,7 +89,7 @@ def test_layout(library: Any) -> None:
 def test_same_answer_on_every_input(library: Any) -> None:
     questions = list(everything())
     assert len(questions) == 6 * 29 * 4 * 256
-    assert [q for q in (*questions, *of_pools()) if in_c(library, q) is not decide(q)] == []
+    assert [q for q in (*questions, *of_pools(), *before_any_verdict()) if in_c(library, q) is not decide(q)] == []
 
 
 @given(

@@ -62,8 +62,6 @@ class Pair:
 
     def free(self) -> None:
         pace.until(30, lambda: not self.leases(), self.leases)
-        for node in self.cluster.nodes:  # until a node has heard of it, its guard refuses btrfs by fsconfig(2)
-            self.cluster.wait_free(node, self.names[node.name][0], states=("free",))
 
     def make(self, fstype: str) -> None:
         self.works(self.one, f"wipefs -qa $D && {MKFS[fstype]} $D && mount -t {fstype} $D {DIR}")

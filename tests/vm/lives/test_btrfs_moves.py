@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Under fsconfig(2), btrfs opens its disks before the gate can ask. Its failovers still work at the first try."""
+
+from __future__ import annotations
+
+import pytest
+from lab_luns import lose, outlast_timers
+from lab_pools import scene
+
+from tools.lab import pace
+
+pytestmark = pytest.mark.usefixtures("spoils")
+
+MIRROR = "mkfs.btrfs -qKM -d raid1 -m raid1 $A $B"
+MOUNT = "mount -t btrfs -o device=$B $A $M"
+FORBIDDEN = """[[rule]]
+id     = "not-this-program"
+on     = ["mount"]
+match  = { device = ["wwn-0x5000c50011fe*"], subject = { comm = "attempt" } }
+verdict = "refuse"
+"""
+
+
+@pytest.fixture
+def s(cluster):
+    with scene(cluster, 2, 160) as made:
+        made.on_both(lambda node: node.run("modprobe btrfs", 120, check=True))
+        yield made
+
+
+def _await_elsewhere(s, node):
+    """The guard's table shows the holder, as it does some seconds into any use."""
+    pace.until(30, lambda: s.cluster.state_of(node, s.names[node]["A"])["state"] == "elsewhere", s.holders)
+
+
+def _let_callers_wait(s, node):
+    policy = s.cluster.policy.replace('deadline = "15s"', 'deadline = "30s"')
+    node.put("/run/policy.d/10-san.toml", policy + 'wait = "28s"\n')
+    assert "generation" in s.cluster.ask(node, "policy-reload")
+
+
+def _waiting_mount(s, node, point):
+    """Start a mount, and return it when it sleeps in the gate."""
+    names = s.names[node]
+    mount = node.spawn(f"mkdir -p {point}; exec mount -t btrfs -o device={names['B']} {names['A']} {point} 2>&1")
+    pace.until(30, lambda: node.run(f"grep -q fuse /proc/{mount.pid}/stack").ok, mount.output)
+    return mount
+
+
+@pytest.mark.parametrize(
+    ("mkfs", "mount"), [("mkfs.btrfs -qKM $A", "mount -t btrfs $A $M"), (MIRROR, MOUNT)], ids=["single", "mirror"]
+)
+def test_each_planned_move_works_at_the_first_try(s, mkfs, mount):
+    s.works(s.one, f"{mkfs}; {mount}; touch $M/0")
+    for number, (old, new) in enumerate([(s.one, s.two), (s.two, s.one)] * 3):
+        _await_elsewhere(s, new)
+        since_ns = s.cluster.now_ns(new)
+        s.works(old, "umount $M")
+        s.works(new, f"{mount}; mv $M/{number} $M/{number + 1}")
+        record = s.cluster.new_records(new, since_ns)[0]
+        assert (record["effect"], record["caller"]["syscall"]) == ("permit", "fsconfig"), record
+    s.works(s.one, "umount $M")
+
+
+def test_a_mount_beside_the_holder_writes_nothing_and_is_no_use(s):
+    s.works(s.one, f"{MIRROR}; {MOUNT}; touch $M/f; sync $M/f")
+    _await_elsewhere(s, s.two)
+    marks = s.mark()
+    assert "in use on node-1" in s.refused(s.two, MOUNT)[0]
+    assert "in use on node-1" in s.on_terminal(s.two, MOUNT)
+    _let_callers_wait(s, s.two)
+    first, second = (_waiting_mount(s, s.two, point) for point in ("/run/a", "/run/b"))
+    first.kill()  # its members stay open for the second
+    outlast_timers()
+    assert [r for r in s.cluster.records(s.two) if r["kind"] == "conflict"] == []
+    assert s.two not in s.writers(marks)
+    s.works(s.one, "umount $M")
+    second.wait()
+    s.works(s.two, "test -e /run/b/f; umount /run/b")
+
+
+@pytest.mark.disruptive
+def test_it_is_taken_over_with_its_log_after_a_confirmed_fencing(s):
+    s.works(s.one, f"{MIRROR}; {MOUNT}; echo kept > $M/f; sync $M/f")
+    _await_elsewhere(s, s.two)
+    boot_id = s.one.boot_id
+    s.one.power_off()
+    pace.until(60, lambda: all(lease["liveness"] == "stranded" for lease in s.leases().values()), s.leases)
+    marks = s.mark()
+    assert "stranded" in s.refused(s.two, MOUNT)[0]
+    assert s.writers(marks) == set()
+    assert s.cluster.ask(s.two, "fence-confirm", node="node-1", boot_id=boot_id, force=False).get("resources")
+    s.works(s.two, f"{MOUNT}; grep -q kept $M/f; umount $M")
+
+
+def test_a_member_that_falls_behind_while_the_mount_waits_is_not_trusted(s):
+    s.works(s.one, f"{MIRROR}; {MOUNT}")
+    _let_callers_wait(s, s.two)
+    marks, since_ns = s.mark(), s.cluster.now_ns(s.two)
+    mount = _waiting_mount(s, s.two, "/run/a")
+    lose(s.one, s.disks["A"])  # of two equal members, btrfs has chosen the first
+    s.works(s.one, "touch $M/late; umount $M")
+    mount.wait()
+    assert s.two not in s.writers(marks)
+    assert "changed since" in pace.until(10, lambda: s.refusals(s.two, since_ns), mount.output)[0]
+    s.works(s.two, f"{MOUNT}; test -e $M/late; umount $M")
+
+
+def test_a_mount_that_a_rule_refuses_writes_nothing_although_the_node_has_the_lease(s):
+    s.works(s.one, "mkfs.btrfs -qKM $A")
+    s.one.put("/run/policy.d/05-forbidden.toml", FORBIDDEN)
+    assert "generation" in s.cluster.ask(s.one, "policy-reload")
+    holder = s.hold(s.one, "A")
+    marks = s.mark()
+    s.refused(s.one, "/run/attempt fsconfig $A $M btrfs")
+    assert s.writers(marks) == set()
+    assert not s.cluster.alarms()
+    s.works(s.one, "mount -t btrfs $A $M; umount $M")
+    holder.kill()
