@@ -22,6 +22,7 @@ Record = dict[str, Any]
 
 
 REFUSED = ("busy", "in use", "temporarily unavailable", "permission denied", "not permitted")  # what programs say then
+MOUNT_REFUSED = (ways.NO_BLOCKDEV, "fsconfig() failed: cannot allocate memory")
 LVM_REFUSED = ("exclusively.  mounted filesystem?", "failed to open rw", "failed to wipe", "failed to write vg")
 
 
@@ -96,7 +97,9 @@ class Story:
         outcome = node.run(command, timeout_s)
         if not outcome.ok:
             records = self.cluster.records(node)[-2:]
-            refused = any(words in (outcome.out + outcome.err).lower() for words in (*REFUSED, *LVM_REFUSED))
+            refused = any(
+                words in (outcome.out + outcome.err).lower() for words in (*REFUSED, *MOUNT_REFUSED, *LVM_REFUSED)
+            )
             conflict = any(
                 "in use on two nodes" in record.get("reason", "") for record in records
             )  # no load excuses that

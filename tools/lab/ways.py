@@ -15,6 +15,8 @@ from tools.lab.vm import Node
 
 MOUNT_POINT = "/run/m"
 EBUSY = "errno 16 "  # attempt.c
+BY_MOUNT2 = "LIBMOUNT_FORCE_MOUNT2=always mount"  # it tells the gate its mount point, and asks about a missing device
+NO_BLOCKDEV = "can't open blockdev"  # mount(8) shows the kernel's message instead of the errno
 _SOURCES = Path(__file__).parent
 
 
@@ -45,11 +47,18 @@ class Way:
 
 _UMOUNT = "umount {dir}"
 MOUNTS = (
-    Way("mount(8)", "mount -t {fstype} {dev} {dir}", _UMOUNT, "mount", "mount", "busy"),
+    Way("mount(8)", "mount -t {fstype} {dev} {dir}", _UMOUNT, "mount", "mount", NO_BLOCKDEV),
     Way("mount(2)", "/run/attempt mount {dev} {dir} {fstype}", _UMOUNT, "attempt", "mount", EBUSY),
     Way("fsopen, fsconfig, fsmount", "/run/attempt fsconfig {dev} {dir} {fstype}", _UMOUNT, "attempt", "mount", EBUSY),
-    Way("mount -o ro", "mount -t {fstype} -o ro {dev} {dir}", _UMOUNT, "mount", "mount", "busy"),
-    Way("mount in a new mount namespace", "unshare -m mount -t {fstype} {dev} {dir}", "true", "mount", "mount", "busy"),
+    Way("mount -o ro", "mount -t {fstype} -o ro {dev} {dir}", _UMOUNT, "mount", "mount", NO_BLOCKDEV),
+    Way(
+        "mount in a new mount namespace",
+        "unshare -m mount -t {fstype} {dev} {dir}",
+        "true",
+        "mount",
+        "mount",
+        NO_BLOCKDEV,
+    ),
 )
 RAW = (
     Way("dd", "dd if=/dev/zero of={dev} bs=64k count=256 conv=notrunc,fsync", comm="dd", says="busy"),

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from enforcer.model.resource import DevNum
-from tools.lab import pace
+from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
 from tools.lab.story import Story
 
@@ -206,7 +206,8 @@ def test_options_that_name_a_device_or_a_superblock_ask(local: Local) -> None:
         f"/run/attempt fsconfig {local.disk} /run/m ext4 journal_dev=0",
     ):
         assert local.record(command)["source"] == "policy", command
-    assert local.record(f"mount -t ext4 -o commit=5,journal_dev=0 {local.disk} /run/m")["target"] == "/run/m"
+    record = local.record(f"{ways.BY_MOUNT2} -t ext4 -o commit=5,journal_dev=0 {local.disk} /run/m")
+    assert (record["source"], record["target"]) == ("policy", "/run/m")
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tools.lab import iscsi, lvm, pace
+from tools.lab import iscsi, lvm, pace, ways
 from tools.lab.cluster import Cluster
 from tools.lab.story import Story
 from tools.lab.vm import Node
@@ -69,7 +69,7 @@ def test_one_plain_mount_brings_the_disk_here_and_the_last_umount_takes_it_away(
     away: Callable[[], None], story: Story, cluster: Cluster, one: Node
 ) -> None:
     rule(cluster, one, VOLUME_COMES)
-    story.works(one, f"mount -t ext4 {VOLUME} {HERE} && cp /etc/passwd {HERE} && umount {HERE}")
+    story.works(one, f"{ways.BY_MOUNT2} -t ext4 {VOLUME} {HERE} && cp /etc/passwd {HERE} && umount {HERE}")
     away()
 
 
@@ -91,7 +91,7 @@ def test_a_step_that_fails_has_the_login_taken_back_and_the_record_says_which(
 ) -> None:
     rule(cluster, one, FAILS)
     since = cluster.now_ns(one)
-    assert not one.run(f"mount -t ext4 {VOLUME} {HERE}").ok
+    assert not one.run(f"{ways.BY_MOUNT2} -t ext4 {VOLUME} {HERE}").ok
     record = cluster.only_record(one, since)
     assert (record["source"], record["rule"]) == ("prepare", "prep")
     assert "step 2 of 3 failed" in record["reason"] and "no quorum" not in record["reason"]
@@ -106,7 +106,7 @@ def test_ten_callers_at_once_have_it_done_once(
     before = len(prepared(cluster, one))
     story.works(
         one,
-        f'for i in 0 1 2 3 4 5 6 7 8 9; do mkdir -p {HERE}$i; mount -t ext4 {VOLUME} {HERE}$i & all="$all $!"; done; '
+        f'for i in 0 1 2 3 4 5 6 7 8 9; do mkdir -p {HERE}$i; {ways.BY_MOUNT2} -t ext4 {VOLUME} {HERE}$i & all="$all $!"; done; '
         "for each in $all; do wait $each || exit 1; done",
         120,
     )

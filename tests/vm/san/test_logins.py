@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 from lab_paths import works
 
-from tools.lab import pace
+from tools.lab import pace, ways
 from tools.lab.san import fabric
 from tools.lab.san.fabric import ISCSI
 
@@ -46,7 +46,7 @@ class Site:
         self.node.put("/run/policy.d/10-san.toml", policy)
         assert "generation" in self.san.ask(self.node, "policy-reload")
         before = len(self.told())
-        result = self.node.run(f"mount -t ext4 {self.disk} {HERE}")
+        result = self.node.run(f"{ways.BY_MOUNT2} -t ext4 {self.disk} {HERE}")
         pace.until(10, lambda: self.told()[before:], f"no step has left a record: {result}")
         print([each["reason"] for each in self.san.records(self.node)[-5:]])  # why a mount was refused
         return result, self.told()[before:]

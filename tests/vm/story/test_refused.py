@@ -47,7 +47,7 @@ def test_the_refused_caller_reads_one_line_on_its_terminal(held: str, two: Node,
 @pytest.mark.quick
 def test_the_record_explains_itself(held: str, two: Node, cluster: Cluster) -> None:
     before = cluster.now_ns(two)
-    two.run(f"mount -t ext4 {held} {ways.MOUNT_POINT}")
+    two.run(f"{ways.BY_MOUNT2} -t ext4 {held} {ways.MOUNT_POINT}")
     record = cluster.only_record(two, before)
     assert record["rule"] == "other-errno"
     assert record["generation"] == cluster.ask(two, "status")["generation"]
