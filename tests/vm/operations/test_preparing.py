@@ -106,7 +106,8 @@ def test_ten_callers_at_once_have_it_done_once(
     before = len(prepared(cluster, one))
     story.works(
         one,
-        f'for i in 0 1 2 3 4 5 6 7 8 9; do mkdir -p {HERE}$i; {ways.BY_MOUNT2} -t ext4 {VOLUME} {HERE}$i & all="$all $!"; done; '
+        f"for i in 0 1 2 3 4 5 6 7 8 9; do mkdir -p {HERE}$i; "
+        f'{ways.BY_MOUNT2} -t ext4 {VOLUME} {HERE}$i & all="$all $!"; done; '
         "for each in $all; do wait $each || exit 1; done",
         120,
     )
