@@ -7,6 +7,7 @@ from tools.simulation.conditions import Fault
 from tools.simulation.play import READY_S, begin
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
+from tools.simulation.storage import MIRROR_UUID
 from tools.simulation.uses import Use
 
 
@@ -61,6 +62,7 @@ def test_the_note_of_a_hung_daemon_hides_no_conflict_for_long():
             assert until(lambda: site.etcd.records("res/wishes"), 1)
             begin(site, Step("stop-daemon", for_s=60))
         hold(site, "grow", 1)
+        two.boot.kernel.machine.btrfs(MIRROR_UUID, "sda", "sdb", missing=1)  # the other node may run that member
         assert until(lambda: "conflict" in {record["kind"] for record in records(two)}, 25, every_s=1)
 
     check(story, stack="btrfs")
