@@ -66,7 +66,8 @@ def _volume_after_a_cut(site: Site) -> None:
 
 @story(Setup("md", "cut", ttl_s=_TTL_S))
 def _mirror_after_a_cut(site: Site) -> None:
-    _hold(site, Drill("away", half=True))
+    """An array whose disks are all cut off still runs, so nothing may say that it has stopped."""
+    _hold(site, Drill("away", half=True), Drill("move", meanwhile="outage"))
 
 
 @story(Setup(takeover="reserve", ttl_s=_TTL_S))

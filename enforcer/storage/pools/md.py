@@ -32,6 +32,11 @@ def members(root: Path) -> dict[DevNum, Pool | None]:
     return found
 
 
+def is_listed(root: Path, pool: Pool) -> bool:
+    """Tell whether the kernel has this array, even if all its disks were deleted. Raises Unreadable."""
+    return any(array_in(directory) == pool for directory in root.glob("sys/block/md*/md"))
+
+
 def array_in(directory: Path) -> Pool | None:
     """Name the array that has this ``md`` directory in sysfs, if the kernel knows its UUID. Raises Unreadable."""
     uuid = bytes.fromhex((sysfs.read_text(directory / "uuid") or "").replace("-", ""))

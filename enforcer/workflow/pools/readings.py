@@ -11,7 +11,7 @@ from enforcer.model.request_clock import own_limits
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.side_by_side import all_answers
 from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.storage.pools import btrfs
+from enforcer.storage.pools import btrfs, md
 from enforcer.storage.pools.labels import Label, is_luks, read_generation, read_label
 from enforcer.storage.pools.zfs import Config
 from enforcer.storage.sysfs import Unreadable
@@ -80,8 +80,10 @@ class PoolReadings:
         return await self._disks.ask(_ZFS, name, partial(self._imported.whole, name))
 
     def is_mounted(self, pool: Pool) -> bool:
-        """Tell whether a pool is a btrfs that the kernel lists now. Raises nothing."""
+        """Tell whether a pool is a btrfs or an md array that the kernel lists now. Raises nothing."""
         try:
+            if pool.kind is PoolKind.MD:
+                return md.is_listed(self._disks.root, pool)
             return pool.kind is PoolKind.BTRFS and btrfs.is_mounted(self._disks.root, pool)
         except Unreadable:
             return False
