@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from tools.simulation import _agents, disks
-from tools.simulation._quiet import AT_ONCE_S, QUIET_S, Attempt, fail, settle
+from tools.simulation._quiet import AT_ONCE_S, QUIET_S, Attempt, fail, settle, until_joined
 from tools.simulation.block import File
 from tools.simulation.conditions import Fault
 from tools.simulation.play import begin, play
@@ -276,6 +276,7 @@ class _Run:
             fail("no-session", f"{self._holder.boot.id} has no session, although that of its last boot is over")
         if self._drill.taker == self._drill.holder:
             sleep(QUIET_S)
+            until_joined(self._site)
         self._must_take(self._take(), "no-takeover")
 
     def _evict(self) -> None:
@@ -285,6 +286,7 @@ class _Run:
             with self._upset():
                 self._ask_for_eviction()
             sleep(QUIET_S)
+            until_joined(self._site)
         if not self._ask_for_eviction():
             fail("no-takeover", f"{self._taker.name} cannot evict {self._holder.name}")
         self._try_to_come_back(self._must_take(self._take(), "no-takeover"))

@@ -34,6 +34,19 @@ def settle(site: Site) -> None:
     sleep(QUIET_S)
     if not _revive(site):  # a fence agent was still at work
         settle(site)
+    until_joined(site)
+
+
+def until_joined(site: Site) -> None:
+    """Wait while a daemon says that it joins the cluster. That takes a ``ttl`` at most, and its callers would wait."""
+
+    def joining() -> list[str]:
+        boots = (node.boot for node in site.nodes if node.boot.host.on)
+        found = {boot.id: boot.verb("status").get("data", {}).get("findings", ()) for boot in boots}
+        return [boot for boot, findings in found.items() if any(each["code"] == "joining" for each in findings)]
+
+    if not until(lambda: not joining(), site.setup.ttl_s + QUIET_S, every_s=2):
+        fail("stuck", f"{joining()} have not joined the cluster")
 
 
 def _revive(site: Site) -> bool:
