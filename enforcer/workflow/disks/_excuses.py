@@ -96,7 +96,7 @@ class Excuses:
         ]
         if any(each.liveness not in TAKEN_OVER for each in held):
             return "still holds a lease on this disk"
-        # LVM takes the group before any volume, so nobody has taken over the leases that prove their holder silent.
+        # A use of another volume, or of the metadata alone, takes over none of these leases. They prove silence anyway.
         is_silent = not peer.live and any(each.lease.holder.boot_id == peer.boot_id for each in held)
         return "" if is_silent and not peer.may_write_unasked(device.resources) else peer.doubt(device.resources)
 
