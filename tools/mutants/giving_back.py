@@ -69,7 +69,7 @@ MUTANTS = (
         "refused-member-forgotten",
         "A command that was refused one member of a pool gets no other.",
         "enforcer/workflow/requests/pool_stage.py",
-        "self._after_refusal(request, device)",
+        "await self._after_refusal(request, device)",
         "GO_ON",
         f"{_WHOLE}::test_a_command_that_was_refused_a_member_gets_no_other_although_all_are_free_now",
     ),
