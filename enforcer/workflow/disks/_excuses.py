@@ -89,11 +89,7 @@ class Excuses:
     def _at_work(self, peer: Peer, device: Device) -> str:
         if self.leases is None:
             return "may hold a lease on this disk"
-        held = [
-            each
-            for each in self.leases
-            if each.lease.holder.node == peer.node and any(map(each.lease.resource.meets, device.resources))
-        ]
+        held = peer.held(self.leases, device.resources)
         if any(each.liveness not in TAKEN_OVER for each in held):
             return "still holds a lease on this disk"
         # A use of another volume, or of the metadata alone, takes over none of these leases. They prove silence anyway.

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from enforcer.cluster.rosters import HasRosters, Rosters
 from enforcer.cluster.store import LeaseStore
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import HeldLease
+from enforcer.model.lease import TAKEN_OVER, HeldLease
 from enforcer.model.request_clock import during
 from enforcer.model.resource import ResourceId
 from enforcer.model.roster import Role
@@ -56,11 +56,17 @@ class OwnerFacts:
             return None
 
     async def silent(
-        self, wanted: Collection[ResourceId], peers: Sequence[Peer], let_go: Told, evicting: Told
+        self,
+        wanted: Collection[ResourceId],
+        disks: Collection[ResourceId],
+        peers: Sequence[Peer],
+        let_go: Told,
+        evicting: Told,
     ) -> dict[str, Silence]:
         """Add fencings and evictions to the known facts, and give each fact to the other names of its node.
 
-        A fencing or a release passes to these names only while it is the last that is known of the node.
+        A fencing passes to these names if it is of the node's last boot. A release passes if the node has left
+        enforcing, and has no lease on the marked ``disks`` under which it may still write.
         """
         fenced = await self._fenced()
         evicted = [*evicting, *await self._evicted(wanted)]
@@ -69,10 +75,16 @@ class OwnerFacts:
             facts = [fact for name, fact in evicted if name == peer.node]
             if not peer.live and (fact := fenced.get((peer.node, peer.boot_id))):
                 facts.append(fact)
-            if not peer.live and not peer.may_write_unasked(wanted):
-                facts += [fact for name, fact in let_go if name == peer.node]
+            releases = [fact for name, fact in let_go if name == peer.node]
+            if releases and not peer.live and not peer.may_write_unasked(wanted) and await self._has_left(peer, disks):
+                facts += releases
             told += [(name, fact) for name in peer.names for fact in facts]
         return latest(told)
+
+    async def _has_left(self, peer: Peer, disks: Collection[ResourceId]) -> bool:
+        """True if all its leases on these disks may be taken over. It may have leased a volume after a release."""
+        leases = await self.leases({disk.lun for disk in disks})
+        return leases is not None and all(each.liveness in TAKEN_OVER for each in peer.held(leases, disks))
 
     async def _fenced(self) -> Mapping[tuple[str, str], Silence]:
         found = {}

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from enforcer.model import disk_facts, node_state
-from enforcer.model.lease import NodeRecord
+from enforcer.model.lease import HeldLease, NodeRecord
 from enforcer.model.node_state import Gate, Guard, NodeState
 from enforcer.model.resource import ResourceId
 
@@ -29,6 +29,10 @@ class Peer:
             return False
         is_off = self.state.gate is Gate.OFF or self.state.mode != "enforce"
         return is_off or bool(self._guards(disk) - {Guard.ENFORCE})
+
+    def held(self, leases: Iterable[HeldLease], disks: Collection[ResourceId]) -> list[HeldLease]:
+        """Select its leases, of any boot, on these disks."""
+        return [x for x in leases if x.lease.holder.node == self.node and any(map(x.lease.resource.meets, disks))]
 
     def doubt(self, disk: Collection[ResourceId]) -> str:
         """Say why it may use the disk without a lease. "" if it enforces on all of it, in a live session."""

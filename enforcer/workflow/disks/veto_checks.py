@@ -273,7 +273,8 @@ class Vetoes:
         if all(facts.at_once(device, mark) for device, mark in _each(seen)):
             return facts
         peers = await self._owner_facts.peers()
-        silent = await self._owner_facts.silent(wanted, peers, let_go, evicting)
+        disks = {resource for device, _ in _each(seen) for resource in device.resources}
+        silent = await self._owner_facts.silent(wanted, disks, peers, let_go, evicting)
         return await self._with_leases(seen, replace(facts, owners=MarkOwners(own, silent), peers=peers))
 
     async def _with_leases(self, seen: Looked, facts: Excuses) -> Excuses:

@@ -23,7 +23,7 @@ from enforcer.cluster.view import Opinion, Stance
 from enforcer.daemon.disks.veto_verb import VetoVerb
 from enforcer.model import node_state, request_clock
 from enforcer.model.disk_facts import ANY_LUN, Published
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.intent import Effect
 from enforcer.model.lease import Denied, Granted, HeldLease, Holder, Liveness, NodeRecord
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
@@ -244,6 +244,34 @@ async def test_a_release_that_was_seen_excuses_the_system_id_of_a_node_that_has_
     await site.node.leases.refresh()
     site.store.records.clear()
     assert works(await site.asks()) is excused
+
+
+@pytest.mark.parametrize(
+    ("later", "liveness", "excused"),
+    [
+        (inside(A2, "lv-books"), Liveness.STRANDED, False),
+        (inside(A2, "lv-books"), Liveness.PREEMPTIBLE, False),
+        (inside(A2, "lv-books"), None, False),
+        (inside(A2, "lv-books"), Liveness.SILENT, True),
+        (A1, Liveness.STRANDED, True),
+    ],
+    ids=["stranded", "not yet evicted", "no answer", "silent", "another partition"],
+)
+@story
+async def test_a_release_that_was_seen_excuses_no_owner_that_may_write_to_a_volume(site, later, liveness, excused):
+    async def leases(_lun):
+        if liveness is None:
+            raise StoreUnavailable("no answer")
+        return (HeldLease(site.store.hold(later), liveness),)
+
+    metadata = inside(A2, METADATA)
+    site.node.disks.write(PART2, 0, PV)
+    site.store.hold(metadata)
+    await site.node.leases.refresh()
+    site.store.records.clear()
+    await site.node.leases.refresh()
+    site.store.seen, site.store.leases = (peer(live=False),), leases
+    assert works(await site.asks(replace(site.node.there[PART2], resources=(metadata,)))) is excused
 
 
 async def before_eviction(site, asker=ANYBODY):
