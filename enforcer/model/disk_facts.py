@@ -18,7 +18,7 @@ entry                             means
 ``about-disk:initiator:NAME``     storage knows it by this name; only if it reserves LUNs
 ``about-disk:host:NAME``          its host name, unless that is the node's name
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
-``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, or any for ``*``; only with a system ID
+``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
 ``about-disk:joined:NUMBER``      on sanlock, the generation of its host in which it has written that state
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
@@ -43,7 +43,7 @@ _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
 _KEPT = f"{_DISK}kept:"  # version 0.2.0 ignores it as a description without a size; another prefix would be a LUN
 _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
 _HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}unleased:"
-ANY_LUN, _MOST_UNLEASED = "*", 20
+ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
@@ -74,7 +74,7 @@ class Published:
     state: str = field(default="", compare=False)  # it changes no guard
     host: str = ""
     system_id: str = ""
-    unleased: frozenset[str] = frozenset()
+    unleased: frozenset[str] | None = None  # None: it does not say, as before 0.5.0
 
     @property
     def older(self) -> bool:
@@ -90,7 +90,9 @@ class Published:
         said += [f"{_KEPT}{lease} {_one_line(why)}" for lease, why in sorted(self.kept.items())[:MOST_KEPT]]
         said += [_INITIATOR + name for name in self.initiators] + [_RESERVES] * self.reserves
         said += [prefix + name for prefix, name in ((_HOST, self.host), (_SYSTEM_ID, self.system_id)) if name]
-        said += [_UNLEASED + lun for lun in (self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN])]
+        if self.unleased is not None:
+            unleased = self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN]
+            said += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
         said += [STATE + self.state] if self.state else []
         return frozenset((*self.luns, *former, *said, *self._descriptions()))
 
@@ -151,5 +153,5 @@ def read(entries: Collection[str]) -> Published:
         state,
         host,
         system_id,
-        unleased,
+        unleased - {_NO_LUN} if unleased else None,
     )

@@ -30,7 +30,7 @@ class MarkNames:
         self._system_id = ""
 
     async def added_to(self, mine: Published) -> Published:
-        """Add the names that differ from the node's. With a system ID, add the LUNs that it uses without a lease."""
+        """Add the names that differ from the node's, and the LUNs that it uses without a lease."""
         host = os.uname().nodename
         now = host, self._leases.vetoes.grants
         if now != self._read_for or boot_ns() >= self._next_ns:
@@ -42,7 +42,7 @@ class MarkNames:
             mine,
             host=host if host != self._node and host.isprintable() else "",
             system_id=self._system_id if self._system_id != self._node else "",
-            unleased=self._unleased() if self._system_id else frozenset(),
+            unleased=self._unleased(),
         )
 
     def _unleased(self) -> frozenset[str]:

@@ -79,7 +79,8 @@ class Excuses:
 
     def lacks_only_a_release(self, device: Device, mark: Mark) -> bool:
         """True for a system ID that will be excused when its live owner has given its leases back and said so."""
-        idle = replace(self, leases=(), peers=[replace(peer, unleased=frozenset()) for peer in self.peers])
+        peers = [replace(peer, unleased=frozenset()) if peer.unleased else peer for peer in self.peers]
+        idle = replace(self, leases=(), peers=peers)
         return not self.at_once(device, mark) and idle.at_once(device, mark)
 
     def _owners(self, mark: Mark) -> list[Peer]:

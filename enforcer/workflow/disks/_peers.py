@@ -21,7 +21,7 @@ class Peer:
     live: bool
     names: frozenset[str]  # that it may have in a mark
     state: NodeState | None  # of that boot
-    unleased: frozenset[str]  # see ``Published.unleased``
+    unleased: frozenset[str] | None  # see ``Published.unleased``
 
     def may_write_unasked(self, disk: Collection[ResourceId]) -> bool:
         """True if it has said that it is detached, only records, or leaves a part of the disk unguarded."""
@@ -42,6 +42,8 @@ class Peer:
             return "has not told how it guards this disk"
         if self.may_write_unasked(disk) or self.state.gate is not Gate.ON or not self._guards(disk):
             return "does not enforce leases on this disk"
+        if self.unleased is None:
+            return "is too old to tell whether it uses this disk without a lease"
         if not self.unleased.isdisjoint({disk_facts.ANY_LUN, *(resource.lun for resource in disk)}):
             return "may have a use of this disk that has no lease yet"
         return ""

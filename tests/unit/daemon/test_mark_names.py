@@ -15,6 +15,7 @@ from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.model.disk_facts import ANY_LUN, Published, read
 
 MINE = Published(frozenset({B.lun}))
+IDLE = replace(MINE, unleased=frozenset())
 
 
 class Publisher:
@@ -43,9 +44,9 @@ def publisher(tmp_path, monkeypatch):
     return Publisher(make_node(tmp_path, monkeypatch), monkeypatch)
 
 
-def test_a_node_with_one_name_publishes_nothing_more(publisher):
+def test_a_node_with_one_name_publishes_no_other(publisher):
     publisher.source("uname")
-    assert publisher.heard() == MINE
+    assert publisher.heard() == IDLE
 
 
 @pytest.mark.parametrize(
@@ -55,7 +56,7 @@ def test_a_node_with_one_name_publishes_nothing_more(publisher):
 def test_it_publishes_its_host_name_and_its_own_system_id_but_no_extra_one(publisher, source, own):
     publisher.host = "db1.example.org"
     publisher.source(source)
-    assert publisher.heard() == replace(MINE, host="db1.example.org", system_id=own)
+    assert publisher.heard() == replace(IDLE, host="db1.example.org", system_id=own)
 
 
 def test_new_settings_are_read_after_a_lease_or_a_minute_and_a_new_host_name_at_once(publisher):
@@ -71,15 +72,16 @@ def test_new_settings_are_read_after_a_lease_or_a_minute_and_a_new_host_name_at_
     assert publisher.heard().system_id == "db1"
 
 
-def test_it_names_a_lun_that_it_uses_until_it_has_the_lease(publisher):
+@pytest.mark.parametrize("source", ["lvmlocal", "unknown to this version"])
+def test_it_names_a_lun_that_it_uses_until_it_has_the_lease(publisher, source):
     node = publisher.node
-    publisher.source("lvmlocal")
+    publisher.source(source)
     node.count(SECOND, uses=1, unpermitted=1)
-    assert not publisher.heard().unleased
+    assert publisher.heard().unleased == set()
     node.count(SECOND, uses=1)
     assert publisher.heard().unleased == {B.lun}
     assert run(node.leases.take_in_use(node.there[SECOND], budget_s=60)) is None
-    assert not publisher.heard().unleased
+    assert publisher.heard().unleased == set()
     node.devices.unseen = True
     assert publisher.heard().unleased == {ANY_LUN}
 
@@ -87,6 +89,6 @@ def test_it_names_a_lun_that_it_uses_until_it_has_the_lease(publisher):
 def test_older_nodes_take_the_new_entries_for_descriptions_without_a_size():
     more = replace(MINE, host="db1", system_id="1234", unleased=frozenset(map(str, range(21)))).entries()
     assert read(more).unleased == {ANY_LUN}
-    for entry in more - MINE.entries():
+    for entry in (more | IDLE.entries()) - MINE.entries():
         kind, size, _ = entry.split(":")
         assert kind == "about-disk" and not size.isdecimal()

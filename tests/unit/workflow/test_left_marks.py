@@ -62,7 +62,8 @@ UNPROVEN = {
 def peer(holder=OTHER, *, live=True, guard=ENFORCES, luns=(A.lun, B.lun), unleased=(), names=(HOST, ID), **state):
     """Make the record of a node, as its daemon would publish it."""
     state = NodeState(**{"boot_id": holder.boot_id, "guards": dict.fromkeys(luns, guard), **state})
-    told = Published(frozenset(luns), host=names[0], system_id=names[1], unleased=frozenset(unleased))
+    told = Published(frozenset(luns), host=names[0], system_id=names[1])
+    told = told if unleased is None else replace(told, unleased=frozenset(unleased))
     told = replace(told, state=node_state.write(state, luns) if guard else "")
     return NodeRecord(holder, "digest", tuple(told.entries()), live)
 
@@ -127,7 +128,7 @@ def works(outcome):
     [
         (peer(), True),
         (peer(names=(ID, "")), True),
-        (peer(replace(OTHER, node=ID), names=("", "")), True),  # also a node of 0.4.0
+        (peer(replace(OTHER, node=ID), names=("", "")), True),
         (peer(names=("", "")), False),
         (peer(names=("ha1.example.org", "ha11")), False),
     ],
@@ -145,6 +146,27 @@ async def test_a_peer_that_is_not_proven_to_enforce_excuses_no_system_id(site, h
     site.store.seen = (peer(**(LOOSE | UNPROVEN)[how]),)
     denied = await site.lvm_asks()
     assert denied.veto == "lvm-system-id" and f"{ID}, and node-2 " in denied.reason
+
+
+OF_0_4 = peer(replace(OTHER, node=ID), names=("", ""), unleased=None)
+
+
+@story
+async def test_a_node_that_lists_no_unleased_uses_excuses_no_system_id_until_it_is_cleared(site):
+    site.store.seen = (OF_0_4,)
+    denied = await site.lvm_asks()
+    assert not works(denied) and "vgexport" in denied.remedy and "enforcer veto clear" in denied.remedy
+    assert site.store.calls.count("leases") == 1  # it will never list them, so nobody waits
+    assert (await site.clear())["cleared"] and works(await site.lvm_asks())
+
+
+@story
+async def test_a_group_moves_away_from_a_node_of_0_4_whose_release_was_seen(site):
+    site.store.seen = (OF_0_4,)
+    site.store.hold(B, OF_0_4.holder)
+    await site.node.leases.refresh()
+    site.store.records.clear()
+    assert works(await site.asks())
 
 
 @story
