@@ -7,8 +7,8 @@ stand still for two of its intervals. A system ID has no heartbeat, so it needs 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from enforcer.model.lease import TAKEN_OVER, HeldLease
 from enforcer.model.resource import Device, DevNum, ResourceId
@@ -47,6 +47,7 @@ class Excuses:
     cleared: Collection[Sighting]
     peers: Sequence[Peer] = ()
     leases: Sequence[HeldLease] | None = None
+    marked: Mapping[Device, Sequence[Mark]] = field(default_factory=dict)
 
     def at_once(self, device: Device, mark: Mark) -> bool:
         """True if the mark needs no more than the short watch."""
@@ -71,7 +72,7 @@ class Excuses:
     def doubt(self, device: Device, mark: Mark) -> str:
         """Say why it is no excuse that a node of this cluster owns the mark. "" if it is one, or for other marks."""
         for peer in self._owners(mark):
-            if mark.layer == lvm.LAYER and (why := self._at_work(peer, device)):
+            if mark.layer == lvm.LAYER and (why := self._at_work(peer, device, mark)):
                 return f"{peer.node} {why}"
             if mark.layer == mmp.LAYER and peer.may_write_unasked(device.resources):
                 return f"{peer.node} does not enforce leases on this disk"
@@ -87,15 +88,21 @@ class Excuses:
         """Several nodes have one system ID if they were cloned."""
         return [peer for peer in self.peers if mark.owner in peer.names]
 
-    def _at_work(self, peer: Peer, device: Device) -> str:
+    def _at_work(self, peer: Peer, device: Device, mark: Mark) -> str:
         if self.leases is None:
             return "may hold a lease on this disk"
-        held = peer.held(self.leases, device.resources)
-        if any(each.liveness not in TAKEN_OVER for each in held):
+        if any(each.liveness not in TAKEN_OVER for each in peer.held(self.leases, device.resources)):
             return "still holds a lease on this disk"
         # A use of another volume, or of the metadata alone, takes over none of these leases. They prove silence anyway.
+        held = [each for each in peer.held(self.leases, self._group(device, mark)) if each.liveness in TAKEN_OVER]
         is_silent = not peer.live and any(each.lease.holder.boot_id == peer.boot_id for each in held)
         return "" if is_silent and not peer.may_write_unasked(device.resources) else peer.doubt(device.resources)
+
+    def _group(self, device: Device, mark: Mark) -> list[ResourceId]:
+        """List the disks that carry this system ID. The volumes in use need not lie on each of them."""
+        same = sighting(device, mark)
+        disks = [x for x, found in self.marked.items() if any(sighting(x, each) == same for each in found)]
+        return [resource for disk in (device, *disks) for resource in disk.resources]
 
     def _is_guest_disk(self, device: Device) -> bool:
         """True if QEMU opens the device or a disk around it. A volume of the group stands on the device instead."""

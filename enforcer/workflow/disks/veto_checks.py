@@ -275,7 +275,7 @@ class Vetoes:
         peers = await self._owner_facts.peers()
         disks = {resource for device, _ in _each(seen) for resource in device.resources}
         silent = await self._owner_facts.silent(wanted, disks, peers, let_go, evicting)
-        return await self._with_leases(seen, replace(facts, owners=MarkOwners(own, silent), peers=peers))
+        return await self._with_leases(seen, replace(facts, owners=MarkOwners(own, silent), peers=peers, marked=seen))
 
     async def _with_leases(self, seen: Looked, facts: Excuses) -> Excuses:
         """Read the leases on the disks that have a system ID."""

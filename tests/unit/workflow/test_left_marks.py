@@ -247,6 +247,22 @@ async def test_an_owner_whose_leases_may_be_taken_over_is_silent(site, liveness,
     assert works(await site.lvm_asks()) is excused
 
 
+@pytest.mark.parametrize(
+    ("content", "liveness", "excused"),
+    [(PV, Liveness.SILENT, True), (PV, Liveness.STRANDED, False), (b"", Liveness.SILENT, False)],
+    ids=["silent", "stranded", "on a disk without the mark"],
+)
+@story
+async def test_a_silent_lease_on_one_disk_of_a_group_counts_for_the_others(site, content, liveness, excused):
+    async def leases(lun):
+        return (HeldLease(site.store.hold(BOOKS), liveness),) if lun == B.lun else ()
+
+    site.node.disks.write(PART2, 0, PV)
+    site.store.seen, site.store.leases, site.content = (peer(live=False),), leases, lambda _: content
+    group = replace(site.node.there[SECOND], resources=(inside(A2, METADATA), inside(B, METADATA)))
+    assert works(await site.asks(group)) is excused
+
+
 @pytest.mark.parametrize(("boot", "excused"), [(OTHER.boot_id, True), ("boot-8", False)])
 @story
 async def test_the_fencing_of_its_last_boot_excuses_a_nodes_system_id(site, boot, excused):
