@@ -33,24 +33,28 @@ class VetoVerb:
         if not isinstance(names, list) or not names or not all(isinstance(name, str) and name for name in names):
             raise UsageError("a device with a lease is needed", hint="enforcer veto clear DEVICE")
         resources = [*map(ResourceId.parse, names)]
-        cleared = await self._cleans.clear(resources)
-        if cleared:
-            sentence = f"the record of the last clean umount of {', '.join(names)} is cleared"
-            self._notice("veto-clear", sentence, {"resources": names})
         marks, wait_s = list[Mark](), 0.0
         try:
             if self._vetoes is not None:
                 marks, wait_s = await self._vetoes.clear(resources)
         except EnforcerError:
-            if not cleared:  # a record needs no disk
+            if not await self._delete_records(names, resources):  # a record needs no disk
                 raise
-        answer: dict[str, object] = {"resources": names, "cleared": cleared or bool(marks and not wait_s)}
-        if not marks:
-            return answer
+            return {"resources": names, "cleared": True}
         says = list(dict.fromkeys(mark.says for mark in marks))
-        if wait_s:
-            return answer | {"marks": says, "wait_s": wait_s}
-        self._notice(
-            "veto-clear", f"{', '.join(names)} may be used in spite of {'; '.join(says)}", {"resources": names}
-        )
-        return answer | {"marks": says}
+        if wait_s:  # the owner may be alive, so the records stay
+            return {"resources": names, "cleared": False, "marks": says, "wait_s": wait_s}
+        if marks:
+            sentence = f"{', '.join(names)} may be used in spite of {'; '.join(says)}"
+            self._notice("veto-clear", sentence, {"resources": names})
+        deleted = await self._delete_records(names, resources)
+        answer: dict[str, object] = {"resources": names, "cleared": deleted or bool(marks)}
+        return answer | {"marks": says} if marks else answer
+
+    async def _delete_records(self, names: list[str], resources: list[ResourceId]) -> bool:
+        """False if there was none."""
+        deleted = await self._cleans.clear(resources)
+        if deleted:
+            sentence = f"the record of the last clean umount of {', '.join(names)} is cleared"
+            self._notice("veto-clear", sentence, {"resources": names})
+        return deleted

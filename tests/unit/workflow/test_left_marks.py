@@ -22,6 +22,7 @@ from enforcer.cluster.claims import refusal
 from enforcer.cluster.view import Opinion, Stance
 from enforcer.daemon.disks.veto_verb import VetoVerb
 from enforcer.model import node_state, request_clock
+from enforcer.model.clean_release import CleanRelease
 from enforcer.model.disk_facts import ANY_LUN, Published
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.intent import Effect
@@ -469,6 +470,23 @@ async def test_a_mark_that_is_being_written_cannot_be_cleared(site):
         assert not answer["cleared"] and not site.notices
         site.now_s += answer["wait_s"]
     assert not works(await site.asks())
+
+
+@pytest.mark.parametrize("then", ["stands still", "is written", "cannot be read"])
+@story
+async def test_the_record_of_a_clean_umount_stays_unless_the_command_succeeds(site, then):
+    cleans = site.node.leases.cleans
+    cleans.granted(Granted(1, (), True, (CleanRelease(B, "node-1", "noon", "clean"),)))
+    site.content = lambda now_s: mmp("stranger", beat=1 + now_s * (then == "is written"))
+    first = await site.clear()
+    assert not first["cleared"] and not site.notices
+    site.now_s += first["wait_s"]
+    if then == "cannot be read":
+        site.node.disks.fail(Does.MARKS, SECOND)
+    succeeds = then != "is written"
+    assert (await site.clear())["cleared"] is succeeds
+    assert bool(site.notices) is succeeds
+    assert await cleans.clear([B]) is not succeeds
 
 
 @story
