@@ -265,11 +265,13 @@ def _btrfs(search: _Search) -> None:
     """The kernel opens every device of the fsid that it was ever told of; so every device that shows it counts.
 
     Except another image of the very device that is mounted (a path of it, a copy made by the array): there is one
-    entry for each devid and uuid, and the mount has just filled it with the device that it names.
+    entry for each devid and uuid, and the mount has just filled it with the device that it names. Nor an older
+    image of another device, as ``btrfs replace`` leaves of a missing one: that entry keeps the newer (device_list_add).
     """
     for name, value in search.options:
         if name == b"device":
             search.devices.add(search.path("device=", value))
+    named = frozenset(search.devices)
     own = superblocks.btrfs(search.main(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is None:
         return
@@ -292,9 +294,9 @@ def _btrfs(search: _Search) -> None:
     wanted = newest.num_devices
     current = {each.uuid for each in same if each.devid and each.generation == newest.generation}
     if len(current) >= wanted:  # it is whole without the older ones: btrfs_free_extra_devids
-        search.retired = frozenset(
-            dev for dev, each in found.items() if each.generation < newest.generation and each.uuid not in current
-        )
+        older = {dev for dev, each in found.items() if each.generation < newest.generation}
+        search.retired = frozenset(dev for dev in older if found[dev].uuid not in current)
+        search.devices -= older - search.retired - named  # without a lease, the guard refuses it to the kernel
     visible = len({each.devid for each in same if each.devid})
     if visible < wanted and last(search.options, b"degraded") is None:
         trouble = f"{visible} of {wanted} devices of the btrfs {UUID(bytes=own.fsid)} are visible"
