@@ -256,6 +256,7 @@ enum enf_use_flag {
 	ENF_USE_BY_PROGRAM = 1,  /* opened by a system call; otherwise by the kernel itself */
 	ENF_USE_UNPERMITTED = 2, /* its open waits for its verdict, or was refused */
 	ENF_USE_WRITER = 4,      /* it is counted in the table "writers" */
+	ENF_USE_EARLY = 8,       /* a mount has claimed it that may not have asked yet */
 };
 
 struct enf_use {
@@ -276,6 +277,8 @@ struct enf_writers { /* of one device; written by the kernel only */
 	__u64 holder;     /* its bd_holder at the last look */
 	__u32 mounter;    /* TID */
 	__u32 member_before; /* the device that the same mount has claimed before this one, or 0 */
+	__u32 first_member;  /* the one that it has claimed first */
+	__u32 last_member;   /* in the element of that first one: the one that it has claimed last */
 };
 
 struct enf_handover { /* a count of the gate before this one */
@@ -339,7 +342,7 @@ struct enf_frame { /* one vfs_get_tree of one task */
 	__u32 flags;
 	__s32 refused; /* -errno to be delivered at the device open */
 	char fstype[ENF_FSTYPE_BYTES];
-	__u32 early[ENF_EARLY]; /* devices that were opened before the ask */
+	__u32 early[ENF_EARLY]; /* devices that were claimed before the ask */
 	__u32 early_used;
 	__u32 pad;
 	__u64 last_member; /* the device that it has claimed last; the table "writers" leads to the others */
@@ -366,6 +369,7 @@ enum enf_permit_flag {
 enum enf_claim {
 	ENF_CLAIM_ANY = 1,
 	ENF_CLAIM_ZFS = 2,
+	ENF_CLAIM_WRITE = 3, /* without a holder */
 };
 
 struct enf_open { /* one open of a block device inside the kernel, of one task */

@@ -180,12 +180,47 @@ static __always_inline bool has_opened(struct enf_frame *f)
 	return f->flags & ENF_FRAME_OPENED || (f->flags & ENF_FRAME_OPENS_EARLY && mounter_of(f->dev));
 }
 
+struct claim_walk {
+	__u32 dev;
+	__u32 mounter;
+	__u32 frame_flags;
+};
+
+static long pass_claim(__u32 index, struct claim_walk *walk)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &walk->dev);
+
+	if (!w || w->mounter != walk->mounter || !member_usable(walk->dev, walk->frame_flags))
+		return 1;
+	walk->dev = w->member_before;
+	return !walk->dev;
+}
+
+/* The number of devices that one mount has claimed with "member", if all are usable; otherwise 0. */
+__noinline int usable_claims(__u32 member, __u32 frame_flags)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &member);
+	struct claim_walk walk = { .frame_flags = frame_flags };
+	long n;
+
+	if (!w)
+		return 0;
+	walk.mounter = w->mounter;
+	walk.dev = w->first_member;
+	w = bpf_map_lookup_elem(&writers, &walk.dev);
+	if (!w || !w->last_member)
+		return 0;
+	walk.dev = w->last_member;
+	n = bpf_loop(MOST_MEMBERS, pass_claim, &walk, 0);
+	return walk.dev ? 0 : n;
+}
+
 static __always_inline bool early_usable(struct enf_frame *f)
 {
-	if (shares_members(f) && !member_usable(f->dev, f->flags))
+	if (shares_members(f) && !usable_claims(f->dev, f->flags))
 		return false;
-	if (f->early_used > ENF_EARLY)
-		return false; /* more than can be followed */
+	if (f->early_used > ENF_EARLY) /* the longer list comes from a program that may be skipped, so it is counted */
+		return usable_claims(f->last_member, f->flags) >= (__s64)f->early_used;
 #pragma unroll
 	for (__u32 i = 0; i < ENF_EARLY; i++)
 		if (i < f->early_used && !member_usable(f->early[i], f->flags))

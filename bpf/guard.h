@@ -10,7 +10,15 @@ int BPF_PROG(mark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const s
 {
 	if ((__u64)holder == ZFS_HOLDER)
 		return push_open(ENF_CLAIM_ZFS);
-	return push_open(holder || mode & BLK_OPEN_WRITE ? ENF_CLAIM_ANY : 0);
+	return push_open(holder ? ENF_CLAIM_ANY : mode & BLK_OPEN_WRITE ? ENF_CLAIM_WRITE : 0);
+}
+
+/* The flags of a file that a mount opens.  Without a holder, btrfs only scans the superblock: that never becomes a use. */
+static __always_inline __u32 early_flags(struct enf_frame *f, bool holder)
+{
+	if (!f || !(f->flags & ENF_FRAME_OPENS_EARLY))
+		return 0;
+	return holder ? ENF_USE_EARLY : ENF_USE_UNPERMITTED;
 }
 
 SEC("fexit/bdev_file_open_by_dev")
@@ -25,7 +33,7 @@ int BPF_PROG(unmark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const
 		return 0;
 	if (o && o->dev == dev) { /* otherwise the mark is another open's, because this one's was skipped */
 		if ((__u64)ret < (__u64)-4095) { /* not ERR_PTR(), include/linux/err.h */
-			count_file(ret, dev, mode, holder, 0);
+			count_file(ret, dev, mode, holder, early_flags(f, holder));
 			if (f && holder)
 				note_member(f, ret, dev);
 			else if (!f && mode & BLK_OPEN_WRITE)
@@ -137,8 +145,9 @@ int guard_device(struct bpf_cgroup_dev_ctx *ctx)
 		slot = f->dev;
 		bpf_map_delete_elem(&locals, &slot);
 	}
-	if (what == ENF_PASS_BEFORE_ASK && f) {
+	if (what == ENF_PASS_BEFORE_ASK && f)
 		f->flags |= ENF_FRAME_OPENED;
+	if (what == ENF_PASS_BEFORE_ASK && f && (!o || o->claim == ENF_CLAIM_ANY)) {
 		slot = f->early_used++;
 		if (slot < ENF_EARLY) {
 			barrier_var(slot);

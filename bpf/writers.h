@@ -53,10 +53,17 @@ static __always_inline void count_writer(struct enf_use *use)
  * of the open tell anything later, because a remount does not change it.  So the superblock is asked each time. */
 static __always_inline void note_member(struct enf_frame *f, struct file *file, __u32 dev)
 {
-	struct enf_writers *w = writers_of(dev);
+	struct enf_writers *w = writers_of(dev), *other;
+	__u32 number = f->last_member;
 
 	if (!w)
 		return; /* no room */
+	other = number ? bpf_map_lookup_elem(&writers, &number) : NULL;
+	number = other ? other->first_member : dev;
+	w->first_member = number;
+	other = bpf_map_lookup_elem(&writers, &number);
+	if (other)
+		other->last_member = dev;
 	w->super = 0;
 	w->mount_file = (__u64)file;
 	w->mounter = bpf_get_current_pid_tgid();

@@ -73,6 +73,7 @@ class UseFlag(IntFlag):
     BY_PROGRAM = 1
     UNPERMITTED = 2
     WRITER = 4
+    EARLY = 8
 
 
 class FsHandling(IntEnum):
@@ -251,8 +252,7 @@ class Writers(C.Structure):
     _fields_ = (
         ("files", _s64),
         *((name, _u64) for name in ("mount_file", "super", "bdev", "holder")),
-        ("mounter", _u32),
-        ("member_before", _u32),
+        *((name, _u32) for name in ("mounter", "member_before", "first_member", "last_member")),
     )
 
 

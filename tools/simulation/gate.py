@@ -44,7 +44,7 @@ class Frame:
     fstype: str = ""
     reply: abi.Reply | None = None
     will_ask: bool = False  # no gate has judged the mount yet
-    early: list[Device] = field(default_factory=list)  # opened before the ask, and without a lease
+    early: list[Device] = field(default_factory=list)  # claimed before the ask, and without a lease
 
     def fields(self) -> dict[str, Any]:
         """List the fields that an ask and a refusal have in common."""
@@ -195,7 +195,7 @@ class Gate(FakeGate):
         pool = file.holder.startswith("md")
         more = {"early": early, "pool": pool, "will_ask": frame.will_ask}
         decision = decide.decide(decide.GuardQuestion(*facts, True, in_mount, not early, False, False, **more))
-        if decision is decide.GuardDecision.PASS_BEFORE_ASK:
+        if decision is decide.GuardDecision.PASS_BEFORE_ASK and file.exclusive:
             frame.early.append(file.device)
         if self.enforces and decision is decide.GuardDecision.REFUSE:
             unanswered = reply.intent if reply and not reply.nonce else 0
@@ -213,17 +213,19 @@ class Gate(FakeGate):
         self.tables.ledger.put(device.dev.to_kernel(), counts)
         return counts
 
-    def count(self, file: File) -> None:
+    def count(self, file: File, *, in_mount: bool = False) -> None:
         """Count a file. That of a program is unpermitted at first."""
         if self.attached:
             file.key = next(world.numbers)
             flags = UseFlag.BY_PROGRAM | UseFlag.UNPERMITTED if file.pid else 0
+            if file.holder == "btrfs" and in_mount:
+                flags = UseFlag.EARLY if file.exclusive else UseFlag.UNPERMITTED
             use = abi.Use(dev=file.device.dev.to_kernel(), since_ns=boot_ns(), tgid=file.pid, flags=flags)
             self.tables.uses.put(file.key, use)
             counts = self.counts(file.device)
             counts.uses += 1
             counts.opened += 1
-            counts.unpermitted += bool(file.pid)
+            counts.unpermitted += bool(flags & UseFlag.UNPERMITTED)
 
     def permit(self, file: File) -> None:
         if use := self.tables.uses.get(file.key):

@@ -119,7 +119,7 @@ class Kernel:
             if frame.reply is not None and frame.reply.nonce:
                 self._void_permit(self, file.device)
             raise
-        self.gate.count(self._opened(file))
+        self.gate.count(self._opened(file), in_mount=bool(frame.fstype))
         if frame.fstype and file.exclusive:
             self.gate.note_member(file, frame.task)
         self.gate.report(EventKind.USE_BEGIN, file.device.dev, frame.task, flags=EventFlag.HOLDER * file.exclusive)

@@ -16,8 +16,7 @@ kernel's table, because the keeper, the ways out and the next daemon read it the
 from __future__ import annotations
 
 import logging
-from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Iterable
 from functools import partial
 
 from enforcer.kernel.abi import REOPEN_MS, Reader, UseFlag
@@ -29,6 +28,8 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import claims
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.guests import is_qemu
+from enforcer.storage.mounts import btrfs_siblings
+from enforcer.storage.sysfs import Unreadable
 from enforcer.workflow.disks.long_waits import WaitsOn, ask_patiently
 
 log = logging.getLogger(__name__)
@@ -45,7 +46,6 @@ class Uses:
 
     def __init__(self, tables: Tables, disks: DiskAccess) -> None:
         self._tables, self._disks = tables, disks
-        self._awaited = Counter[DevNum]()
 
     @property
     def readers(self) -> Table[Reader]:
@@ -77,31 +77,29 @@ class Uses:
     def permitted(self, dev: DevNum) -> int:
         """How many files of the device are in use: without those that wait for a verdict or were refused."""
         counts = self._tables.ledger.get(dev.to_kernel())
-        left_behind = dev in self._awaited and self._is_left_behind(dev)
-        return max(0, counts.uses - counts.unpermitted - left_behind) if counts is not None else 0
+        if counts is None or counts.uses <= counts.unpermitted:
+            return 0
+        return int(counts.uses - counts.unpermitted) - self._counts_early_claim(dev, counts.unpermitted)
 
     def claim_ns(self, dev: DevNum) -> int:
-        """The boot clock at which a mount that has not succeeded yet has claimed the device, or 0."""
+        """The boot clock at which btrfs has claimed the device for a mount that has not begun, or 0."""
         writers = self._tables.writers.get(dev.to_kernel())
         use = self._tables.uses.get(writers.mount_file) if writers is not None and not writers.super else None
-        return int(use.since_ns) if use is not None else 0
+        if use is None or not use.flags & UseFlag.EARLY:
+            return 0
+        # The table misses a mount on the members that another caller has claimed. sysfs lists them before any write.
+        try:
+            return 0 if btrfs_siblings(self._disks.root, [dev]) else int(use.since_ns)
+        except Unreadable:
+            return 0
 
-    def await_verdict(self, members: Collection[DevNum]) -> Callable[[], None]:
-        """Note that a mount waits for its verdict with these members claimed. Call the result when it has one."""
-        self._awaited.update(iter(members))
+    def _counts_early_claim(self, dev: DevNum, unpermitted: int) -> bool:
+        """Tell whether the kernel counts such a claim as a use. It holds it back only while its own caller asks.
 
-        def end() -> None:
-            self._awaited -= Counter(iter(members))
-
-        return end
-
-    def _is_left_behind(self, dev: DevNum) -> bool:
-        """Tell whether the mount that has claimed a device waits no more, so that the kernel counts its file as a use.
-
-        btrfs keeps that file open for a second mount, which may wait much longer.
+        Before that, btrfs may hang on another member. Afterwards, it keeps the claim for a second mount that waits.
         """
-        writers = self._tables.writers.get(dev.to_kernel())
-        return bool(writers and self.claim_ns(dev) and self._tables.asks.get(writers.mounter) is None)
+        writers = self._tables.writers.get(dev.to_kernel()) if self.claim_ns(dev) else None
+        return writers is not None and not (unpermitted and self._tables.asks.get(writers.mounter) is not None)
 
     def closed(self, dev: DevNum) -> int:
         """Count the files of the device that have been closed so far."""

@@ -11,20 +11,17 @@ with the disks afterwards. The result belongs to the claim, because each further
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
-from enforcer.model import request_clock
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.model.side_by_side import all_answers
 from enforcer.policy.rules import RuleMode
 from enforcer.storage import superblocks
 from enforcer.storage.disk_access import DiskAccess, Patience
-from enforcer.storage.mounts import btrfs_siblings
 from enforcer.storage.paths import readable
 from enforcer.storage.superblocks import Btrfs
 from enforcer.workflow.leasing.leases import Leases
@@ -53,11 +50,10 @@ class EarlyReads:
 
     async def note(self, request: Request) -> Verdict | None:
         """Read the cached superblocks. Call it before the store is asked."""
-        claimed = await self._claimed(request)
+        claimed = self._claimed(request)
         if not claimed:
             return GO_ON
         uses = self._leases.uses
-        request_clock.at_end(uses.await_verdict(claimed))
         self._claims = {dev: claim for dev, claim in self._claims.items() if uses.claim_ns(dev) == claim.since_ns}
         for dev, read in (await self._read(set(claimed) - set(self._claims), cached=True)).items():
             self._claims.setdefault(dev, _Claim(claimed[dev], read))
@@ -67,7 +63,7 @@ class EarlyReads:
         """Replace the permit of a mount by a refusal if btrfs would go by what it has read too early."""
         if verdict.effect is not Effect.PERMIT or not verdict.token or request.decision.mode is RuleMode.AUDIT:
             return verdict
-        claims = {dev: self._claim(dev, since_ns) for dev, since_ns in (await self._claimed(request)).items()}
+        claims = {dev: self._claim(dev, since_ns) for dev, since_ns in self._claimed(request).items()}
         if all(claim.checked for claim in claims.values()):
             return verdict
         now = await self._read(set(claims), cached=False)
@@ -85,16 +81,13 @@ class EarlyReads:
             self._claims[dev] = _Claim(since_ns, None)
         return self._claims[dev]
 
-    async def _claimed(self, request: Request) -> dict[DevNum, int]:
+    def _claimed(self, request: Request) -> dict[DevNum, int]:
         """List the members that btrfs has claimed and not mounted yet, each with the time of its claim."""
         found = request.found
         if found.fstype != "btrfs" or found.dev is None or request.kind is not UseKind.MOUNT:
             return {}
         members = (found.dev, *(other.dev for other in found.others))
-        claimed = {dev: since_ns for dev in members if (since_ns := self._leases.uses.claim_ns(dev))}
-        # The kernel's table misses the mount of one caller on the members of another.
-        mounted = claimed and await asyncio.to_thread(btrfs_siblings, self._disks.root, list(claimed))
-        return {} if mounted else claimed
+        return {dev: since_ns for dev in members if (since_ns := self._leases.uses.claim_ns(dev))}
 
     async def _read(self, members: set[DevNum], *, cached: bool) -> dict[DevNum, Btrfs | None]:
         def read(dev: DevNum) -> Btrfs | None:

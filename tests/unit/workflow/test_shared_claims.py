@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A second mount of a btrfs shares the members that the first has opened, and may wait longer than that one."""
+"""A member that btrfs has claimed is no use until it is mounted, whether its caller asks at the moment or not."""
 
-from pathlib import Path
+import pytest
 
 from enforcer.kernel import abi
 from enforcer.model.resource import DevNum
@@ -9,35 +9,40 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.disks.use_counts import Uses
 from tools.rig.tables import DictTables
 
-MEMBER, FILE, FIRST = DevNum(8, 16), 77, 4242
+MEMBER, FILE, CALLER = DevNum(8, 16), 77, 4242
 
 
-def _claimed(**counts):
+def _permitted(root, *, asks=False, flags=abi.UseFlag.EARLY, superblock=0, **counts):
     tables = DictTables()
     tables.ledger.put(MEMBER.to_kernel(), abi.Ledger(**counts))
-    tables.uses.put(FILE, abi.Use(dev=MEMBER.to_kernel(), since_ns=5))
-    tables.writers.put(MEMBER.to_kernel(), abi.Writers(mount_file=FILE, mounter=FIRST))
-    return tables, Uses(tables, DiskAccess(root=Path("/nonexistent")))
+    tables.uses.put(FILE, abi.Use(dev=MEMBER.to_kernel(), since_ns=5, flags=flags))
+    tables.writers.put(MEMBER.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER, super=superblock))
+    if asks:
+        tables.asks.put(CALLER, abi.Ask())
+    return Uses(tables, DiskAccess(root=root)).permitted(MEMBER)
 
 
-def test_the_member_is_no_use_until_the_last_mount_has_its_verdict():
-    _, uses = _claimed(uses=1)
-    ends = [uses.await_verdict([MEMBER]) for _ in range(2)]
-    for end in ends:
-        assert uses.permitted(MEMBER) == 0
-        end()
-    assert uses.permitted(MEMBER) == 1
+@pytest.mark.parametrize("writers", [0, 1])
+@pytest.mark.parametrize(
+    ("asks", "uses", "unpermitted"),
+    [
+        pytest.param(False, 2, 1, id="btrfs hangs on another member"),
+        pytest.param(True, 2, 2, id="its caller asks"),
+        pytest.param(True, 1, 0, id="it has more members than the kernel holds back"),
+        pytest.param(False, 1, 0, id="only a second mount waits"),
+    ],
+)
+def test_the_claim_is_no_use_and_hides_no_writer(tmp_path, asks, uses, unpermitted, writers):
+    assert _permitted(tmp_path, asks=asks, uses=uses + writers, unpermitted=unpermitted) == writers
 
 
-def test_a_waiting_mount_hides_no_other_writer():
-    tables, uses = _claimed(uses=2, unpermitted=1)
-    tables.asks.put(FIRST, abi.Ask())
-    uses.await_verdict([MEMBER])
-    assert uses.permitted(MEMBER) == 1
+def test_it_is_a_use_once_it_is_mounted_by_any_caller(tmp_path):
+    assert _permitted(tmp_path, uses=1, superblock=1) == 1
+    listed = tmp_path / "sys/fs/btrfs/an-fsid/devices/sdb"
+    listed.mkdir(parents=True)
+    (listed / "dev").write_text(f"{MEMBER}\n")
+    assert _permitted(tmp_path, uses=1) == 1
 
 
-def test_a_mounted_member_is_a_use_while_another_mount_waits():
-    tables, uses = _claimed(uses=1)
-    uses.await_verdict([MEMBER])
-    tables.writers.get(MEMBER.to_kernel()).super = 1
-    assert uses.permitted(MEMBER) == 1
+def test_the_claim_of_another_filesystem_is_a_use_at_once(tmp_path):
+    assert _permitted(tmp_path, uses=1, flags=0) == 1

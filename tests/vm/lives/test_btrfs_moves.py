@@ -13,6 +13,12 @@ pytestmark = pytest.mark.usefixtures("spoils")
 
 MIRROR = "mkfs.btrfs -qKM -d raid1 -m raid1 $A $B"
 MOUNT = "mount -t btrfs -o device=$B $A $M"
+OFF = """[[rule]]
+id    = "unguarded"
+mode  = "off"
+on    = ["mount", "swap", "write-open", "dm-load", "loop"]
+match = {{ device = ["wwn-0x{wwn:016x}*"] }}
+"""
 FORBIDDEN = """[[rule]]
 id     = "not-this-program"
 on     = ["mount"]
@@ -40,7 +46,7 @@ def _let_callers_wait(s, node):
 
 
 def _waiting_mount(s, node, point):
-    """Start a mount, and return it when it sleeps in the gate."""
+    """Start a mount of A, and return it when it sleeps in the gate."""
     names = s.names[node]
     mount = node.spawn(f"mkdir -p {point}; exec mount -t btrfs -o device={names['B']} {names['A']} {point} 2>&1")
     pace.until(30, lambda: node.run(f"grep -q fuse /proc/{mount.pid}/stack").ok, mount.output)
@@ -117,3 +123,31 @@ def test_a_mount_that_a_rule_refuses_writes_nothing_although_the_node_has_the_le
     assert not s.cluster.alarms()
     s.works(s.one, "mount -t btrfs $A $M; umount $M")
     holder.kill()
+
+
+def test_without_an_answer_a_second_mount_is_refused_for_the_members_that_the_first_has_opened(s):
+    """It names only an unguarded member."""
+    s.works(s.one, f"{MIRROR}; {MOUNT}")
+    s.two.put("/run/policy.d/05-off.toml", OFF.format(wwn=s.disks["A"].wwn))
+    _let_callers_wait(s, s.two)
+    marks = s.mark()
+    first, second = (_waiting_mount(s, s.two, point) for point in ("/run/a", "/run/b"))
+    first.kill()
+    first.wait()
+    s.cluster.stop_daemon(s.two, "KILL")
+    assert second.wait() != 0
+    assert s.two not in s.writers(marks)
+    s.start(s.two)
+    s.works(s.one, "umount $M")
+    s.works(s.two, f"{MOUNT}; umount $M")
+
+
+def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cluster):
+    with scene(cluster, 1, 600) as s:
+        table = "label: gpt\\n" + ",30M\\n" * 18
+        s.works(s.one, f"modprobe btrfs; printf '{table}' | sfdisk -q $A")
+        last = f"{s.names[s.one]['A']}18"
+        pace.until(60, lambda: cluster.state_of(s.one, last), f"the daemon does not know {last}")
+        s.works(s.one, "mkfs.btrfs -qKM -d single -m single $A[0-9]*; btrfs device scan $A[0-9]*")
+        s.wait_holders()
+        s.works(s.one, f"mount -t btrfs {last} $M; umount $M")
