@@ -193,8 +193,10 @@ class Gate(FakeGate):
         facts = self._facts(file.device)
         early = file.holder == "btrfs"
         pool = file.holder.startswith("md")
-        more = {"early": early, "pool": pool, "will_ask": frame.will_ask}
-        decision = decide.decide(decide.GuardQuestion(*facts, True, in_mount, not early, False, False, **more))
+        question = decide.GuardQuestion(
+            *facts, True, in_mount, not early, False, False, early=early, pool=pool, will_ask=frame.will_ask
+        )
+        decision = decide.decide(question)
         if decision is decide.GuardDecision.PASS_BEFORE_ASK and file.exclusive:
             frame.early.append(file.device)
         if self.enforces and decision is decide.GuardDecision.REFUSE:

@@ -94,13 +94,14 @@ class EarlyReads:
             with readable(self._disks, dev, os.O_RDONLY if cached else os.O_RDONLY | os.O_DIRECT) as disk:
                 return superblocks.btrfs(disk.read(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
 
-        async def ask(dev: DevNum) -> tuple[DevNum, Btrfs | None]:
+        async def ask(dev: DevNum) -> Btrfs | None:
             try:
-                return dev, await self._disks.ask(_SUPERBLOCK, dev, partial(read, dev))
+                return await self._disks.ask(_SUPERBLOCK, dev, partial(read, dev))
             except OSError:
-                return dev, None
+                return None
 
-        return dict(await all_answers(map(ask, sorted(members))))
+        ordered = sorted(members)
+        return dict(zip(ordered, await all_answers(map(ask, ordered)), strict=True))
 
 
 def _is_current(before: Mapping[DevNum, Btrfs | None], now: Mapping[DevNum, Btrfs | None]) -> bool:
