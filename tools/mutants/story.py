@@ -83,8 +83,8 @@ PERMITTED_MUTANTS = (
         "reader-uncounted",
         "A mount that only reads holds the lease like any other, by either API.",
         "bpf/guard.h",
-        "\t\t\tcount_file(ret, dev, mode, holder, 0);\n",
-        "\t\t\tif (mode & BLK_OPEN_WRITE)\n\t\t\t\tcount_file(ret, dev, mode, holder, 0);\n",
+        "\t\t\tcount_file(ret, dev, mode, holder, early_flags(f, holder));\n",
+        "\t\t\tif (mode & BLK_OPEN_WRITE)\n\t\t\t\tcount_file(ret, dev, mode, holder, early_flags(f, holder));\n",
         f"{PERMITTED}::test_each_api_mounts_a_free_filesystem",
     ),
     Mutant(
