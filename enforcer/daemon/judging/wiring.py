@@ -82,7 +82,7 @@ def _make_judge(
         dead_maps=partial(refuse_dead_map, leases.gone),
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
-        early=EarlyReads(leases, disks),
+        early=EarlyReads(devices, leases, disks),
     )
 
     def record(request: Request, verdict: Verdict) -> None:

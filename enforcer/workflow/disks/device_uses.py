@@ -20,6 +20,7 @@ class _Note(NamedTuple):
     sentence: str = ""
     mount: bool = False
     read_only: bool = False
+    only_mount: bool = False
 
 
 def _note_of_released_caller(sentence: str) -> _Note:
@@ -51,7 +52,8 @@ class DeviceUses:
         if used is None:
             note = _note_of_released_caller(sentence)
         else:
-            note = _Note(sentence, bool(used.mounted_at), bool(used.mounted_at) and used.read_only)
+            mount = bool(used.mounted_at)
+            note = _Note(sentence, mount, mount and used.read_only, mount and not (used.writers or used.export))
         self._adopted[dev] = note
         if not (note.mount or _is_past_cache(used)):  # the kernel will not see what its close leaves in the cache
             self._tables.unwritten.put(dev.to_kernel(), Present())
@@ -59,6 +61,10 @@ class DeviceUses:
     def noted(self, dev: DevNum) -> str:
         """The sentence that was noted for a device, or ""."""
         return self._adopted[dev].sentence if dev in self._adopted else ""
+
+    def is_only_mount(self, dev: DevNum) -> bool:
+        """Tell whether the noted use is a mount and nothing else."""
+        return self._adopted.get(dev, _Note()).only_mount
 
     def with_note(self, device: Device) -> Device:
         """Return the device with the use that was noted for it, if there is one."""
@@ -69,7 +75,8 @@ class DeviceUses:
 
     def is_current(self, device: Device) -> bool:
         """Tell whether the device has the use that is noted for it now, and no other."""
-        return (device.in_use, device.used_by_mount, device.used_read_only) == self._adopted.get(device.dev, _Note())
+        note = self._adopted.get(device.dev, _Note())
+        return (device.in_use, device.used_by_mount, device.used_read_only) == note[:3]
 
     def all_noted(self) -> set[DevNum]:
         """The devices that have a note, also those that are not known."""

@@ -24,6 +24,7 @@ from enforcer.storage import superblocks
 from enforcer.storage.disk_access import DiskAccess, Patience
 from enforcer.storage.paths import readable
 from enforcer.storage.superblocks import Btrfs
+from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests.request import GO_ON, Request
 
@@ -43,7 +44,8 @@ class _Claim:
 class EarlyReads:
     """Notes what btrfs has read, and refuses the mount if that is out of date."""
 
-    def __init__(self, leases: Leases, disks: DiskAccess) -> None:
+    def __init__(self, devices: Devices, leases: Leases, disks: DiskAccess) -> None:
+        self._devices = devices
         self._leases = leases
         self._disks = disks
         self._claims: dict[DevNum, _Claim] = {}
@@ -53,6 +55,8 @@ class EarlyReads:
         claimed = self._claimed(request)
         if not claimed:
             return GO_ON
+        for dev in filter(self._devices.uses.is_only_mount, claimed):
+            self._devices.note_use(dev, "")  # the new claim proves that it has ended, and hides that from other checks
         uses = self._leases.uses
         self._claims = {dev: claim for dev, claim in self._claims.items() if uses.claim_ns(dev) == claim.since_ns}
         for dev, read in (await self._read(set(claimed) - set(self._claims), cached=True)).items():

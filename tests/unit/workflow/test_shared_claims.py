@@ -2,10 +2,13 @@
 """A member that btrfs has claimed is no use until it is mounted, whether its caller asks at the moment or not."""
 
 import pytest
+from lab_court import mount
+from lab_node import SECOND
 
 from enforcer.kernel import abi
 from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.usage import Usage, Writer
 from enforcer.workflow.disks.use_counts import Uses
 from tools.rig.tables import DictTables
 
@@ -46,3 +49,14 @@ def test_it_is_a_use_once_it_is_mounted_by_any_caller(tmp_path):
 
 def test_the_claim_of_another_filesystem_is_a_use_at_once(tmp_path):
     assert _permitted(tmp_path, uses=1, flags=0) == 1
+
+
+@pytest.mark.parametrize("writers", [[], [Writer(7, "dd")]], ids=["alone", "beside a writer"])
+def test_the_claim_ends_the_note_of_an_earlier_mount_but_not_of_a_writer(court, writers):
+    """A slow look may have seen that mount. With its note, the new one would get no reservation."""
+    node = court.node
+    node.devices.note_use(SECOND, "mounted at /srv", Usage(mounted_at=["/srv"], writers=writers))
+    node.tables.uses.put(FILE, abi.Use(dev=SECOND.to_kernel(), since_ns=5, flags=abi.UseFlag.EARLY))
+    node.tables.writers.put(SECOND.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER))
+    court.judge(mount(op=abi.Op.SB_ALLOC, fstype=b"btrfs", syscall_nr=431))
+    assert bool(node.devices.uses.noted(SECOND)) == bool(writers)
