@@ -47,7 +47,7 @@ def test_the_refused_caller_reads_one_line_on_its_terminal(held: str, two: Node,
 @pytest.mark.quick
 def test_the_record_explains_itself(held: str, two: Node, cluster: Cluster) -> None:
     before = cluster.now_ns(two)
-    two.run(f"{ways.BY_MOUNT2} -t ext4 {held} {ways.MOUNT_POINT}")
+    two.run(f"/run/attempt mount {held} {ways.MOUNT_POINT} ext4")
     record = cluster.only_record(two, before)
     assert record["rule"] == "other-errno"
     assert record["generation"] == cluster.ask(two, "status")["generation"]
@@ -56,7 +56,7 @@ def test_the_record_explains_itself(held: str, two: Node, cluster: Cluster) -> N
     assert record["holder"]["token"] > 0
     assert record["errno"] == {"name": "EPERM", "number": 1}
     assert record["target"] == ways.MOUNT_POINT
-    assert record["caller"]["exe"] == "/usr/bin/mount"
+    assert record["caller"]["exe"] == "/run/attempt"
     assert len(record["caller"]["build_id"]) == 40
     assert record["caller"]["syscall"] == "mount"
     assert record["device"]["resources"] == ["wwn-0x5000c50015ea71ad"]
