@@ -55,17 +55,17 @@ def claimed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
     what uses them is counted by their own numbers. Waits for the disk: not for the loop."""
     if devices.carries(dev):
         return False
-    # The probe is a claim itself. btrfs claims its members before it asks, and would take a busy one for missing.
-    known = devices.known.get(dev)
-    if known is not None and all(disks.is_open(each) is False for each in (dev, *_whole_of(known.device))):
-        return False
     is_open = _is_internal_map_open(devices, disks, dev)
     return claims.probe_exclusive(disks, dev) is not False if is_open is None else is_open
 
 
-def _whole_of(device: Device) -> tuple[DevNum, ...]:
-    """The disk of a partition, whose claim counts for the partition too."""
-    return device.below[:1] if device.start and not device.name.startswith("dm-") else ()
+def _is_closed(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool:
+    """Tell whether the kernel counts no opener of a device, nor of the disk if it is a partition."""
+    known = devices.known.get(dev)
+    if known is None:
+        return False
+    whole = known.device.below[:1] if known.device.start and not known.device.name.startswith("dm-") else ()
+    return all(disks.is_open(each) is False for each in (dev, *whole))
 
 
 def _is_internal_map_open(devices: Devices, disks: DiskAccess, dev: DevNum) -> bool | None:
@@ -315,14 +315,20 @@ class Vacancy:
         held: Container[ResourceId],
         wrote: bool,
         waits_on: Callable[[Kept], bool] | None = None,
+        *,
+        btrfs: bool = False,
     ) -> Kept | None:
-        """Say why it is not :meth:`sure`. ``waits_on`` hears of a disk that is late, and tells whether to wait on."""
+        """Say why it is not :meth:`sure`. ``waits_on`` hears of a disk that is late, and tells whether to wait on.
+
+        ``btrfs``: its next mount claims the devices before it asks, and would take one that we probe for missing.
+        """
         if is_change(resource):
             return None  # LVM writes past the cache, and whatever claims its disks has another lease
         for dev in filter(self._disks.exists, devices):
             unopened = Kept(Cause.OPEN, f"{self._name(dev)} could not be opened within {CLAIM.within_s:g} s")
             try:
-                if await self._claimed(resource, dev, held, waits_on and partial(waits_on, unopened)):
+                closed = btrfs and _is_closed(self._devices, self._disks, dev)
+                if not closed and await self._claimed(resource, dev, held, waits_on and partial(waits_on, unopened)):
                     return Kept(Cause.OPEN, f"{self._name(dev)} is still claimed")
             except TimeoutError:
                 return unopened

@@ -298,7 +298,8 @@ class Releases:
             sure = self.idle(resource, held) and not self._vacancy.needs_look(resource)
             sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
             waits_on = partial(self._waits_on, held) if place else None
-            if sure and (doubt := await self._vacancy.doubt(resource, devices, self._held, not held.refused, waits_on)):
+            look = partial(self._vacancy.doubt, btrfs=held.lease.facts.get("fstype") == "btrfs")
+            if sure and (doubt := await look(resource, devices, self._held, not held.refused, waits_on)):
                 if self.idle(resource, held):  # otherwise a use has begun meanwhile, and explains it
                     _keep(held, doubt)
                 sure = False
