@@ -256,7 +256,8 @@ enum enf_use_flag {
 	ENF_USE_BY_PROGRAM = 1,  /* opened by a system call; otherwise by the kernel itself */
 	ENF_USE_UNPERMITTED = 2, /* its open waits for its verdict, or was refused */
 	ENF_USE_WRITER = 4,      /* it is counted in the table "writers" */
-	ENF_USE_EARLY = 8,       /* a mount has claimed it that may not have asked yet */
+	ENF_USE_EARLY = 8,       /* btrfs has claimed it for a mount, perhaps before that has asked */
+	ENF_USE_HELD_BACK = 16,  /* that mount asks, and the file is counted as unpermitted meanwhile */
 };
 
 struct enf_use {

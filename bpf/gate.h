@@ -169,15 +169,13 @@ __noinline int member_usable(__u32 dev, __u32 frame_flags)
 /* btrfs lets a mount share the members that another one has opened, also while that one waits for its verdict. */
 static __always_inline bool shares_members(struct enf_frame *f)
 {
-	__u32 mounter = f->flags & ENF_FRAME_OPENS_EARLY ? mounter_of(f->dev) : 0;
-
-	return mounter && mounter != (__u32)bpf_get_current_pid_tgid();
+	return f->flags & ENF_FRAME_OPENS_EARLY && !f->last_member && is_claimed_by_mount(f->dev);
 }
 
 /* True if the guard will see no further open of this mount. */
 static __always_inline bool has_opened(struct enf_frame *f)
 {
-	return f->flags & ENF_FRAME_OPENED || (f->flags & ENF_FRAME_OPENS_EARLY && mounter_of(f->dev));
+	return f->flags & ENF_FRAME_OPENED || (f->flags & ENF_FRAME_OPENS_EARLY && is_claimed_by_mount(f->dev));
 }
 
 struct claim_walk {
@@ -219,6 +217,8 @@ static __always_inline bool early_usable(struct enf_frame *f)
 {
 	if (shares_members(f) && !usable_claims(f->dev, f->flags))
 		return false;
+	if (f->flags & ENF_FRAME_OPENED && !f->last_member && !member_usable(f->dev, f->flags))
+		return false; /* it has only scanned its source, and may share other members */
 	if (f->early_used > ENF_EARLY) /* the longer list comes from a program that may be skipped, so it is counted */
 		return usable_claims(f->last_member, f->flags) >= (__s64)f->early_used;
 #pragma unroll
@@ -237,8 +237,10 @@ static __noinline int hold_back_early(struct enf_frame *f, __s64 n)
 		__u32 dev = f->early[i];
 		struct enf_ledger *l = i < f->early_used ? bpf_map_lookup_elem(&ledger, &dev) : NULL;
 
-		if (l)
+		if (l) {
 			__sync_fetch_and_add(&l->unpermitted, n);
+			note_held_back(dev, n > 0);
+		}
 	}
 	return 0;
 }

@@ -16,7 +16,7 @@ int BPF_PROG(mark_open_by_dev, dev_t dev, blk_mode_t mode, void *holder, const s
 /* The flags of a file that a mount opens.  Without a holder, btrfs only scans the superblock: that never becomes a use. */
 static __always_inline __u32 early_flags(struct enf_frame *f, bool holder)
 {
-	if (!f || !(f->flags & ENF_FRAME_OPENS_EARLY))
+	if (!f || *(__u64 *)f->fstype != WORD('b', 't', 'r', 'f', 's', 0, 0, 0))
 		return 0;
 	return holder ? ENF_USE_EARLY : ENF_USE_UNPERMITTED;
 }

@@ -71,12 +71,25 @@ static __always_inline void note_member(struct enf_frame *f, struct file *file, 
 	f->last_member = dev;
 }
 
-/* The thread of the mount that has claimed a device, or 0. */
-static __always_inline __u32 mounter_of(__u32 dev)
+static __always_inline bool is_claimed_by_mount(__u32 dev)
 {
 	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
 
-	return w && w->mount_file ? w->mounter : 0;
+	return w && w->mount_file;
+}
+
+/* Tells user space whether the claim of a mount is counted as unpermitted.  Not static, as note_change(). */
+__noinline int note_held_back(__u32 dev, int held)
+{
+	struct enf_writers *w = bpf_map_lookup_elem(&writers, &dev);
+	struct enf_use *use;
+
+	if (!w)
+		return 0;
+	use = bpf_map_lookup_elem(&uses, &w->mount_file);
+	if (use)
+		use->flags = held ? use->flags | ENF_USE_HELD_BACK : use->flags & ~ENF_USE_HELD_BACK;
+	return 0;
 }
 
 struct member_walk {

@@ -74,6 +74,7 @@ class UseFlag(IntFlag):
     UNPERMITTED = 2
     WRITER = 4
     EARLY = 8
+    HELD_BACK = 16
 
 
 class FsHandling(IntEnum):

@@ -54,8 +54,8 @@ STORAGE_MUTANTS = (
         "refused-open-is-a-use",
         "A refused open is no use, and causes no conflict.",
         "enforcer/workflow/disks/use_counts.py",
-        "<= counts.unpermitted:\n            return 0\n        return int(counts.uses - counts.unpermitted)",
-        "<= 0:\n            return 0\n        return int(counts.uses)",
+        "used = counts.uses - counts.unpermitted",
+        "used = counts.uses",
         f"{REOPEN}::test_refused_opens_are_no_use[200]",
     ),
     Mutant(

@@ -243,6 +243,13 @@ class Gate(FakeGate):
         """Note that a mount has claimed a device."""
         self.tables.writers.put(file.device.dev.to_kernel(), abi.Writers(mount_file=file.key, mounter=task.pid))
 
+    def hold_back(self, device: Device, change: int) -> None:
+        """Count the claim of a mount as unpermitted while it asks: 1 before, and -1 after."""
+        self.counts(device).unpermitted += change
+        writers = self.tables.writers.get(device.dev.to_kernel())
+        if writers and (use := self.tables.uses.get(writers.mount_file)):
+            use.flags ^= UseFlag.HELD_BACK
+
     def note_mounted(self, file: File, superblock: int) -> None:
         if writers := self.tables.writers.get(file.device.dev.to_kernel()):
             writers.super = superblock

@@ -228,7 +228,7 @@ class Kernel:
 
     def _hold_back(self, devices: list[Device], change: int) -> None:
         for device in devices:
-            self.gate.counts(device).unpermitted += change
+            self.gate.hold_back(device, change)
 
     def umount(self, superblock: Superblock) -> None:
         superblock.mounts.pop()

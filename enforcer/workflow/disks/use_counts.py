@@ -19,7 +19,7 @@ import logging
 from collections.abc import Iterable
 from functools import partial
 
-from enforcer.kernel.abi import REOPEN_MS, Reader, UseFlag
+from enforcer.kernel.abi import REOPEN_MS, Reader, Use, UseFlag
 from enforcer.kernel.tables import Table, Tables
 from enforcer.linux import process
 from enforcer.model.clock import boot_ns
@@ -77,29 +77,30 @@ class Uses:
     def permitted(self, dev: DevNum) -> int:
         """How many files of the device are in use: without those that wait for a verdict or were refused."""
         counts = self._tables.ledger.get(dev.to_kernel())
-        if counts is None or counts.uses <= counts.unpermitted:
+        used = counts.uses - counts.unpermitted if counts is not None else 0
+        if used <= 0:
             return 0
-        return int(counts.uses - counts.unpermitted) - self._counts_early_claim(dev, counts.unpermitted)
+        # The kernel holds the claim back only while its own caller asks. Before that, btrfs may hang on another member.
+        # Afterwards, it keeps the claim for a second mount that waits.
+        claim = self._early_claim(dev)
+        early = claim is not None and not claim.flags & UseFlag.HELD_BACK
+        return int(used) - early
 
     def claim_ns(self, dev: DevNum) -> int:
         """The boot clock at which btrfs has claimed the device for a mount that has not begun, or 0."""
+        claim = self._early_claim(dev)
+        return int(claim.since_ns) if claim is not None else 0
+
+    def _early_claim(self, dev: DevNum) -> Use | None:
         writers = self._tables.writers.get(dev.to_kernel())
         use = self._tables.uses.get(writers.mount_file) if writers is not None and not writers.super else None
         if use is None or not use.flags & UseFlag.EARLY:
-            return 0
+            return None
         # The table misses a mount on the members that another caller has claimed. sysfs lists them before any write.
         try:
-            return 0 if btrfs_siblings(self._disks.root, [dev]) else int(use.since_ns)
+            return None if btrfs_siblings(self._disks.root, [dev]) else use
         except Unreadable:
-            return 0
-
-    def _counts_early_claim(self, dev: DevNum, unpermitted: int) -> bool:
-        """Tell whether the kernel counts such a claim as a use. It holds it back only while its own caller asks.
-
-        Before that, btrfs may hang on another member. Afterwards, it keeps the claim for a second mount that waits.
-        """
-        writers = self._tables.writers.get(dev.to_kernel()) if self.claim_ns(dev) else None
-        return writers is not None and not (unpermitted and self._tables.asks.get(writers.mounter) is not None)
+            return None
 
     def closed(self, dev: DevNum) -> int:
         """Count the files of the device that have been closed so far."""

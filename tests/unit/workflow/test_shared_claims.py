@@ -15,28 +15,25 @@ from tools.rig.tables import DictTables
 MEMBER, FILE, CALLER = DevNum(8, 16), 77, 4242
 
 
-def _permitted(root, *, asks=False, flags=abi.UseFlag.EARLY, superblock=0, **counts):
+def _permitted(root, *, held_back=False, flags=abi.UseFlag.EARLY, superblock=0, **counts):
     tables = DictTables()
     tables.ledger.put(MEMBER.to_kernel(), abi.Ledger(**counts))
-    tables.uses.put(FILE, abi.Use(dev=MEMBER.to_kernel(), since_ns=5, flags=flags))
+    tables.uses.put(FILE, abi.Use(dev=MEMBER.to_kernel(), since_ns=5, flags=flags | abi.UseFlag.HELD_BACK * held_back))
     tables.writers.put(MEMBER.to_kernel(), abi.Writers(mount_file=FILE, mounter=CALLER, super=superblock))
-    if asks:
-        tables.asks.put(CALLER, abi.Ask())
     return Uses(tables, DiskAccess(root=root)).permitted(MEMBER)
 
 
 @pytest.mark.parametrize("writers", [0, 1])
 @pytest.mark.parametrize(
-    ("asks", "uses", "unpermitted"),
+    ("held_back", "uses", "unpermitted"),
     [
-        pytest.param(False, 2, 1, id="btrfs hangs on another member"),
+        pytest.param(False, 2, 1, id="btrfs hangs on another member, or has more than the kernel holds back"),
         pytest.param(True, 2, 2, id="its caller asks"),
-        pytest.param(True, 1, 0, id="it has more members than the kernel holds back"),
         pytest.param(False, 1, 0, id="only a second mount waits"),
     ],
 )
-def test_the_claim_is_no_use_and_hides_no_writer(tmp_path, asks, uses, unpermitted, writers):
-    assert _permitted(tmp_path, asks=asks, uses=uses + writers, unpermitted=unpermitted) == writers
+def test_the_claim_is_no_use_and_hides_no_writer(tmp_path, held_back, uses, unpermitted, writers):
+    assert _permitted(tmp_path, held_back=held_back, uses=uses + writers, unpermitted=unpermitted) == writers
 
 
 def test_it_is_a_use_once_it_is_mounted_by_any_caller(tmp_path):

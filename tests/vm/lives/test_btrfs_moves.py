@@ -19,6 +19,16 @@ mode  = "off"
 on    = ["mount", "swap", "write-open", "dm-load", "loop"]
 match = {{ device = ["wwn-0x{wwn:016x}*"] }}
 """
+TWICE = """
+import ctypes, signal, sys
+FSOPEN, FSCONFIG, SET_STRING, CREATE = 430, 431, 1, 6
+call = ctypes.CDLL(None).syscall
+signal.signal(signal.SIGUSR1, lambda *_: None)
+for _ in range(2):
+    context = call(FSOPEN, b"btrfs", 0)
+    call(FSCONFIG, context, SET_STRING, b"source", sys.argv[1].encode(), 0)
+    print(call(FSCONFIG, context, CREATE, None, None, 0), flush=True)
+"""
 FORBIDDEN = """[[rule]]
 id     = "not-this-program"
 on     = ["mount"]
@@ -45,11 +55,15 @@ def _let_callers_wait(s, node):
     assert "generation" in s.cluster.ask(node, "policy-reload")
 
 
+def _await_gate(node, caller):
+    pace.until(30, lambda: node.run(f"grep -q fuse /proc/{caller.pid}/stack").ok, caller.output)
+
+
 def _waiting_mount(s, node, point):
     """Start a mount of A, and return it when it sleeps in the gate."""
     names = s.names[node]
     mount = node.spawn(f"mkdir -p {point}; exec mount -t btrfs -o device={names['B']} {names['A']} {point} 2>&1")
-    pace.until(30, lambda: node.run(f"grep -q fuse /proc/{mount.pid}/stack").ok, mount.output)
+    _await_gate(node, mount)
     return mount
 
 
@@ -140,6 +154,27 @@ def test_without_an_answer_a_second_mount_is_refused_for_the_members_that_the_fi
     s.start(s.two)
     s.works(s.one, "umount $M")
     s.works(s.two, f"{MOUNT}; umount $M")
+
+
+def test_the_same_holds_for_the_next_try_of_the_thread_that_has_opened_them(s):
+    s.works(s.one, f"{MIRROR}; {MOUNT}")
+    _let_callers_wait(s, s.two)
+    s.works(s.two, "btrfs device scan $A $B")
+    s.two.put("/run/twice.py", TWICE)
+    marks = s.mark()
+    twice = s.two.spawn(f"exec python3 -IS /run/twice.py {s.names[s.two]['A']}")
+    _await_gate(s.two, twice)
+    other = _waiting_mount(s, s.two, "/run/b")
+    twice.kill("USR1")
+    pace.until(30, twice.output, "the first try does not end")
+    _await_gate(s.two, twice)
+    s.cluster.stop_daemon(s.two, "KILL")
+    twice.wait()
+    other.wait()
+    assert twice.output().split() == ["-1", "-1"]
+    assert s.two not in s.writers(marks)
+    s.start(s.two)
+    s.works(s.one, "umount $M")
 
 
 def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cluster):
