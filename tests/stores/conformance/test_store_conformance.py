@@ -194,7 +194,8 @@ def test_the_others_can_tell_whose_a_mark_is_and_that_its_owner_enforces(cluster
     async def scenario(c: Cluster) -> None:
         one = await c.boot("node-1")
         state = NodeState(one.holder.boot_id, guards={"a": LunGuard(Guard.ENFORCE)})
-        said = Published(frozenset("a"), state=node_state.write(state, "a"), host="db1.example.org", system_id="7" * 32)
+        names = {"host": "db1.example.org", "system_id": "7" * 32}
+        said = Published(frozenset("a"), state=node_state.write(state, "a"), unleased=frozenset(), **names)
         await one.store.nodes()  # an external store needs a look to know that the state fits
         await one.store.publish(said.entries(), "digest")
         reader = one if c.kind == "sqlite" else await c.boot("node-2")
