@@ -18,7 +18,7 @@ from enforcer.daemon.backends import Guarantees, make_access, make_store
 from enforcer.health import peers
 from enforcer.linux import atomic_file
 from enforcer.lost.single_instance import is_locked
-from enforcer.model import disk_facts, node_state
+from enforcer.model import disk_facts, node_state, request_clock
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import NodeRecord
 from enforcer.model.places import DETACHED
@@ -56,14 +56,15 @@ async def tell(settings: Settings, root: Path = Path("/")) -> str:
     store = make_store(settings, me, make_access(settings), Guarantees())
     try:
         async with asyncio.timeout(_LIMIT_S):
-            if settings.store.kind is not StoreKind.SANLOCK:
-                await store.open()
-            elif not await cast("SanlockStore", store).open_if_joined():
-                return ""  # the others call this node silent
-            records = await (await look(store)).nodes()
-            if _may_stay_live(settings) and not any(x.live for x in records if x.holder.node == me.node):
-                raise StoreUnavailable(NO_SESSION)  # its old state would count again with the next session
-            return await _change_state(store, me.node, records)
+            with request_clock.running(_LIMIT_S):  # nobody tries again, so one slow answer may take all the time
+                if settings.store.kind is not StoreKind.SANLOCK:
+                    await store.open()
+                elif not await cast("SanlockStore", store).open_if_joined():
+                    return ""  # the others call this node silent
+                records = await (await look(store)).nodes()
+                if _may_stay_live(settings) and not any(x.live for x in records if x.holder.node == me.node):
+                    raise StoreUnavailable(NO_SESSION)  # its old state would count again with the next session
+                return await _change_state(store, me.node, records)
     finally:
         await store.close()
 

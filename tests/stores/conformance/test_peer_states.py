@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import tarfile
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -22,8 +23,11 @@ from lab_day import ROOT, answer, enforcer
 from lab_waiting import LONG_S
 from released_versions import V0_3
 
+from enforcer import settings
 from enforcer.cli.client import Client
+from enforcer.cluster.external import store as external_store
 from enforcer.cluster.sanlock.area import Area
+from enforcer.daemon import detached
 from enforcer.model.errors import NotRunning
 from tools.lab import pace
 from tools.rig import many_luns
@@ -139,6 +143,8 @@ def code_of_0_3(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def stack(cluster: Cluster) -> Iterator[ExitStack]:
     with ExitStack() as made:
+        if cluster.kind == "external":  # it syncs a file before each answer, which would wait for all other suites
+            Path(cluster.where, "gfs").symlink_to(made.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
         if cluster.disk is not None:
             cluster.disk.ahead = 2
             asyncio.run(cluster.disk.format())
@@ -200,3 +206,12 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     assert "node-1" in said[2]
     assert [each for each in said if "about-" in each or '"gate"' in each] == []
     assert json.loads((two.place / "state/seen.json").read_text()) == {LUN: ["node-1"]}
+
+
+@pytest.mark.parametrize("cluster", ["external"], indirect=True)
+def test_a_detach_waits_for_a_store_that_is_too_slow_for_a_round(cluster, stack, tmp_path, monkeypatch) -> None:
+    for limit in ("GREET_S", "CALL_S"):
+        monkeypatch.setattr(external_store, limit, 0.0)
+    place = Whole(cluster, 1, tmp_path).place
+    (place / "state").mkdir()
+    assert asyncio.run(detached.tell(settings.load(place / "enforcer.toml"))) == ""
