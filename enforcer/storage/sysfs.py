@@ -29,6 +29,7 @@ _MISSING = frozenset(
     {errno.ENOENT, errno.ENOTDIR, errno.ENODEV, errno.ENXIO, errno.ELOOP, errno.EOPNOTSUPP, errno.ENODATA}
 )
 _as_path = lru_cache(maxsize=1024)(Path)
+_PADDING = b" \t\r\n\v\f\0"
 _UNPRINTABLE = re.compile(rb"[^ -$&-~]")  # and the percent sign
 
 
@@ -88,13 +89,13 @@ def exists(path: Path | str) -> bool:
 
 def clean(data: bytes) -> str:
     """Text of an attribute: padding at both ends (blanks, newlines, NULs) dropped, the rest escaped."""
-    return _UNPRINTABLE.sub(_percent, data.strip(b" \t\r\n\v\f\0")).decode()
+    return _UNPRINTABLE.sub(_percent, data.strip(_PADDING)).decode()
 
 
 def read_text(path: Path | str) -> str | None:
     """The attribute as printable ASCII without padding, or None if it does not exist. Raises Unreadable."""
     data = _read(path, LIMIT, in_pieces=False)  # one read gives all of a text: Documentation/filesystems/sysfs.rst
-    return None if data is None else clean(data)
+    return None if data is None else _UNPRINTABLE.sub(_percent, data.strip(_PADDING)).decode()
 
 
 def read_int(path: Path | str) -> int | None:

@@ -143,8 +143,8 @@ class Catalogue:
 
     def exactly(self, resource: ResourceId) -> list[Device]:
         """All devices that are the whole of a resource, the lowest first."""
-        found = [self.known[dev].device for dev in self._exactly.of(resource)]
-        return sorted((d for d in found if resource in d.resources), key=lambda d: (len(d.below), d.dev))
+        found = [d for dev in self._exactly.of(resource) if resource in (d := self.known[dev].device).resources]
+        return sorted(found, key=lambda d: (len(d.below), d.dev)) if len(found) > 1 else found
 
     def of_system(self) -> list[Device]:
         """All devices that the system itself lives on."""

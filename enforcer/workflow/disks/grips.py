@@ -56,6 +56,8 @@ def most_specific(held: Container[ResourceId], wanted: ResourceId) -> ResourceId
 
     It costs no more if much is held, as long as ``held`` is a set or a mapping.
     """
+    if not held:
+        return None
     if wanted in held:
         return wanted
     for whole in reversed(wanted.wholes()[:-1]):

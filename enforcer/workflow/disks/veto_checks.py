@@ -24,6 +24,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import product, starmap
 from shlex import quote
 from typing import Any
 
@@ -320,7 +321,7 @@ class Vetoes:
         media: dict[object, list[Device]] = {}
         met = {dev: self._devices.known[dev].device for r in wanted for dev in self._devices.meeting(r)}
         for device in sorted(met.values(), key=lambda d: (len(d.below), d.dev), reverse=True):
-            if any(r.meets(mine) for r in device.resources for mine in wanted):
+            if any(starmap(ResourceId.meets, product(device.resources, wanted))):
                 known = self._devices.known
                 on_same = any(b in known and known[b].device.resources == device.resources for b in device.below)
                 media.setdefault(device.dev if on_same and not device.carrier else device.resources, []).append(device)
