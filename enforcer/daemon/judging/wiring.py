@@ -144,7 +144,7 @@ async def wired(
                 kernel.status,
             ),
             on_kernel_event=(passed.hear, reactions.handle, letting_go.hear),
-            loops=(kernel.watch, resolver.reloads.run, letting_go.run),
+            loops=(kernel.watch, resolver.reloads.run, letting_go.run, letting_go.watch_older_uses),
         )
     finally:
         await requests.close()

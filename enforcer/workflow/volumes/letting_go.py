@@ -22,21 +22,25 @@ from dataclasses import dataclass
 from enforcer.kernel.abi import EventKind
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import CLAIM, POD, Denied, Lease
 from enforcer.model.pools import is_pool, pools_in
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import WISHES, is_change
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.portions import in_portions
+from enforcer.workflow.ticks import tick
 from enforcer.workflow.volumes.wishes import Wishes
 
 log = logging.getLogger(__name__)
 _LEAVING = "leaving"  # begins the name of a note, and of each fact that lists leases
 _LOOK_S = 0.2
 _LOOK_AT_ONE_S = 0.001  # so a thousand leases are looked at once a second
+_POLL_S = 0.5  # with _LOOK_S, this must fit into the moment that a caller gives the holder
+_POLL_ONE_S = 0.005  # so more than a hundred older uses cost no more CPU
 _MOST_NS = 15_000_000_000  # a lease that outlives its use for longer is stuck, or mdadm is still at work
 _END_S = 1.0  # for the last notes, when the daemon ends
 _PROMPTLY = 3  # so often a lease is listed at once. After that it must be quiet first, or its notes would never end
@@ -91,7 +95,25 @@ class LettingGo:
 
     def hear(self, event: KernelEvent) -> None:
         """Watch the leases of a device whose use ends. Of a mount from before the gate, only the umount tells."""
-        known = self._devices.known.get(event.dev) if event.kind in _ENDS else None
+        if event.kind in _ENDS:
+            self._use_ended(event.dev)
+
+    async def watch_older_uses(self) -> None:
+        """Poll the guarded devices whose use is older than the gate, because no event tells of their last close."""
+        uses = self._devices.uses
+        closed = set[DevNum]()
+        while True:
+            known = filter(None, map(self._devices.known.get, uses.all_noted()))
+            older = [each.device.dev for each in known if each.guarding.guarded and not self._devices.alone]
+            await tick(max(_POLL_S, _POLL_ONE_S * len(older)) if older else ROUND_S)
+            before = closed
+            closed = {dev async for dev in in_portions(older) if uses.older.is_closed(dev)}
+            for dev in closed - before:
+                self._use_ended(dev, again=False)
+
+    def _use_ended(self, dev: DevNum, *, again: bool = True) -> None:
+        """Without ``again``, a lease that a note lists keeps its entry: an event has told of the same end."""
+        known = self._devices.known.get(dev)
         if known is None or self._devices.alone:
             return
         for held in filter(None, (self._leases.of(r) for own in known.device.resources for r in own.wholes())):
@@ -99,7 +121,9 @@ class LettingGo:
             # Callers wait for an LVM command anyway. A kubelet tries again, and its cluster has one object for wishes.
             if not (is_change(lease.resource) or lease.facts.get(POD) or lease.facts.get(CLAIM)):
                 for resource in (lease.resource, *(pool.resource for pool in pools_in(lease.facts))):
-                    self._ended[resource] = _Ended(boot_ns(), self._ended.get(resource, _Ended()).listed)
+                    before = self._ended.get(resource, _Ended())
+                    if again or not before.entry:
+                        self._ended[resource] = _Ended(boot_ns(), before.listed)
                 self._wake.set()
 
     async def run(self) -> None:

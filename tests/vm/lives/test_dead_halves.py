@@ -9,7 +9,6 @@ import lab_zfs
 import pytest
 from lab_pools import scene
 
-from tools.lab import pace
 from tools.lab.ends import GATE_DOWN
 
 pytestmark = pytest.mark.usefixtures("spoils")
@@ -82,6 +81,5 @@ def test_an_older_mirror_with_a_dead_half_moves(cluster, mirror):
         s.wait_holders(s.one, ("A", "B", "pool"))
         s.on_both(lambda node: s.works(node, OFFLINE))
         s.works(s.one, f"touch $M/new; sync $M; {mirror.stop}")
-        pace.until(30, lambda: not s.holders(), lambda: cluster.ask(s.one, "status")["kept"])
         s.works(s.two, f"{mirror.start}; test -e $M/new; {mirror.stop}")
         s.wait_holders()
