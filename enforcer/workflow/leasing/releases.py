@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
 from enforcer.model import lifecycle
@@ -23,7 +23,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.kept import Cause, Kept
 from enforcer.model.lifecycle import Action
-from enforcer.model.pools import is_pool, pools_in
+from enforcer.model.pools import PoolKind, is_pool, pools_in
 from enforcer.model.resource import DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.storage.disk_access import PROCESSES
@@ -298,7 +298,7 @@ class Releases:
             sure = self.idle(resource, held) and not self._vacancy.needs_look(resource)
             sure = sure and not await self._part_strays(resource, held)  # nobody writes a partition table now
             waits_on = partial(self._waits_on, held) if place else None
-            look = partial(self._vacancy.doubt, btrfs=held.lease.facts.get("fstype") == "btrfs")
+            look = partial(self._vacancy.doubt, btrfs=_is_for_btrfs(held.lease.facts))
             if sure and (doubt := await look(resource, devices, self._held, not held.refused, waits_on)):
                 if self.idle(resource, held):  # otherwise a use has begun meanwhile, and explains it
                     _keep(held, doubt)
@@ -412,6 +412,12 @@ class Releases:
             held.kept = None
         if held.uncounted:  # such a use may last for months, and slow looks would follow each other all that time
             self._not_before_s[resource] = loop.time() + min(_REST * (loop.time() - began_s), _LONGEST_REST_S)
+
+
+def _is_for_btrfs(facts: Mapping[str, str]) -> bool:
+    """Tell whether a lease was taken for a mount of btrfs, for a tool such as mkfs.btrfs, or for an older mirror."""
+    named = facts.get("fstype") == "btrfs" or "btrfs" in facts.get("comm", "")
+    return named or any(pool.kind is PoolKind.BTRFS for pool in pools_in(facts))
 
 
 def _keep(held: Held, kept: Kept) -> None:

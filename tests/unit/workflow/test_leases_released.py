@@ -42,11 +42,12 @@ def test_what_is_unused_goes_by_way_of_closing(node: Node) -> None:
 
 
 @pytest.mark.parametrize("is_open", [False, True, None])
-def test_after_a_btrfs_a_disk_without_openers_is_not_claimed(node: Node, is_open: bool | None) -> None:
+@pytest.mark.parametrize("facts", [{"fstype": "btrfs"}, {"comm": "mkfs.btrfs"}])
+def test_after_a_btrfs_a_disk_without_openers_is_not_claimed(node: Node, facts, is_open: bool | None) -> None:
     """The next mount claims it before it asks, and would fail on the probe."""
 
     async def scenario() -> None:
-        await node.leases.acquire(node.there[SECOND], 1, {"fstype": "btrfs"}, budget_s=LONG_S)
+        await node.leases.acquire(node.there[SECOND], 1, facts, budget_s=LONG_S)
         node.leases.permit_over(1)
         node.disks.is_open = lambda _: is_open
         await node.leases.release_unused()
