@@ -9,6 +9,14 @@ _STORY = "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story"
 
 MUTANTS = (
     Mutant(
+        "older-use-ends-untold",
+        "A caller waits for a holder whose use from before the gate has just ended.",
+        "enforcer/workflow/volumes/letting_go.py",
+        "for dev in closed - before:",
+        "for dev in ():",
+        f"{_STORY}[older-mirror-moves-without-a-half]",
+    ),
+    Mutant(
         "never-evicts",
         "A holder with a reservation is evicted when its session has ended.",
         "enforcer/cluster/claims.py",

@@ -32,7 +32,7 @@ def _takeovers_by_hand(site: Site) -> None:
 
 @story(Setup("partitions", ttl_s=_TTL_S, agents="by-hand"))
 def _takeovers_by_fence_run(site: Site) -> None:
-    _hold(site, Drill("away", meanwhile="rival"), Drill("away", upset="switch-stuck"))
+    _hold(site, Drill("away", meanwhile="rival"), Drill("away", upset="switch-stuck"), Drill("power"))
 
 
 @story(Setup(ttl_s=_TTL_S, agents="on-demand"))
@@ -56,7 +56,7 @@ def _takeovers_after_a_cut(site: Site) -> None:
 
 @story(Setup("multipath", "cut", ttl_s=_TTL_S))
 def _map_after_a_cut(site: Site) -> None:
-    _hold(site, Drill("away", meanwhile="lapse"))
+    _hold(site, Drill("away", takes="table", meanwhile="lapse"))
 
 
 @story(Setup("volumes", "cut", ttl_s=_TTL_S))
@@ -75,7 +75,7 @@ def _takeovers_by_reservation(site: Site) -> None:
     _hold(
         site,
         Drill("away", takes="fsck", meanwhile="race", probe=True),
-        Drill("stopped", "open", meanwhile="outage", upset="lost-abort"),
+        Drill("stopped", "open", "swap", meanwhile="outage", upset="lost-abort"),
         Drill("evict", meanwhile="kill-daemon"),
     )
 
@@ -105,3 +105,9 @@ def _btrfs_moves_by_fsconfig(site: Site) -> None:
 def _older_mirror_moves_without_a_half(site: Site) -> None:
     """md's own open of the dead half is no sign of unwritten pages."""
     _hold(site, Drill("move", half=True, older=True))
+
+
+@story(Setup(ttl_s=_TTL_S, install_s=1))
+def _older_file_moves(site: Site) -> None:
+    """No event tells of its close, and the taker comes at once."""
+    _hold(site, Drill("move", "open", older=True))

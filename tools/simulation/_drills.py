@@ -22,7 +22,8 @@ RESTARTS = ("restart", "kill-daemon", "kill-keeper", "reload")
 # The holder's session ends, and it returns: alone, during a takeover, or later than the others after an outage of all.
 LAPSES = ("lapse", "race", "outage")
 _MARGIN_S = 5.6  # "35.6 s at most", with a ttl of 30 s
-_LETTING_GO_S = 6.0  # the holder waits up to 5 s for the program that has closed the disk
+_MOVE_S = 2.0  # the holder waits a moment after a close
+_OLDER_MOVE_S = 7.0  # a look at all processes must confirm the end of an older use, and that comes every 5 s
 _STOP_S = 30.0  # then systemd kills the daemon
 _LONG_S = 1000.0
 _GUARANTEES = {"none": "none", "cut": "cut", "reserve": "reservation"}
@@ -164,7 +165,11 @@ class _Run:
             rival = self._slow_takeover() if self._drill.meanwhile == "race" else None
         back = until(lambda: site.etcd.session_end_s(self._boot.id), QUIET_S, every_s=0.01)
         site.network.let_arrive("overtaken-writes")
-        if rival is not None and (rival.worked() or not back):
+        if rival is not None and rival.worked():
+            return False
+        if rival is not None and not back:  # both have lost, so the next try must work
+            sleep(QUIET_S)
+            self._must_take(self._take(), "no-takeover")
             return False
         if not back:
             fail("no-session", f"{self._boot.id} reaches etcd again, and has no session")
@@ -254,9 +259,8 @@ class _Run:
     def _move(self) -> None:
         """The taker comes when the use has only just ended."""
         self._held.end()
-        # The kernel does not tell when a use from before the gate ends. The daemon looks for that every 5 s.
-        sleep(_LETTING_GO_S if self._drill.older else self._dice.choice((0, 0.1, 2)))
-        self._must_take(self._take(), "stuck", _LETTING_GO_S)
+        sleep(0 if self._drill.older else self._dice.choice((0, 0.1, 2)))
+        self._must_take(self._take(), "stuck", _OLDER_MOVE_S if self._drill.older else _MOVE_S)
 
     def _shut_down(self) -> None:
         """A node that shuts down in order needs no takeover."""

@@ -27,6 +27,7 @@ def settle(site: Site) -> None:
     if not until(lambda: _revive(site), CALM_S):
         fail("no-session", f"{CALM_S:g} s after the last fault, only {list(site.etcd.records('node/'))} have a session")
     nothing_stays(site, *_RECORDS)
+    site.judges.end_ousting()
     for boot in (node.boot for node in site.nodes if site.setup.stack == "partitions" and node.boot.host.on):
         block = boot.kernel.block
         if [(x.start, x.size) for x in block.devices.values() if x.part] != site.luns[0].partitions:
@@ -133,8 +134,9 @@ def _follow(site: Site, step: Step, remedy: str) -> bool:
     if run := re.match(r"enforcer fence run ([\w-]+)( --was-off)?", remedy):
         if run[2]:  # its user answers for that
             nodes[run[1]].power_off()
-        if boot.verb("fence-run", node=run[1], was_off=bool(run[2])).get("ok"):
-            return True
+        answer = boot.verb("fence-run", node=run[1], was_off=bool(run[2]))
+        was_off = f"enforcer fence run {run[1]} --was-off"
+        return bool(answer.get("ok")) or (not run[2] and was_off in str(answer) and _follow(site, step, was_off))
     confirms = re.findall(r"enforcer fence confirm ([\w-]+) --boot-id ([\w.-]+\w)", remedy)
     for name, boot_id in confirms:
         if nodes[name].boot.id == boot_id:

@@ -48,6 +48,10 @@ class Judges:
         self._promises.ousted |= boots
         self._lapsed |= boots
 
+    def end_ousting(self) -> None:
+        """Demand proof again from the boots that were ousted. Call it when they have no lease left."""
+        self._promises.ousted.clear()
+
     def lose_leases(self) -> None:
         """Note that etcd is about to forget all leases. Each writer needs one again from its next one on."""
         self._promises.forget_leases()
@@ -104,6 +108,8 @@ class Judges:
             return
         if file.overtaken:
             world.wrong("two-writers", f"{kernel.boot_id} can write to {device.name}, beside or after {file.overtaken}")
+        if file.unprotected:
+            kernel.conditions.note(messages.UNLEASED)
         covering = f"{device.lun.name}//", f"{device.lun.name}/{device.part}/"
         if own := [lease for key, lease in leases.items() if key.startswith(covering)]:
             file.unprotected = False
@@ -169,7 +175,8 @@ class Judges:
 
     def refusal(self, kernel: Kernel, reason: str) -> None:
         """Every writer here is a node of the cluster, so no veto may name a stranger."""
-        if any(words in reason for words in messages.FALSE_REFUSALS) and not self._had(kernel, messages.REMAPPED):
+        remapped = "the array has put" in reason and not self._had(kernel, messages.REMAPPED)
+        if remapped or any(words in reason for words in messages.FALSE_REFUSALS):
             world.wrong("false-veto", f"{kernel.boot_id}: {reason}")
 
     def warning(self, kernel: Kernel, text: str) -> None:
@@ -177,9 +184,10 @@ class Judges:
         self._follow_sessions(self._etcd.records("res/"))
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
-        if messages.is_untrue(text, kernel, self.boots) or not (
-            self._had(kernel, *causes) or self._anywhere(*anywhere)
-        ):
+        there = {each.removeprefix(messages.THERE) for each in causes if each.startswith(messages.THERE)}
+        named = (each for each in self.boots if text.startswith(f"{each.host.name} "))
+        caused = self._had(kernel, *causes) or self._anywhere(*anywhere) or any(self._had(x, *there) for x in named)
+        if not caused or messages.is_untrue(text, kernel, self.boots):
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")

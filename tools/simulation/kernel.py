@@ -17,7 +17,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage.dmtable import DM_TABLE_LOAD
 from tools.rig.gate import c_text
 from tools.rig.machine import Machine, Mount
-from tools.rig.mapper import table_load
+from tools.rig.mapper import Linear, table_load
 from tools.rig.uevents import Uevents
 from tools.simulation.block import BlockLayer, Device, File
 from tools.simulation.conditions import Conditions
@@ -27,9 +27,11 @@ from tools.simulation.tasks import Task
 
 _ADD_NEW_DISK = 0x40140921
 _ANONYMOUS = DevNum(0, 40)  # a btrfs has no device of its own
+_UNRESUMED = DevNum(253, 900)
 _TABLE_AT = 64  # in the memory of the caller
 _IOCTL = 16  # the numbers of system calls
 _MOUNT = 165
+_SWAPON = 167
 _OPENAT = 257
 _FSCONFIG = 431
 
@@ -82,12 +84,13 @@ class Kernel:
 
     def _judge_open(self, task: Task, device: Device, flags: int) -> None:
         gate = self.gate
+        frame = Frame(task, _SWAPON if task.comm == "swapon" else _OPENAT)
         usable = gate.usable(device)
         if usable and (task.comm != "mdadm" or not gate.live(device) or gate.entry(device).flags & GuardFlag.POOL):
             return
         flags |= AskFlag.REFUSED_BEFORE * task.refused_before
         silence = 0 if usable else gate.error(device)
-        reply = gate.ask(Frame(task, _OPENAT), Op.FILE_OPEN, silence, dev=device.dev.to_kernel(), flags=flags)
+        reply = gate.ask(frame, Op.FILE_OPEN, silence, dev=device.dev.to_kernel(), flags=flags)
         if _permit(reply).nonce and not gate.usable(device, cluster=bool(reply.flags & ReplyFlag.CLUSTER)):
             self._void_permit(self, device)
             raise Refused(errno.EBUSY)
@@ -257,10 +260,15 @@ class Kernel:
             reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.POOL, silence, cmd=_ADD_NEW_DISK, **fields))
         return self.claim(task, disk, "md0", reply if reply.nonce else None)  # the guard does not learn of a silence
 
+    def load_linear(self, task: Task, device: Device) -> File:
+        """Load a table on a device. The map is never resumed, so it does not show."""
+        _show_load(task, table_load(_UNRESUMED, Linear(0, device.size, device.dev)))
+        reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.FILE_IOCTL, 0, cmd=DM_TABLE_LOAD, arg=_TABLE_AT))
+        return self.claim(task, device, "table", reply)
+
     def load_paths(self, task: Task, mapped: Device, paths: list[Device]) -> None:
         """Give a multipath map a table with these paths, and put that to use."""
-        (task.proc / "mem").write_bytes(bytes(_TABLE_AT) + table_load(mapped.dev, [path.dev for path in paths]))
-        (task.proc / "syscall").write_text(f"{_IOCTL} 0x3 {DM_TABLE_LOAD:#x} {_TABLE_AT:#x}")
+        _show_load(task, table_load(mapped.dev, [path.dev for path in paths]))
         reply = abi.Reply()
         if self.gate.enforces:
             busy = self.gate.entry(mapped).state == GuardState.LIVE or self.gate.counts(mapped).uses
@@ -292,6 +300,11 @@ class Kernel:
         self.block.mapper.multipath[mapped.dev] = []
         self.machine.restack(mapped.name)
         self.block.announce("change", mapped)
+
+
+def _show_load(task: Task, argument: bytes) -> None:
+    (task.proc / "mem").write_bytes(bytes(_TABLE_AT) + argument)
+    (task.proc / "syscall").write_text(f"{_IOCTL} 0x3 {DM_TABLE_LOAD:#x} {_TABLE_AT:#x}")
 
 
 def _source(device: Device) -> object:

@@ -7,19 +7,22 @@ import re
 import time
 from collections.abc import Collection
 
-from tools.simulation import disks, network
+from tools.simulation import _agents, disks, network
 from tools.simulation.kernel import Kernel
 
 AFTER_S = 45  # for so long after its end, a fault explains something
+_REPORT_S = 10  # the answer to a grant may be so late
 LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use ever since
 OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
+UNLEASED = "unleased"  # a use from before the installation has not had its lease yet
 NO_SESSION = "no-session"
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
 RESTORED = "restored"  # etcd has gone back in time
 ANYWHERE = "anywhere "  # before a cause that may be on another node
-FALSE_REFUSALS = ("does not know has mounted", "none of ours", "the array has put", "an internal error")
+THERE = "there "  # before a cause on the node whose name begins the warning
+FALSE_REFUSALS = ("does not know has mounted", "none of ours", "an internal error")
 _HELD_UP = ("stop-daemon", "starve", "slow-state")
 _SESSION = (NO_SESSION, "kill-keeper", "stop-keeper")
 _STORE = (network.TROUBLE, *_HELD_UP, *_SESSION)
@@ -35,7 +38,9 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
     "^a reload does not apply|^the last session has a ttl": (EDITED,),
-    "is not fenced, and not tried again": tuple(ANYWHERE + each for each in ("off", LAPSE)),
+    "is not fenced, and not tried again": tuple(THERE + each for each in ("off", *_agents.FAULTS)),
+    "is not fenced, and not tried again .*(is live|has a session)": (THERE + LAPSE,),
+    "is not fenced, and not tried again .*(lease store|no live session)": _STORE,
     "the array has put .* behind": (REMAPPED,),
     "the lease store went back in time": (RESTORED,),
     "is not handed over to": (ANYWHERE + "migrate",),
@@ -73,7 +78,8 @@ def is_untrue(text: str, kernel: Kernel, boots: Collection[Kernel]) -> bool:
     if text.endswith("promises no cut: the keeper has not renewed the session"):
         return in_time
     if text.startswith("a superblock without a live lease"):
-        return in_time and not kernel.conditions.had(("older-use", LAPSE), AFTER_S)
+        unleased = kernel.conditions.had((UNLEASED,), _REPORT_S) or any(file.unprotected for file in used)
+        return in_time and not (unleased or kernel.conditions.had((LAPSE,), AFTER_S))
     if "has stopped, but keeps its lease" in text:
         return any(file.mirror for file in used)
     if "its uses there are stopped" in text:

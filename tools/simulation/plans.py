@@ -18,9 +18,11 @@ from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
+from tools.simulation.uses import TOOLS
 
 _STORM_S = 60
 _PLAIN = ("mount", "mount", "mount", "fsconfig", "fsconfig", "open", "open", "fsck")
+_ALIKE = {"open": ("open", "swap", "table"), "fsck": tuple(TOOLS)}
 _MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
 _WORST = {"grant": "overtaken-writes", "rewrite": "late-answers", "release": "stuck-writes"}  # they come more often
 _SILENCES = (("away",), ("stop-keeper",), ("stop-keeper", "stop-daemon"), ("stop-keeper", "stop-daemon"), ("power",))
@@ -76,6 +78,8 @@ def _drill(dice: random.Random, setup: Setup, ending: str, *, older: bool) -> Dr
         older=older,
         probe=dice.random() < 0.3,
     )
+    if others_of_its_kind := _ALIKE.get(drill.takes):
+        drill = drill._replace(takes=random.Random(str((setup, drill))).choice(others_of_its_kind))
     if drill.holder != drill.taker and dice.random() < 0.7:
         drill = drill._replace(meanwhile=dice.choice((*RESTARTS, *LAPSES, "race", "rival", "hiccup")))
     others = [node for node in range(setup.nodes) if node != holder]

@@ -18,6 +18,16 @@ from tools.simulation.storage import MIRROR_UUID, SECTORS, label_btrfs
 from tools.simulation.tasks import Task, running
 
 USES = ("mount", "fsconfig", "open", "fsck", "probe", "repartition", "grow", "guest", "migrate", "restore")
+# A failover begins with these commands, which read exclusively first.
+TOOLS = {
+    "fsck": "e2fsck -p",
+    "xfs_repair": "xfs_repair",
+    "btrfs-check": "btrfs check --repair",
+    "zpool": "zpool import tank -d",
+    "cryptsetup": "cryptsetup open",
+    "integritysetup": "integritysetup open",
+    "targetcli": "targetcli /backstores/block create lun",
+}
 _INCOMING = {"guest": (), "migrate": ("-incoming", "tcp:0:4444"), "restore": ("-incoming", "exec:cat state")}
 _WRITE_BACK_S = 6.0
 _LABEL_S = 9.0  # nearly half of a caller's deadline
@@ -56,7 +66,9 @@ class Use:
         of_stack = {"md": self._assemble, "btrfs": self._btrfs}.get(self._site.setup.stack, self._ext4)
         programs: dict[str, Callable[[], None]] = {
             "open": self._dd,
-            "fsck": self._fsck,
+            **dict.fromkeys(TOOLS, self._tool),
+            "swap": self._swapon,
+            "table": self._dmsetup,
             "probe": self._tune2fs,
             "repartition": self._sfdisk,
         }
@@ -147,15 +159,26 @@ class Use:
             sleep(_WRITE_BACK_S)
             self._kernel.close(reader)
 
-    def _fsck(self) -> None:
+    def _tool(self) -> None:
         """Ask by an exclusive read whether the disk is in use, and then open it for writing."""
         device = self._target()
-        with self._task("e2fsck", "-p", f"/dev/{device.name}") as task:
+        with self._task(*TOOLS[self._step.what].split(), f"/dev/{device.name}") as task:
             self._kernel.close(self._kernel.open(task, device, exclusive=True, read_only=True))
-            file = self._kernel.open(task, device, exclusive=True)
-            self._begin(file)
-            self._last()
-            self._kernel.close(file)
+            self._write(self._kernel.open(task, device, exclusive=True))
+
+    def _swapon(self) -> None:
+        with self._task("swapon") as task:
+            self._write(self._kernel.open(task, self._target(), exclusive=True))
+
+    def _dmsetup(self) -> None:
+        with self._task("dmsetup") as task:
+            file = self._kernel.load_linear(task, self._target())
+        self._write(file)
+
+    def _write(self, file: File) -> None:
+        self._begin(file)
+        self._last()
+        self._kernel.close(file)
 
     def _tune2fs(self) -> None:
         device = self._target()
