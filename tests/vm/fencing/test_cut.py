@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from enforcer.linux.priority import NICE
 from tools.bench import takeovers
 from tools.lab import pace
 from tools.lab.cluster import Cluster
@@ -69,6 +70,14 @@ mkdir -p /run/top /run/over && mount -t tmpfs none /run/top && mkdir /run/top/up
 mount -t overlay -o lowerdir=/run/lower,upperdir=/run/top/upper,workdir=/run/top/work none /run/over
 """
 HIDDEN = 'umount -l {where} && ! cat /proc/[0-9]*/mountinfo 2>/dev/null | grep -F " $(mountpoint -x {dev}) "'
+# A deletion waits for kernel threads of ordinary priority. On one slowly emulated CPU, the mere retries of daemon and
+# keeper would take most of the cut's time from those, and the revoker would rightly reset the node.
+WEIGH = """
+while read program pid; do
+    case $program in keeper) nice={keeper};; enforcerd) nice={daemon};; *) continue;; esac
+    test ! -e /proc/$pid || echo $nice > /proc/$pid/autogroup
+done < /run/starts
+"""
 
 
 def python(source: str, **values: str) -> str:
@@ -153,6 +162,7 @@ def test_who_loses_the_store_writes_nothing_after_its_session(
     loaded = [disk.mark() for disk in disks]
     one.link(False)
     cut, during = time.monotonic(), pace.Watch()
+    story.works(one, WEIGH.format(keeper=5, daemon=5))
     pace.until(
         cluster.ttl_s + 10,
         lambda: "/enforcer/lab/node/node-1" not in etcd.records("/enforcer/lab/node/"),
@@ -176,6 +186,10 @@ def test_who_loses_the_store_writes_nothing_after_its_session(
     story.works(two, f"mkdir -p /run/l /run/o; mount -t ext4 {mine['lazy']} /run/l && mount {mine['lower']} /run/o")
     story.works(two, "touch /run/l/mine /run/o/mine && cmp /etc/security/limits.conf /run/o/first/security/limits.conf")
 
+    if late := [line for line in one.console.read_text(errors="replace").splitlines() if "not silent within" in line]:
+        assert not writes(one, cluster, ended)
+        raise pace.TooLate(late)  # the reset has kept the promise, but this case is about the cut
+    story.works(one, WEIGH.format(keeper=NICE["enforcer-keeper"], daemon=NICE["enforcerd"]))
     one.link(True)
     began_s = time.monotonic()
     loads[0].kill()
