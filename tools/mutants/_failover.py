@@ -9,6 +9,22 @@ _STORY = "tests/simulation/test_runs.py::test_no_judge_complains_about_a_story"
 
 MUTANTS = (
     Mutant(
+        "restarted-keeper-zeroes-deadline",
+        "A keeper that starts in a short outage cuts nothing.",
+        "enforcer/keeper/duties.py",
+        "self._write_deadline(session.deadline_ns if ours else None)",
+        "self._write_deadline(session.deadline_ns)",
+        f"{_STORY}[keeper-restarts-in-a-short-outage]",
+    ),
+    Mutant(
+        "fence-pause-comparison-reversed",
+        "A fence agent that has failed is run again after its pause.",
+        "enforcer/workflow/leasing/fencing.py",
+        "(pause is None or self._now_ns() >= pause.until_ns)",
+        "(pause is None or self._now_ns() <= pause.until_ns)",
+        f"{_STORY}[agent-tries-again-after-its-pause]",
+    ),
+    Mutant(
         "older-use-ends-untold",
         "A caller waits for a holder whose use from before the gate has just ended.",
         "enforcer/workflow/volumes/letting_go.py",

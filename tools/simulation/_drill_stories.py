@@ -3,9 +3,14 @@
 
 from __future__ import annotations
 
+from enforcer.workflow.leasing.fencing import FIRST_PAUSE_S
 from tools.simulation._drills import Drill, hold_drill
-from tools.simulation._quiet import settle
+from tools.simulation._quiet import Attempt, settle
+from tools.simulation.conditions import Fault
+from tools.simulation.play import play
+from tools.simulation.scheduler import sleep
 from tools.simulation.site import Site
+from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
 from tools.simulation.story import story
 
@@ -111,3 +116,27 @@ def _older_mirror_moves_without_a_half(site: Site) -> None:
 def _older_file_moves(site: Site) -> None:
     """No event tells of its close, and the taker comes at once."""
     _hold(site, Drill("move", "open", older=True))
+
+
+@story(Setup(takeover="cut", ttl_s=30))
+def _keeper_restarts_in_a_short_outage(site: Site) -> None:
+    """The deadline of the keeper before stands until etcd answers."""
+    settle(site)
+    use = Attempt(site, Step("mount", for_s=20)).must_work("stuck")
+    play(site, [Step("away", for_s=8), Step("kill-keeper", at_s=0.1)])
+    assert not any(file.device.cut for file in site.nodes[0].boot.kernel.block.files) and use.worked()
+
+
+@story(Setup(ttl_s=_TTL_S, agents="on-demand"))
+def _agent_tries_again_after_its_pause(site: Site) -> None:
+    settle(site)
+    holder = site.nodes[0]
+    Attempt(site, Step("mount", for_s=100)).must_work("stuck")
+    with holder.conditions.under(Fault("away", hits=1)):
+        sleep(2 * _TTL_S)
+        with holder.conditions.under(Fault("switch-fails")):
+            assert not Attempt(site, Step("mount", 1)).worked
+            sleep(FIRST_PAUSE_S + 10)
+        Attempt(site, Step("mount", 1))
+        sleep(10)
+        Attempt(site, Step("mount", 1)).must_work("no-takeover")
