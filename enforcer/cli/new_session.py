@@ -24,6 +24,7 @@ from enforcer.lost.files import read_deadline
 from enforcer.lost.single_instance import is_locked
 from enforcer.model.errors import BadConfiguration, EnforcerError, Exit, UsageError
 from enforcer.policy import parse
+from enforcer.settings._terms import as_wanted
 from enforcer.settings.changes import Step
 
 _KEEPER = "enforcer-keeper"
@@ -39,7 +40,7 @@ def run(options: Namespace, output: Output) -> int:
 
     client = Client(options.socket)
     run_dir = Path(options.socket).parent
-    chosen = settings.load(options.config)
+    chosen = as_wanted(settings.load(options.config))
     status = client.ask("status")
     _check_files(status, chosen)
     before_s = float(last_ttl_s(run_dir)) or _ttl_s(status)  # a daemon of 0.3.0 tells the ttl of its file

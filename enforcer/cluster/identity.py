@@ -22,6 +22,7 @@ from enforcer.linux.small_file import content
 from enforcer.model.errors import BadConfiguration
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
+from enforcer.settings._terms import NO_NAMES
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -29,7 +30,7 @@ _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 def node_name(configured: str) -> str:
     """The configured name, or the kernel's host name. Raises BadConfiguration for one that names nothing."""
     name = configured or os.uname().nodename
-    if name in ("", "localhost", "(none)"):
+    if name in NO_NAMES:
         raise BadConfiguration(
             f"{name or 'an empty string'} cannot be this node's name in the cluster", hint="set [node] name"
         )

@@ -12,7 +12,7 @@ from pathlib import Path
 from enforcer.cluster.keeper_state import KeeperState, read_state
 from enforcer.daemon.files import Files, Found
 from enforcer.daemon.own_session import OwnSession
-from enforcer.settings import Settings, StoreKind
+from enforcer.settings import Settings, StoreKind, _terms
 from enforcer.settings.changes import DAEMON, KEEPER, Step, Values, change_of, differing, values
 
 _TTL = "store.ttl"
@@ -54,14 +54,17 @@ class Pending:
 
     def _changed(self, found: Found) -> list[dict[str, object]]:
         keeper = read_state(self._run_dir) if self._session.keeper_runs() else KeeperState()
+        wanted = _terms.as_wanted(found.settings)
         steps = dict[str, Step]()
         programs = dict[str, list[str]]()
         for program, in_force in (KEEPER, keeper.settings), (DAEMON, found.against.in_force):
-            for name, step in self._of_program(program, in_force, values(found.settings, program)):
+            for name, step in self._of_program(program, in_force, values(wanted, program)):
                 if steps.get(name, Step.RELOAD) is Step.RELOAD:
                     steps[name] = step
                 programs.setdefault(name, []).append(program)
-        store = found.settings.store
+        if "lost.watchdog" in steps and self._watchdog_never_stops():
+            steps["lost.watchdog"] = Step.REBOOT
+        store = wanted.store
         if store.kind is StoreKind.SANLOCK and keeper.io_timeout_s not in (0, store.io_timeout_s):
             steps["store.io_timeout"] = Step.REBOOT
         needed = {step for name, step in steps.items() if self._counts(name, found)}
@@ -76,6 +79,12 @@ class Pending:
             for name, step in sorted(steps.items())
             if self._counts(name, found)
         ]
+
+    def _watchdog_never_stops(self) -> bool:
+        try:
+            return (self._run_dir / _terms.WATCHDOG_RUNS).read_text() == _terms.NOWAYOUT
+        except OSError:
+            return False
 
     def _counts(self, name: str, found: Found) -> bool:
         return name not in self._without_effect and not (found.settings.change and name.startswith(_REMEMBERED))

@@ -121,6 +121,9 @@ def _pending(setting: Status) -> Finding:
         kept = f"the session keeps its {number(setting, 'granted_s')} s"
         said = f"a ttl of {number(setting, 'wanted_s')} s is pending: {kept}"
         return finding("ttl-pending", "", said, remedies.get(step, ""))
+    if name == "node.name":
+        said = "node.name or the host name has changed, but this node keeps its name for now"
+        return finding("restart-pending", name, said, f"set [node] name to the old name; or {remedies.get(step, '')}")
     return finding("restart-pending", name, f"{name} is changed in the file, but not in force", remedies.get(step, ""))
 
 

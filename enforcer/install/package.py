@@ -26,6 +26,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.places import CONTROL_SOCKET
 from enforcer.policy import parse
+from enforcer.settings import _terms
 from enforcer.ways_out.label import unlabel
 from enforcer.ways_out.leftovers import Leftovers
 
@@ -72,7 +73,7 @@ def reboot_notice() -> None:
 def _remember_boot() -> None:
     """An older daemon runs on and writes no boot down. Without this, a crash would leave its leases stranded."""
     with contextlib.suppress(EnforcerError, OSError):
-        chosen = settings.load(fencing=False)
+        chosen = _terms.settle(_terms.as_wanted(settings.load(fencing=False)), lambda running: running)
         me = holder(node_name(chosen.node.name), Path(chosen.paths.run_dir))
         Machine(me, Path(chosen.paths.state_dir)).remember()
 

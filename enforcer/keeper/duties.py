@@ -12,25 +12,27 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer import settings
-from enforcer.cluster.identity import forget_session, holder, node_name, promise_nothing, write_session
+from enforcer.cluster.identity import forget_session, holder, node_name, write_session
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
-from enforcer.keeper.in_force import InForce, renew_s, within_session
+from enforcer.keeper.in_force import InForce, end_promises, renew_s, under_terms
 from enforcer.keeper.progress import Progress
 from enforcer.keeper.revoker import Patience, end_if_hung
 from enforcer.keeper.watchdog_hold import Lifeline
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables, open_pinned
 from enforcer.linux import hangup, priority
+from enforcer.linux.small_file import content
 from enforcer.lost.files import write_deadline
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.guarantee import Tiers
-from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import Settings, StoreKind, _terms, membership
 
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.access import EtcdAccess
@@ -61,8 +63,11 @@ class Keeper:
         """``root``: where /sys is. Without ``watches`` it only renews, and neither ends nor weighs any process."""
         self._open_tables = open_tables
         self._watches = (self._watch_daemon, self._watch_revoker, _keep_weights) if watches else ()
-        chosen = within_session(chosen)
+        cpuinfo = Path("/proc/cpuinfo").read_text(errors="replace")
+        chosen = under_terms(chosen, cpuinfo)
         self._settings = chosen
+        self._reached_by = chosen.store  # as of the last reload
+        self._under_name: asyncio.Timeout | None = None  # ends the renewals under a former name
         self._in_force = InForce(chosen)
         self._run_dir, self._pins = Path(chosen.paths.run_dir), Path(chosen.paths.bpffs)
         me = holder(node_name(chosen.node.name), self._run_dir)
@@ -71,7 +76,7 @@ class Keeper:
         self._tables: Tables | None = None
         self._pinned_as = 0
         self._access: EtcdAccess | Api | None = None
-        self._tiers = chosen.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace"))
+        self._tiers = chosen.lost.tiers(cpuinfo)
         self._lifeline = Lifeline(chosen.lost.watchdog, self._tiers, pins=self._pins, run_dir=self._run_dir)
         self._promised: Tiers | None = self._lifeline.tiers  # as the daemon was told; None if that failed
         self._told_ns = -1  # the deadline that the revoker was told
@@ -92,6 +97,8 @@ class Keeper:
             log.error("the settings were not read again, those before stay in force: %s", error.for_journal())
             self._in_force.not_reloaded(began_ns, error.for_journal())
             return
+        if changed:
+            self._reached_by = store
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"
         log.info("reload: %s", reached if changed else "nothing changed")
         if left := self._in_force.reloaded(began_ns, fresh):
@@ -100,17 +107,14 @@ class Keeper:
     async def run(self, *, reload: bool = False) -> None:
         """Do all duties side by side. ``reload``: the settings may have changed since they were read."""
         self._in_force.begin()
-        duties = [asyncio.ensure_future(duty()) for duty in self._watches]
+        duties = [asyncio.ensure_future(duty()) for duty in (*self._watches, self._follow_name)]
         if change := self._settings.change:
             log.error("%s", change.for_journal())
         if obstacle := membership.obstacle(self._settings):
             self._write_session(None, self._lifeline.tiers, obstacle)  # the last deadline passes by itself
         elif self._settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES):
-            try:
-                promise_nothing(self._run_dir)  # what the keeper before us could, this one perhaps cannot
-            except OSError:
-                forget_session(self._run_dir)
-            duties.append(asyncio.ensure_future(self._keep_session()))
+            end_promises(self._run_dir)  # what the keeper before us could, this one perhaps cannot
+            duties.append(asyncio.ensure_future(self._keep_sessions()))
             self._lifeline.start()
         elif self._settings.store.kind is StoreKind.SANLOCK:
             from enforcer.keeper import renewals  # its checksums load OpenSSL, which would be locked in memory whole
@@ -129,19 +133,50 @@ class Keeper:
             if ended is not stopping and not ended.cancelled():
                 ended.result()  # raises what ended a duty
 
+    async def _follow_name(self) -> None:
+        """Take the name that a new daemon has put into the terms. No lease has the old one then."""
+        file = f"{self._run_dir}/{_terms.FILE}"
+        before = b""
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            with contextlib.suppress(OSError):
+                if (now := content(file)) != before and (terms := _terms.read(self._run_dir)):
+                    before = now
+                    if terms.node.name != self._holder.node and _terms.are_for(terms, self._settings.store):
+                        self._rename(terms.node.name)
+
+    def _rename(self, name: str) -> None:
+        log.info("this node is called %s from now on", name)
+        self._holder = replace(self._holder, node=name)
+        self._in_force.renamed(name)
+        if self._under_name is not None and not self._under_name.expired():
+            self._under_name.reschedule(0)
+
+    async def _keep_sessions(self) -> None:
+        """Keep the session of the node's present name. That of a former name runs out."""
+        while True:
+            under_name = self._under_name = asyncio.timeout(None)
+            try:
+                async with under_name:
+                    await self._keep_session()
+            except TimeoutError:
+                if not under_name.expired():
+                    raise
+            self._write_session(None, self._lifeline.tiers, "this node has just been renamed")
+
     def _make_session(self) -> tuple[EtcdAccess | Api, Session]:
         store, state_dir = self._settings.store, Path(self._settings.paths.state_dir)
         if store.kind is StoreKind.KUBERNETES:
             from enforcer.cluster.kubernetes.api import Api
             from enforcer.cluster.kubernetes.session import KubernetesSession
 
-            api = Api(store)
+            api = Api(self._reached_by)
             return api, KubernetesSession(api, store, self._holder, self._run_dir, state_dir)
         from enforcer.cluster.etcd.access import EtcdAccess
         from enforcer.cluster.etcd.same_cluster import SameCluster
         from enforcer.cluster.etcd.session import EtcdSession
 
-        access, ttl_s = EtcdAccess(store, self._holder.node), int(store.deadlines().ttl_s)
+        access, ttl_s = EtcdAccess(self._reached_by, self._holder.node), int(store.deadlines().ttl_s)
         same = SameCluster(access, state_dir, store.cluster, self._holder.node)
         return access, EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=self._tiers)
 

@@ -13,14 +13,43 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from enforcer.cluster.identity import forget_session, promise_nothing
 from enforcer.cluster.keeper_state import KeeperState, last_ttl_s, read_state, write_state
 from enforcer.lost.files import read_deadline
 from enforcer.model.deadlines import Deadlines
-from enforcer.settings import Settings, StoreKind
+from enforcer.settings import Settings, StoreKind, _terms
 from enforcer.settings.changes import KEEPER, after_reload, differing, values
 
 log = logging.getLogger(KEEPER)
 _LEAST_RENEW_S = 1.0
+
+
+def under_terms(chosen: Settings, cpuinfo: str) -> Settings:
+    """Settle the terms, with the wanted times for self-fencing unless something depends on the old ones."""
+    wanted = within_session(_terms.as_wanted(chosen))
+    run_dir = Path(wanted.paths.run_dir)
+
+    def retimed(terms: Settings) -> Settings:
+        old = terms.lost.tiers(cpuinfo)
+        new = wanted.lost.tiers(cpuinfo)
+        drops_watchdog = old.watchdog_s and not (new.watchdog_s and wanted.lost.watchdog == terms.lost.watchdog)
+        if drops_watchdog and (run_dir / _terms.WATCHDOG_RUNS).exists():
+            return terms
+        if drops_watchdog or (old != new and (old.cut_s or old.watchdog_s)):
+            end_promises(run_dir)  # first: a grant that begins after the next line must not promise the old times
+            if _terms.are_binding(run_dir, terms):
+                return terms
+        return replace(terms, lost=wanted.lost)
+
+    return _terms.settle(wanted, retimed)
+
+
+def end_promises(run_dir: Path) -> None:
+    """Let new leases promise nothing, until a keeper says what it can keep."""
+    try:
+        promise_nothing(run_dir)
+    except OSError:
+        forget_session(run_dir)
 
 
 def within_session(chosen: Settings) -> Settings:
@@ -74,6 +103,10 @@ class InForce:
         least_ttl_s = least_ttl_s or min(self._state.least_ttl_s, ttl_s)
         self._write(replace(self._state, ttl_s=ttl_s, least_ttl_s=least_ttl_s))
 
+    def renamed(self, name: str) -> None:
+        """Note the node's new name."""
+        self._write(replace(self._state, settings={**self._state.settings, "node.name": name}))
+
     def joined(self, io_timeout_s: int) -> None:
         """Note the io_timeout by which sanlock renews."""
         if io_timeout_s != self._state.io_timeout_s:
@@ -81,7 +114,7 @@ class InForce:
 
     def reloaded(self, began_ns: int, fresh: Settings) -> list[str]:
         """Note a reload. Returns the names of the changed settings that it has not applied."""
-        read = values(fresh, KEEPER)
+        read = values(_terms.as_wanted(fresh), KEEPER)
         now = after_reload(self._state.settings, read)
         self._write(replace(self._state, settings=now, reloaded_ns=began_ns, reload_error=""))
         return differing(now, read)

@@ -78,8 +78,10 @@ def _serve(config: Path | None) -> None:
         from enforcer.linux import priority
         from enforcer.lost.memory import lock_memory
 
+    run_dir = Path(chosen.paths.run_dir)
+    run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
+    single_instance.lock(NAME, run_dir / "keeper.lock")  # first, because a second keeper must not change the terms
     keeper = Keeper(chosen)
-    single_instance.lock(NAME, Path(chosen.paths.run_dir) / "keeper.lock")
     priority.go_first(NAME)
     lock_memory(logging.getLogger(NAME))  # a keeper that waits for a page from a hung disk cannot renew
     asyncio.run(serve(keeper))

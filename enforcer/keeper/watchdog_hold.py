@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from dataclasses import replace
 from pathlib import Path
@@ -17,8 +18,10 @@ from enforcer.model.deadlines import SECOND_NS
 from enforcer.model.errors import EnforcerError
 from enforcer.model.guarantee import Tiers
 from enforcer.model.resource import DevNum
+from enforcer.settings._terms import NOWAYOUT, WATCHDOG_RUNS
 
 log = logging.getLogger("enforcer-keeper")
+_WATCHDOGS = Path("/sys/class/watchdog")
 
 
 class Sight:
@@ -74,6 +77,7 @@ class Lifeline:
     def __init__(self, path: str, tiers: Tiers, *, pins: Path, run_dir: Path) -> None:
         self._tiers, self._path, self._told = tiers, path, ""
         self._sight = Sight(pins, run_dir)
+        self._runs = run_dir / WATCHDOG_RUNS
         self._feeder: Feeder | None = None
         if path and tiers.watchdog_s:
             self._feeder = Feeder(
@@ -81,9 +85,24 @@ class Lifeline:
                 tiers.watchdog_s,
                 in_use=self._sight.in_use,
                 refused=self._sight.refused,
-                opens=watchdog.opened,
+                opens=self._open,
             )
             self._feeder.last_pet_ns = _of_keeper_before_us(run_dir)
+
+    def _open(self, path: str, watchdog_s: float, *, idle: bool) -> watchdog.Watchdog:
+        """Start it, and tell the next keeper that it must be fed. Raises NoWatchdog."""
+        try:
+            device = watchdog.opened(path, watchdog_s, idle=idle)
+        except watchdog.NoWatchdog:
+            self._forget()  # no keeper can feed it, so the settings may name another one
+            raise
+        with contextlib.suppress(OSError):
+            self._runs.write_text(NOWAYOUT if _has_nowayout(path) else "")
+        return device
+
+    def _forget(self) -> None:
+        with contextlib.suppress(OSError):
+            self._runs.unlink()
 
     @property
     def tiers(self) -> Tiers:
@@ -126,10 +145,19 @@ class Lifeline:
         except (EnforcerError, OSError) as error:
             log.error("watchdog: it was not stopped: %s", error)
             return
+        if stopped and not _has_nowayout(self._path):
+            self._forget()
         if stopped:
             log.info("watchdog: stopped, nothing guarded is in use")
         else:
             log.warning("watchdog: something guarded is in use, so it runs on: start the keeper again at once")
+
+
+def _has_nowayout(path: str) -> bool:
+    name = Path(path).resolve().name
+    with contextlib.suppress(OSError):
+        return (_WATCHDOGS / ("watchdog0" if name == "watchdog" else name) / "nowayout").read_text().strip() == "1"
+    return False
 
 
 def _of_keeper_before_us(run_dir: Path) -> int:

@@ -21,6 +21,7 @@ from enforcer.linux import atomic_file
 from enforcer.linux.hardware import hardware_identity
 from enforcer.policy.document import Problem, parse_bytes
 from enforcer.policy.fields import Fields
+from enforcer.settings import _terms
 from enforcer.settings.readers import READERS, is_name
 from enforcer.settings.sections import CONFIRM, SECTIONS, SETTINGS, Change, Identity, Paths, Settings, Store, StoreKind
 
@@ -90,8 +91,12 @@ def in_force(written: Settings) -> Settings:
 
 def _stay(written: Settings) -> Settings:
     named = Identity.of(written.store)
+    terms = _binding_terms(written.paths)
     try:
-        memory = _recall(written.paths) or _recall_from_older_version(written)
+        memory = _recall(written.paths)
+        if terms and (memory is None or memory.settings.store.kind is StoreKind.SQLITE):
+            memory = _Memory(terms, _this_machine())  # the memory is written beside the first grants, and may be late
+        memory = memory or _recall_from_older_version(written)
     except _UnknownCluster as error:
         return replace(written, change=Change(named, None, str(error)))
     if memory is None or not _leaves(memory.settings.store, written.store):
@@ -104,9 +109,16 @@ def _stay(written: Settings) -> Settings:
             why = f"it was in {change.remembered}, whose command is not remembered"
             return replace(written, change=replace(change, obstacle=why))
         store = replace(store, command=written.store.command, socket=written.store.socket)
-    if doubt := _doubt(memory, written):
+    # A lease of this boot proves that this machine was there, whatever it is called by now.
+    if doubt := "" if terms and _terms.are_for(terms, store) else _doubt(memory, written):
         change = replace(change, obstacle=f"it remembers {change.remembered}, but {doubt}")
     return replace(written, node=written.node if doubt else known.node, store=store, lost=known.lost, change=change)
+
+
+def _binding_terms(paths: Paths) -> Settings | None:
+    run_dir = Path(paths.run_dir)
+    terms = _terms.read(run_dir)
+    return terms if terms and _terms.are_binding(run_dir, terms) else None
 
 
 def _doubt(memory: _Memory, written: Settings) -> str:
@@ -150,7 +162,11 @@ def take_other_link(written: Settings) -> None:
 def confirm(written: Settings) -> None:
     """Remember this cluster instead of any other. Raises OSError, and the old one counts then."""
     _write(Path(written.paths.state_dir), _Memory(written, _this_machine()))
-    Path(written.paths.run_dir, FILE).unlink(missing_ok=True)
+    run_dir = Path(written.paths.run_dir)
+    (run_dir / FILE).unlink(missing_ok=True)
+    if terms := _terms.read(run_dir):
+        with contextlib.suppress(OSError):
+            _terms.free_marker(run_dir, terms.store).touch()  # the caller has seen that no lease is left
 
 
 def _leaves(before: Store, now: Store) -> bool:

@@ -272,6 +272,7 @@ class Settings:
     warnings: tuple[Problem, ...] = field(default=(), compare=False)  # of keys in the file that have no effect
     findings: Findings = field(default_factory=Findings)
     change: Change | None = field(default=None, compare=False)  # the file names another cluster than these
+    wanted: Settings | None = field(default=None, compare=False)  # if the terms of this boot hold some of them back
 
     def deadlines(self) -> Deadlines:
         """The arithmetic of this node's session, with all that [lost] wants done before its end."""

@@ -20,10 +20,11 @@ from enforcer.daemon.reporting import status
 from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import HOST
-from enforcer.settings import StoreKind
+from enforcer.settings import StoreKind, _terms
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing.kept_leases import LeftoverMounts
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
@@ -68,9 +69,10 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     )
     news = LeaseNews(base.news)
     writers = UnleasedWriters(devices, uncounted, disks)
-    tell = to_all(promises.tell, news.hear, LeaseRecords(notice).hear, writers.hear)
+    binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state)
+    tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
-    leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths)
+    leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding)
     watch = Watch(
         reservations,
         lambda: (lease for lease, _ in leases.held()),
@@ -103,6 +105,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
             session.status,
         ),
         on_kernel_event=(leftovers.hear,),
+        on_leases=(binding.after_round,),
         loops=(
             leases.run,
             promises.run,

@@ -30,6 +30,7 @@ from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing import taking
+from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing.adoption import Adoption, adopt, take_up
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
@@ -63,6 +64,7 @@ class Leases:
         tell: Tell = lambda *_: None,
         *,
         paths: PathChecks | None = None,
+        binding: Binding | None = None,
     ) -> None:
         self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
         self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
@@ -93,6 +95,7 @@ class Leases:
             paths=self.paths,
             vetoes=self._vetoes,
             freshness=self._freshness,
+            binding=binding,
         )
 
     @property

@@ -26,6 +26,7 @@ from enforcer.workflow.disks.partitions import Misplaced
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -55,7 +56,9 @@ class Taking:
         paths: PathChecks,
         vetoes: Vetoes,
         freshness: Freshness,
+        binding: Binding | None = None,
     ) -> None:
+        self._binding = binding or contextlib.nullcontext()
         self._client = client
         self._store = client.store
         self._ledger = ledger
@@ -93,11 +96,12 @@ class Taking:
                 return settled
             # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
             await pool_turn.enter_async_context(self._turns.of(wanted - disks))
-            outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
-            if isinstance(outcome, Denied):
-                self._learn(outcome)
-            else:
-                outcome = await self._granted(outcome, need, budget_s, pool_turn)
+            with self._binding:
+                outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
+                if isinstance(outcome, Denied):
+                    self._learn(outcome)
+                else:
+                    outcome = await self._granted(outcome, need, budget_s, pool_turn)
             if need.want.read_under and isinstance(outcome, Denied) and not outcome.blocking:
                 why = f"{outcome.reason}; its lease may stay exclusive until you umount it here"
                 return replace(outcome, reason=why)

@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Tells the next keeper and the next daemon whether a lease depends on the terms of this boot."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Sized
+from pathlib import Path
+
+from enforcer.workflow.leasing.store_state import StoreState
+
+
+class Binding:
+    """``marker`` exists only while no lease is held or asked for. Ask for one inside ``with``, which raises OSError."""
+
+    def __init__(self, marker: Path, store: StoreState) -> None:
+        self._marker = str(marker)
+        self._store = store
+        self._is_free = self._began_free = marker.exists()
+        self._held: Sized = ()
+        self._asking = 0
+
+    def __enter__(self) -> None:
+        self._bind()
+        self._asking += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._asking -= 1
+        self.hear(self._held)
+
+    def hear(self, held: Sized, _changed: object = None) -> None:
+        """Follow the leases of this node. Until they are adopted, an earlier daemon may have left more."""
+        self._held = held
+        if held and self._is_free:  # a late grant, which nothing uses
+            with contextlib.suppress(OSError):
+                self._bind()
+        elif not (held or self._asking or self._is_free) and (self._began_free or self._store.adopted):
+            with contextlib.suppress(OSError):
+                os.close(os.open(self._marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+                self._is_free = True
+
+    async def after_round(self, _leases: object) -> None:
+        self.hear(self._held)
+
+    def _bind(self) -> None:
+        if self._is_free:
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self._marker)  # noqa: PTH108, a Path takes longer than the call
+            self._is_free = False
