@@ -154,6 +154,14 @@ async def look_nearby(store: LeaseStore) -> Telling:
 
 
 @runtime_checkable
+class FindsUses(Protocol):
+    """A store whose rounds leave nodes out, and that can search their uses without a lease instead."""
+
+    async def has_unleased_uses(self, luns: Collection[str]) -> bool:
+        """Tell whether another node has published such a use on one of these LUNs. Raises StoreUnavailable."""
+
+
+@runtime_checkable
 class TellsAbsences(Protocol):
     """A store that knows more of absent nodes than it can prove. That is only for findings."""
 

@@ -47,7 +47,7 @@ from enforcer.daemon.preparing import wiring as preparing_wiring
 from enforcer.daemon.queries import wiring as queries_wiring
 from enforcer.daemon.queries.verbs import Status
 from enforcer.daemon.reload import Configuration, Reload
-from enforcer.daemon.remembering import Remembering
+from enforcer.daemon.remembering import Remembering, unconfirmed
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
@@ -112,8 +112,9 @@ async def put_together(
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks)
     outside.push_async_callback(view.close)
-    fencing = await stack.enter_async_context(fencing_wiring.wired(base, view))
-    leasing = leasing_wiring.wire(base, kernel.tables, devices, view)
+    files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
+    leasing = leasing_wiring.wire(base, kernel.tables, devices, view, lambda: unconfirmed(files.found.settings))
+    fencing = await stack.enter_async_context(fencing_wiring.wired(base, view, leasing.peer_uses))
     core = leasing.core
     disks = stack.enter_context(disks_wiring.wired(base, core, naming))
     pools = pools_wiring.wire(base, core)
@@ -146,14 +147,15 @@ async def put_together(
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
     report = health_wiring.make_report(base, core, sections, accept)
-    rounds = rounds_wiring.wire(base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report)
+    rounds = rounds_wiring.wire(
+        base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report, leasing.peer_uses
+    )
     queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked))
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
     memory = Remembering(base.settings, lambda: configuration.taken.settings)
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
-    files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
     features = together(features, Feature(status=(pending.status,), loops=(files.run,)))
 
@@ -165,6 +167,8 @@ async def put_together(
     control = _control(base, together(features, health, Feature(acting={"selftest": selftest.answer})))
 
     # The start.
+    for end in features.on_stop:
+        stack.push_async_callback(end)
     stack.push_async_callback(tasks.close)
     tasks.start(*(loop() for loop in features.early_loops))
     await kernel.serve(judging.requests, selftest.hear, lost=tasks.fail)

@@ -30,6 +30,7 @@ class Feature:
     on_look: tuple[Callable[[Telling], Awaitable[None]], ...] = ()  # in each round, before this node publishes
     on_leases: tuple[Callable[[tuple[HeldLease, ...]], Awaitable[None]], ...] = ()  # of all nodes, after each round
     on_start: tuple[Callable[[], Awaitable[None]], ...] = ()  # after the first round, before the first verb
+    on_stop: tuple[Callable[[], Awaitable[None]], ...] = ()  # after the loops have stopped
     early_loops: tuple[Loop, ...] = ()  # start before the gate enforces
     loops: tuple[Loop, ...] = ()  # start when the daemon is ready
 
@@ -49,6 +50,7 @@ def together(*features: Feature) -> Feature:
         on_look=_joined(each.on_look for each in features),
         on_leases=_joined(each.on_leases for each in features),
         on_start=_joined(each.on_start for each in features),
+        on_stop=_joined(each.on_stop for each in features),
         early_loops=_joined(each.early_loops for each in features),
         loops=_joined(each.loops for each in features),
     )

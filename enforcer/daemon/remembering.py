@@ -14,6 +14,7 @@ from enforcer.cluster.keeper_state import read_state
 from enforcer.cluster.store import Telling
 from enforcer.settings import SETTINGS, Settings, Store, membership
 from enforcer.settings.changes import CHANGES, Step
+from enforcer.settings.sections import Change
 
 log = logging.getLogger(__name__)
 _RELOADED = [x.attribute for x in SETTINGS if x.section == "store" and CHANGES[f"store.{x.key}"].step is Step.RELOAD]
@@ -32,10 +33,8 @@ class Remembering:
     def status(self) -> dict[str, object]:
         """For the verb ``status``. Only a restart gives a store to a daemon that has none."""
         chosen = self._started if membership.obstacle(self._started) else self._reloaded()
-        change = chosen.change
-        if not change or (not change.obstacle and membership.is_same(chosen.store, _named(chosen))):
-            return {}  # the links to sanlock's disk may have appeared since
-        return {"cluster_change": {**asdict(change), "message": str(change)}}
+        change = unconfirmed(chosen)
+        return {"cluster_change": {**asdict(change), "message": str(change)}} if change else {}
 
     async def hear(self, look: Telling) -> None:
         """Note that the store has answered."""
@@ -68,6 +67,12 @@ class Remembering:
         if membership.is_same(store, named := _named(reloaded)):
             store = replace(store, device=named.device)
         return _as_the_keeper_has_them(replace(self._started, store=store))
+
+
+def unconfirmed(chosen: Settings) -> Change | None:
+    """Return their change of the cluster, if any. The links to sanlock's disk may have appeared since."""
+    change = chosen.change
+    return change if change and (change.obstacle or not membership.is_same(chosen.store, _named(chosen))) else None
 
 
 def _named(chosen: Settings) -> Store:

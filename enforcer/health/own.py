@@ -14,6 +14,7 @@ SENTENCE = 1024
 #: The lists whose entries have a ``subject`` and a ``message``, and the code of each.
 _LISTS = {
     "conflicts": "two-writers",
+    "system_conflicts": "two-writers",
     "unleased": "unleased-use",
     "paths_astray": "wrong-path",
     "unreserved": "reservation-missing",
@@ -132,6 +133,8 @@ def _leases(status: Status) -> Iterator[Finding]:
         node = text(boot, "node")
         said = f"{some(texts(boot, 'resources'))}: stranded, {node} is gone but not proven silent"
         yield finding("stranded", node, said, "to see what to type: enforcer who")
+    if untold := texts(status, "untold_uses"):
+        yield finding("uses-untold", "", f"the store has no room to tell other nodes that this one uses {some(untold)}")
     for kept in mappings(status, "kept"):
         resource = text(kept, "resource")
         yield finding("lease-kept", resource, f"{resource} is kept without a use: {text(kept, 'why', SENTENCE)}")

@@ -30,6 +30,8 @@ class Peer:
     policy_digest: str = ""
     luns: frozenset[str] | None = None  # None if it has never said which it sees
     state: NodeState | None = None
+    system: frozenset[ResourceId] = frozenset()  # it has published that its system lives there
+    heeds_uses: bool = True  # it refuses what another node uses without a lease, as versions from 0.5.0 on do
 
     @property
     def is_detached(self) -> bool:
@@ -64,6 +66,8 @@ def _peer(records: Sequence[NodeRecord]) -> Peer:
         told.policy_digest,
         published.luns | published.former,
         state if state is not None and state.boot_id == newest.holder.boot_id else None,
+        frozenset(use.resource for use in published.uses if use.system),
+        published.unleased is not None,
     )
 
 
@@ -82,7 +86,7 @@ def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
         yield from _about(peer, mine)
         theirs = peer.guards if peer.live else {}  # a silent node may come back with another policy
         for lun in loose.keys() & theirs.keys():
-            for disk in _unasked(lun, me, loose[lun], theirs[lun], peer.policy_digest):
+            for disk in _unasked(lun, me, loose[lun], theirs[lun], peer.policy_digest, peer.heeds_uses):
                 exposed.setdefault(disk, []).append(peer.node)
     if exposed:
         disks = sorted(exposed)
@@ -102,19 +106,21 @@ class _Guarded:
     """The LUNs on which some nodes enforce. Nodes that guard a LUN alike are compared only once."""
 
     def __init__(self, nodes: Iterable[Peer]) -> None:
-        self._ways: dict[str, dict[tuple[LunGuard, str], list[str]]] = {}  # by LUN, and by guard and policy
+        self._ways: dict[str, dict[tuple[LunGuard, str, bool], list[str]]] = {}  # by LUN, and by the way of guarding
         for node in nodes:
             for lun, guard in node.guards.items():
                 if not _all_parts(guard) <= set(_UNASKED):
-                    self._ways.setdefault(lun, {}).setdefault((guard, node.policy_digest), []).append(node.node)
+                    self._ways.setdefault(lun, {}).setdefault((guard, node.policy_digest, node.heeds_uses), []).append(
+                        node.node
+                    )
 
     def written_by(self, peer: Peer) -> list[str]:
         """List the disks that a node can write to unasked."""
         found = {
             disk
             for lun, loose in _loose(peer).items()
-            for guard, policy in self._ways.get(lun, ())
-            for disk in _unasked(lun, peer, loose, guard, policy)
+            for way in self._ways.get(lun, ())
+            for disk in _unasked(lun, peer, loose, *way)
         }
         return sorted(found)
 
@@ -170,8 +176,11 @@ def _loose(peer: Peer) -> dict[str, LunGuard]:
     return {lun: each for lun, each in peer.guards.items() if each.parts or each.whole is not Guard.ENFORCE}
 
 
-def _unasked(lun: str, node: Peer, writer: LunGuard, guard: LunGuard, policy: str) -> Iterator[str]:
-    """Yield the largest parts of a LUN that ``node`` does not guard, although a node with this policy does."""
+def _unasked(lun: str, node: Peer, writer: LunGuard, guard: LunGuard, policy: str, heeds: bool) -> Iterator[str]:
+    """Yield the largest parts of a LUN that ``node`` does not guard, although a node with this policy does.
+
+    No node can guard its own system. That is safe if the other one ``heeds`` it.
+    """
     same_policy = policy == node.policy_digest and not node.is_detached
     if same_policy and writer.whole in _UNLISTED.get(guard.whole, ()):
         return  # they only differ in how many of their parts they list
@@ -180,6 +189,8 @@ def _unasked(lun: str, node: Peer, writer: LunGuard, guard: LunGuard, policy: st
         paths &= {path for path, _ in writer.parts}
     found: list[tuple[str, ...]] = []
     for path in sorted({(), *paths}):
+        if heeds and not node.is_detached and any(map(ResourceId(lun, path).meets, node.system)):
+            continue
         is_open = writer.of(path) in _UNASKED or (writer.whole in _UNLISTED and not same_policy)
         if is_open and guard.of(path) not in _UNASKED and not any(path[: len(x)] == x for x in found):
             found.append(path)

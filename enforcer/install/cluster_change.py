@@ -22,7 +22,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
-from enforcer.settings import Settings, StoreKind, membership
+from enforcer.settings import Settings, StoreKind, _terms, membership
 from enforcer.settings.sections import CONFIRM
 from enforcer.ways_out.label import unlabel
 
@@ -75,6 +75,8 @@ def move(before: Settings, written: Settings, runner: Runner | None) -> list[str
     notes = []
     with _stopped(runner), _locked(Path(before.paths.run_dir)):
         check_free(before)
+        if untold := _tell_old_cluster(before):
+            notes.append(untold)
         membership.confirm(written)
         if before.store.kind is StoreKind.SANLOCK:  # its watchdog would reset the node once the old disk is removed
             try:
@@ -84,6 +86,14 @@ def move(before: Settings, written: Settings, runner: Runner | None) -> list[str
         if before.store.kind is StoreKind.KUBERNETES and (labelled := unlabel(before)):
             notes.append(labelled)
     return notes
+
+
+def _tell_old_cluster(before: Settings) -> str:
+    import asyncio
+
+    from enforcer.install._leaving import tell_old_cluster  # it loads three stores
+
+    return asyncio.run(tell_old_cluster(_terms.in_force(before)))
 
 
 @contextlib.contextmanager

@@ -19,6 +19,8 @@ entry                             means
 ``about-disk:host:NAME``          its host name, unless that is the node's name
 ``about-disk:system-id:ID``       its LVM system ID, unless that is the node's name
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
+``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
+``about-disk:left``               it has left this cluster by ``enforcer store confirm``
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
 ``about-disk:joined:NUMBER``      on sanlock, the generation of its host in which it has written that state
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
@@ -32,11 +34,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from enforcer.model.lease import Holder
+from enforcer.model.resource import ResourceId
 
 NAMING = 2  # goes up whenever a disk may get another name than before
 MOST_BYTES = 8192  # of descriptions, from one node
+FEW_USES_BYTES = 4096  # so much of that room goes to uses without a lease first
 MOST_MODEL = 40  # characters; NVMe has the longest
 _NAMES, _FORMER, _DISK, _VERSION = "about-names:", "about-former:", "about-disk:", "about-version:"
 _OLD_MAP, MOST_OLD_MAPS = "about-old-map:", 100
@@ -45,6 +50,7 @@ _INITIATOR, _RESERVES = f"{_DISK}initiator:", f"{_DISK}reserves"
 _HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}unleased:"
 ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
+USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"
@@ -56,6 +62,22 @@ class DiskFacts:
 
     size_bytes: int
     model: str = ""  # in the alphabet of LUN names, without a colon; "" if it is not known
+
+
+class UnleasedUse(NamedTuple):
+    """A disk that a node can write to without a lease. ``system``: the node's own system lives there."""
+
+    resource: ResourceId
+    system: bool
+
+    def entry(self) -> str:
+        return f"{USE}{'system' if self.system else 'data'}:{self.resource}"
+
+
+def uses_in(entries: Iterable[str]) -> frozenset[UnleasedUse]:
+    """Read only the uses without a lease."""
+    told = [entry.removeprefix(USE).partition(":") for entry in entries if entry.startswith(USE)]
+    return frozenset([UnleasedUse(ResourceId.parse(name), kind == "system") for kind, _, name in told if name])
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +97,7 @@ class Published:
     host: str = ""
     system_id: str = ""
     unleased: frozenset[str] | None = None  # None: it does not say, as before 0.5.0
+    uses: frozenset[UnleasedUse] = frozenset()
 
     @property
     def older(self) -> bool:
@@ -94,10 +117,11 @@ class Published:
             unleased = self.unleased if len(self.unleased) <= _MOST_UNLEASED else [ANY_LUN]
             said += [_UNLEASED + lun for lun in unleased or [_NO_LUN]]
         said += [STATE + self.state] if self.state else []
-        return frozenset((*self.luns, *former, *said, *self._descriptions()))
+        uses = [use.entry() for use in self.uses]
+        room = MOST_BYTES - min(sum(map(len, uses)), FEW_USES_BYTES)
+        return frozenset((*self.luns, *former, *said, *uses, *self._descriptions(room)))
 
-    def _descriptions(self) -> Iterable[str]:
-        left = MOST_BYTES
+    def _descriptions(self, left: int) -> Iterable[str]:
         for lun, disk in sorted(self.disks.items()):
             if disk == DiskFacts(0):
                 continue
@@ -154,4 +178,5 @@ def read(entries: Collection[str]) -> Published:
         host,
         system_id,
         unleased - {_NO_LUN} if unleased else None,
+        uses_in(entries),
     )

@@ -200,6 +200,9 @@ CODES: dict[str, Code] = {
         "a disk lacks automatic takeover until its next mount",
         "when it suits you, unmount it and mount it again; to see its use: enforcer who",
     ),
+    "uses-untold": _warning(
+        Verdict.BUT, "other nodes are not told of all unguarded uses", f"add rules for these disks, {_RELOAD}"
+    ),
     "lun-without-rule": _warning(Verdict.BUT, "a shared LUN has no rule", f"add a rule for it, {_RELOAD}"),
     "rule-without-disk": _warning(
         Verdict.BUT, "a rule names a LUN that no node sees", f"correct the name, or remove it, {_RELOAD}"

@@ -9,10 +9,12 @@ from collections.abc import Callable, Iterable, Mapping
 from enforcer.cluster.kubernetes.api import Api, Json
 from enforcer.cluster.kubernetes.objects import Objects, label
 from enforcer.cluster.kubernetes.records import NodeDisk, luns_in, oldest
+from enforcer.model.disk_facts import uses_in
 from enforcer.model.lease import Holder, Lease
 from enforcer.model.resource import Mode
 
 HOLDS, SEES, TELLS = "holds", "sees", "tells"  # the relations of its labels
+WRITES = "writes"  # without a lease
 ASKS = "asks"
 TAKES = "takes"  # each of its stances, and "" if it has any: see ``stances.py``
 ANSWERS = "answers"  # every record of this version has that label: see ``questions.py``
@@ -62,6 +64,7 @@ class OwnRecord:
                 related = {HOLDS: spec.get("copies", ()), SEES: sees, TELLS: spec.get("tells")}
                 related |= {ASKS: asks if isinstance(asks := spec.get("asks"), dict) else (), ANSWERS: [""]}
                 related |= {TAKES: ["", *map(str, taken)] if isinstance(taken := spec.get("stances"), list) else ()}
+                related |= {WRITES: {use.resource.lun for use in uses_in(spec.get("luns", ()))}}
                 pairs = [(relation, each) for relation, names in related.items() for each in names or ()]
                 self._labels = {pair: self._labels.get(pair) or label(*pair) for pair in pairs}
                 self._now, self._unanswered = None, True

@@ -19,7 +19,7 @@ from enforcer.cluster.kubernetes.grants import Grants
 from enforcer.cluster.kubernetes.looks import Look, Looks
 from enforcer.cluster.kubernetes.neighbours import Neighbours
 from enforcer.cluster.kubernetes.own_leases import OwnLeases
-from enforcer.cluster.kubernetes.own_record import OwnRecord
+from enforcer.cluster.kubernetes.own_record import WRITES, OwnRecord
 from enforcer.cluster.kubernetes.parts import Parts
 from enforcer.cluster.kubernetes.questions import Questions
 from enforcer.cluster.kubernetes.rebuild import KubernetesRebuild
@@ -142,6 +142,13 @@ class KubernetesStore:
 
     async def nodes(self) -> tuple[NodeRecord, ...]:
         return (await self.look()).records
+
+    async def has_unleased_uses(self, luns: Collection[str]) -> bool:
+        """See FindsUses. The API server answers from its memory."""
+        for lun in luns:
+            if any(x.holder.node != self.holder.node for x in await self._parts.own.others(WRITES, lun, since=0)):
+                return True
+        return False
 
     async def as_peers(self, records: Sequence[NodeRecord]) -> Sequence[NodeRecord]:
         """See TellsAbsences."""

@@ -13,6 +13,7 @@ from enforcer.daemon.core import Base
 from enforcer.daemon.feature import Feature
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs
 from enforcer.daemon.fencing.node_news import NodeNews
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.fence_agents import Agents, keeping_output
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
@@ -25,12 +26,14 @@ class Fencing(Feature):
 
 
 @asynccontextmanager
-async def wired(base: Base, view: ClusterView) -> AsyncIterator[Fencing]:
+async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None) -> AsyncIterator[Fencing]:
     """End the agents that still run at the end."""
     node, store, notice = base.me.node, base.store, base.recorder.notice
     agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
     fences = Fences(agents, store, view, notice)
-    fencings = ManagerFencings(view, store, node, notice, with_facts=notice)
+    fencings = ManagerFencings(
+        view, store, node, notice, with_facts=notice, users=peer_uses.holders if peer_uses else tuple
+    )
     try:
         yield Fencing(
             fences=fences,

@@ -130,14 +130,17 @@ class Report:
 
     def _as_peer(self, covered: Covered) -> peers.Peer:
         state = replace(self._state, guards=covered.guards)
-        return peers.Peer(self._me.node, True, __version__, self._policy.now.digest, frozenset(covered.guards), state)
+        uses = disk_facts.uses_in(entry for record in self._mine if record.live for entry in record.luns)
+        system = frozenset(use.resource for use in uses if use.system)
+        digest = self._policy.now.digest
+        return peers.Peer(self._me.node, True, __version__, digest, frozenset(covered.guards), state, system)
 
     async def _about_others(self, covered: Covered) -> list[Finding]:
         others = self._others
         if others is None:
             return []
         me = self._as_peer(covered)
-        made_of = (others, covered, self._state.gate)
+        made_of = (others, covered, self._state.gate, me.system)
         if made_of == self._compared[0]:
             found = self._compared[1]
         else:

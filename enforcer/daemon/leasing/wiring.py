@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -21,10 +22,15 @@ from enforcer.daemon.reporting.news import to_all
 from enforcer.kernel.tables import Tables
 from enforcer.model.lease import HOST
 from enforcer.settings import StoreKind, _terms
+from enforcer.settings.sections import Change
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing._binding import Binding
+from enforcer.workflow.leasing._grant_checks import GrantChecks
+from enforcer.workflow.leasing._mirrors import other_members
+from enforcer.workflow.leasing._peer_uses import PeerUses
+from enforcer.workflow.leasing._remembered_cluster import RememberedCluster
 from enforcer.workflow.leasing.kept_leases import LeftoverMounts
 from enforcer.workflow.leasing.lease_client import LeaseClient
 from enforcer.workflow.leasing.leases import Leases
@@ -41,10 +47,13 @@ class Leasing(Feature):
     promises: Promises
     news: LeaseNews
     writers: UnleasedWriters | None = None
+    peer_uses: PeerUses | None = None
 
 
-def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Leasing:
-    """Make this node's leases, which complete the core."""
+def wire(
+    base: Base, tables: Tables, devices: Devices, view: ClusterView, change: Callable[[], Change | None] = lambda: None
+) -> Leasing:
+    """Make this node's leases, which complete the core. ``change()``: of the cluster, if the settings ask for one."""
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
@@ -57,6 +66,7 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         root=disks.root,
         reserved=reservations.promised,
         used=uncounted.may_be_written,
+        members=partial(other_members, devices, disks.root),
     )
     host = os.uname().nodename
     alone = base.settings.store.kind is StoreKind.SQLITE
@@ -72,7 +82,9 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
     binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state)
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
-    leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding)
+    peer_uses = PeerUses(store, me, devices)
+    checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state)
+    leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding, checks=checks)
     watch = Watch(
         reservations,
         lambda: (lease for lease, _ in leases.held()),
@@ -98,11 +110,13 @@ def wire(base: Base, tables: Tables, devices: Devices, view: ClusterView) -> Lea
         promises=promises,
         news=news,
         writers=writers,
+        peer_uses=peer_uses,
         status=(
             partial(status.of_leases, leases),
             partial(status.of_reservations, reservations, watch),
             partial(status.of_takeover, leases, promises, reservations),
             session.status,
+            lambda: peer_uses.status(leases.held()),
         ),
         on_kernel_event=(leftovers.hear,),
         on_leases=(binding.after_round,),

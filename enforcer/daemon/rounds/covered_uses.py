@@ -49,6 +49,7 @@ class CoveredUses:
         self._pools = pools
         self._writers = writers
         self._suspects: set[DevNum] = set()
+        self.uncovered: set[DevNum] | None = None  # the last round has failed to lease these; None before the first
 
     async def adopt(self) -> None:
         """Take up what this node held before the daemon started. Raises StoreUnavailable, LeaseLost."""
@@ -74,7 +75,8 @@ class CoveredUses:
         if self._writers is not None:
             await self._writers.round(self._suspects)
         self._conflicts.begin()
-        suspects, covered = set[DevNum](), True
+        suspects, uncovered = set[DevNum](), set[DevNum]()
+        first = True
         uses, readers = self._leases.uses, self._leases.readers.all()
         counted = uses.counted()
         perhaps_used = [dev for dev, known in self._devices.known.items() if known.device.in_use or dev in counted]
@@ -96,11 +98,15 @@ class CoveredUses:
                     continue  # perhaps it just ends: looked at again in the next round
                 if uncounted and dev in unconfirmed:
                     continue
-                covered &= await self._take(known)
-        self._suspects = suspects
+                if first and self._pools is not None:
+                    await self._pools.find_members()
+                first = False
+                if not await self._take(known):
+                    uncovered.add(dev)
+        self._suspects, self.uncovered = suspects, uncovered
         if self._pools is not None:
             await self._pools.cover(self._conflicts)
-        return covered
+        return not uncovered
 
     async def settle(self, now: Telling) -> None:
         """After each look: tell the other nodes of conflicts, and hear of theirs. Raises StoreUnavailable."""
@@ -146,8 +152,19 @@ class LocalLeases:
     ``policy promote --all``: the disk looks local, and the other nodes list their disks without it.
     """
 
-    def __init__(self, devices: Devices, leases: Leases, policy: CurrentPolicy, all_told: Callable[[], bool]) -> None:
-        """``all_told()``: every other node runs, and has listed its disks."""
+    def __init__(
+        self,
+        devices: Devices,
+        leases: Leases,
+        policy: CurrentPolicy,
+        all_told: Callable[[], bool],
+        leaving: set[ResourceId] | None = None,
+    ) -> None:
+        """``all_told()``: every other node runs, and has listed its disks.
+
+        ``leaving`` gets each lease one round before it goes, so that its use is published first.
+        """
+        self._leaving = leaving
         self._all_told = all_told
         self._devices = devices
         self._leases = leases
@@ -167,14 +184,25 @@ class LocalLeases:
         for lease, _ in self._leases.held():
             if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
                 self._shared_pools.update(pools_in(lease.facts))
-        for lease, _ in self._leases.held():
-            if self._can_go(lease.resource):
-                self._pools.update(pool.resource for pool in pools_in(lease.facts))
-                await self._give_back(lease.resource)
+        going = [lease for lease, _ in self._leases.held() if self._can_go(lease.resource)]
+        if not self._are_published({lease.resource for lease in going}):
+            return
+        for lease in going:
+            self._pools.update(pool.resource for pool in pools_in(lease.facts))
+            await self._give_back(lease.resource)
         self._pools = {pool for pool in self._pools if self._leases.of(pool) is not None}
         for pool in [pool for pool in self._pools if self._can_go(pool)]:
             await self._give_back(pool)
         self._settled = state
+
+    def _are_published(self, going: set[ResourceId]) -> bool:
+        """Tell whether this round has published the uses of these leases. The next round does in any case."""
+        if self._leaving is None:
+            return True
+        published = going <= self._leaving
+        self._leaving.intersection_update(going)
+        self._leaving.update(going)
+        return published
 
     async def _give_back(self, resource: ResourceId) -> None:
         if await self._leases.release_in_use(resource, partial(self._can_go, resource)):

@@ -6,6 +6,7 @@ knows of them (``model/disk_facts.py``).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -17,17 +18,21 @@ from enforcer import __version__
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.store import HearsOfUses, LeaseStore, Telling, TellsAbsences, look_nearby
 from enforcer.daemon.rounds._mark_names import MarkNames
+from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
-from enforcer.model.disk_facts import STATE, Published, read
+from enforcer.model.disk_facts import STATE, USE, Published, read
+from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.other_names import VIRTIO, Neighbour, OtherNames, compared
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 
 log = logging.getLogger(__name__)
+_LAST_S = 2.0
 _WRITE_S = 0.5  # then the round goes on beside the write
 
 
@@ -46,7 +51,7 @@ class _Sorted:
     nodes: tuple[NodeRecord, ...] = ()
     mine: Sequence[NodeRecord] = ()
     others: Sequence[NodeRecord] = ()
-    stateless: Sequence[NodeRecord] = ()  # the others without their states, which change no guard
+    stateless: Sequence[NodeRecord] = ()  # the others without their states and uses, which change no guard
     all_live: bool = True
 
     def after(self, nodes: tuple[NodeRecord, ...], here: str) -> _Sorted:
@@ -64,7 +69,7 @@ class _Sorted:
 
 
 def _without_state(entries: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple([entry for entry in entries if not entry.startswith(STATE)])
+    return tuple([entry for entry in entries if not entry.startswith((STATE, USE))])
 
 
 class Neighbours:
@@ -85,6 +90,8 @@ class Neighbours:
         initiators: Callable[[], frozenset[str]] | None = None,
         report: Reports | None = None,
         mark_names: MarkNames | None = None,
+        own_uses: OwnUses | None = None,
+        peer_uses: PeerUses | None = None,
     ) -> None:
         """``here``: this node's name. ``session()``: its session now, None for a store without sessions.
 
@@ -103,6 +110,8 @@ class Neighbours:
         self._former, self._initiators = former, initiators
         self._report = report
         self._mark_names = mark_names
+        self._own_uses = None if devices.alone else own_uses
+        self._peer_uses = peer_uses
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
 
@@ -116,6 +125,8 @@ class Neighbours:
         state = await self._report.state(mine) if self._report else ""
         if self._mark_names is not None:
             mine = await self._mark_names.added_to(mine)
+        if self._own_uses is not None:
+            mine = replace(mine, uses=await self._own_uses.now())
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
@@ -127,6 +138,13 @@ class Neighbours:
         self._published = wanted
         return True
 
+    async def publish_last(self) -> None:
+        """Tell of uses that have ended just before the daemon does. Otherwise they would refuse a failover."""
+        if self._own_uses is not None and self._own_uses.has_data():
+            with contextlib.suppress(EnforcerError, OSError):
+                async with asyncio.timeout(_LAST_S):
+                    await self.publish()
+
     def publish_again(self) -> None:
         """The store may have lost what was published."""
         self._published = None
@@ -135,6 +153,8 @@ class Neighbours:
         """What the others see. True if that has changed. Raises StoreUnavailable."""
         mine = await self._devices.publication.now()
         nodes = await now.nodes()
+        if self._peer_uses is not None:
+            self._peer_uses.learn(nodes)
         found = self._sorted = self._sorted.after(nodes, self._here)
         peers = found.others if self._former is None else await self._former.others(found.others, now)
         if peers is not found.others:

@@ -14,12 +14,16 @@ from enforcer.daemon.feature import Feature
 from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
 from enforcer.daemon.rounds._mark_names import MarkNames
+from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.covered_uses import CoveredUses, LocalLeases
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.daemon.rounds.neighbours import Neighbours, Reports
 from enforcer.daemon.rounds.node_verbs import NodeVerbs
 from enforcer.daemon.rounds.reconcile import Reconciler
 from enforcer.daemon.rounds.store_rebuild import StoreRebuild
+from enforcer.model.disk_facts import FEW_USES_BYTES
+from enforcer.settings import StoreKind
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.named_leases import NamedLeases
 from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
@@ -44,6 +48,7 @@ def wire(
     pools: OlderPools | None = None,
     writers: UnleasedWriters | None = None,
     report: Reports | None = None,
+    peer_uses: PeerUses | None = None,
 ) -> Rounds:
     me, store, notice = base.me, base.store, base.recorder.notice
     devices, leases = core.devices, core.leases
@@ -51,6 +56,16 @@ def wire(
         make_board(store), devices, me, notice, in_handovers=volumes.double_writes.found, with_facts=notice
     )
     covered = CoveredUses(devices, leases, consent, conflicts, notice, pools, writers)
+    roomy = base.settings.store.kind in (StoreKind.ETCD, StoreKind.KUBERNETES)
+    own_uses = OwnUses(
+        devices,
+        leases,
+        uncovered=lambda: covered.uncovered,
+        deposed=core.reservations.deposed,
+        root=base.disks.root,
+        run_dir=base.run_dir,
+        most_bytes=8 * FEW_USES_BYTES if roomy else FEW_USES_BYTES,
+    )
     neighbours = Neighbours(
         store,
         devices,
@@ -64,11 +79,13 @@ def wire(
         initiators=None if base.reserved.none else core.reservations.fitness.initiators,
         report=report,
         mark_names=MarkNames(me.node, base.disks.root, devices, leases),
+        own_uses=own_uses,
+        peer_uses=peer_uses,
     )
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
-    local = LocalLeases(devices, leases, base.policy, neighbours.all_told)
+    local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses.leaving)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -98,7 +115,10 @@ def wire(
                 core.session.granted_ttl_s,
             ),
             nodes.status,
+            own_uses.status,
         ),
+        on_look=(partial(own_uses.inherit, me.boot_id),),
+        on_stop=(neighbours.publish_last,),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
         on_leases=(nodes.hear,) if isinstance(store, TellsNearby) else (nodes.hear, local.hear),
     )

@@ -57,6 +57,7 @@ class PoolMembers:
         self._members: dict[_Key, PoolMember] = {}
         self._by_lun = Index[str, _Key]()  # also by the resources of their pools
         self.running: dict[PoolKind, frozenset[Pool]] = {}  # at the last look
+        self.zfs_disks: list[set[DevNum]] = []  # of each imported pool, leased or not; see PoolWatch.find_zfs_disks
         self.unseen: set[PoolKind] = set()  # nobody has looked yet what leases from before this daemon are for
         self.former: dict[ResourceId, set[ResourceId]] = {}  # by stopped pool, the leased disks that have left it
         self.is_used: Callable[[ResourceId], bool] = lambda _: False  # something is open under exactly this lease

@@ -13,11 +13,12 @@ from contextlib import asynccontextmanager
 
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Claim, Denied, Granted
-from enforcer.model.resource import Device
+from enforcer.model.resource import Device, Mode
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.unused import Vacancy
 from enforcer.workflow.disks.veto_checks import Vetoes
+from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing.ledger import Ledger
 
 log = logging.getLogger(__name__)
@@ -28,8 +29,15 @@ class IdleLuns:
     """One node's."""
 
     def __init__(
-        self, ledger: Ledger, paths: PathChecks, vacancy: Vacancy, vetoes: Vetoes, freshness: Freshness
+        self,
+        ledger: Ledger,
+        paths: PathChecks,
+        vacancy: Vacancy,
+        vetoes: Vetoes,
+        freshness: Freshness,
+        checks: GrantChecks | None = None,
     ) -> None:
+        self._checks = checks
         self._ledger, self._devices, self._paths = ledger, ledger.devices, paths
         self._vacancy, self._vetoes, self._freshness = vacancy, vetoes, freshness
 
@@ -40,6 +48,7 @@ class IdleLuns:
         luns = {r.lun for r in disk.resources}
         async with self._ledger.turns.of(disk.resources, "a command that has borrowed the disk"):
             await self._must_be_unused(disk)
+            await self._must_pass_checks(disk, granted=False)
             outcome = await self._paths.against(disk, ASK_S) or await self._ledger.store.acquire(
                 frozenset(map(Claim, disk.resources)), facts, budget_s=ASK_S
             )
@@ -47,6 +56,7 @@ class IdleLuns:
                 raise _not_idle(disk, outcome.reason, outcome.remedy)
             self._vetoes.cleans.granted(outcome)
             try:
+                await self._must_pass_checks(disk, granted=True)
                 self._vetoes.granted(disk.resources, self._ledger.others.on)
                 self._freshness.outdated(luns)  # this grant hides the one before from the next look at the store
                 # The caller reads the reservation itself. Other marks tell of users that ask no store, such as sanlock.
@@ -57,6 +67,11 @@ class IdleLuns:
                 yield outcome
             finally:
                 await self._give_back(outcome)
+
+    async def _must_pass_checks(self, disk: Device, *, granted: bool) -> None:
+        checks = self._checks
+        if checks and (denied := await checks.against(disk, disk.resources, Mode.EX, ASK_S, granted=granted)):
+            raise _not_idle(disk, denied.reason, denied.remedy)
 
     def _must_be_guarded(self, disk: Device) -> None:
         """Without a rule that refuses, a free lease says nothing about other nodes."""

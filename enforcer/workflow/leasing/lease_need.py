@@ -24,6 +24,7 @@ class Need:
     pools: frozenset[Pool] = frozenset()  # whose leases it needs too
     ties: bool = False  # nobody asks: the device is leased and in use, and only its pools are new
     takes_over: bool = True  # False: its caller only looks, so a holder that is gone keeps its lease
+    new: tuple[ResourceId, ...] = ()  # see GrantChecks.new_in
 
     @property
     def resources(self) -> frozenset[ResourceId]:

@@ -31,6 +31,7 @@ from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing import taking
 from enforcer.workflow.leasing._binding import Binding
+from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing.adoption import Adoption, adopt, take_up
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
@@ -65,6 +66,7 @@ class Leases:
         *,
         paths: PathChecks | None = None,
         binding: Binding | None = None,
+        checks: GrantChecks | None = None,
     ) -> None:
         self._client, self._store, self._devices, self._uses = client, client.store, devices, uses
         self._ledger = ledger = Ledger(client.store, devices, reservations, Turns(lambda: boot_ns()), tell)
@@ -84,7 +86,7 @@ class Leases:
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
         self._comparison = StoreComparison(client, ledger, self._vetoes, self._freshness)
-        self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness)
+        self.idle = IdleLuns(ledger, self.paths, self._vacancy, self._vetoes, self._freshness, checks)
         self._taking = taking.Taking(
             client,
             ledger,
@@ -96,6 +98,7 @@ class Leases:
             vetoes=self._vetoes,
             freshness=self._freshness,
             binding=binding,
+            checks=checks,
         )
 
     @property

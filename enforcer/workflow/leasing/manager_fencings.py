@@ -57,8 +57,13 @@ class ManagerFencings:
         notice: Callable[[str, str], None] = lambda *_: None,
         *,
         with_facts: Callable[[str, str, Mapping[str, object]], None] | None = None,
+        users: Callable[[], Iterable[Holder]] = tuple,
     ) -> None:
-        """``with_facts(kind, sentence, facts)`` takes the place of ``notice`` for notes that programs read."""
+        """``with_facts(kind, sentence, facts)`` takes the place of ``notice`` for notes that programs read.
+
+        ``users()``: the other nodes that use a disk of this one without a lease.
+        """
+        self._users = users
         self._view, self._store, self._node, self._notice = view, store, node, notice
         self._with_facts = with_facts or (lambda kind, sentence, _: notice(kind, sentence))
         self._boots: dict[tuple[str, str], _Boot] = {}
@@ -71,9 +76,9 @@ class ManagerFencings:
             await self.look()
             await asyncio.sleep(EVERY_S)
 
-    async def freed(self, blocking: Iterable[HeldLease]) -> bool:
+    async def freed(self, blocking: Iterable[HeldLease], users: Iterable[Holder] = ()) -> bool:
         """True if somebody in the way turns out to have been fenced by the manager: it is worth to ask again."""
-        others = {h.lease.holder.node for h in blocking} - {self._node}
+        others = {each.node for each in (*users, *(h.lease.holder for h in blocking))} - {self._node}
         return bool(others) and not isinstance(self._view, NoCluster) and bool(await self.look() & others)
 
     def explain(self, denied: Denied) -> Denied:
@@ -98,6 +103,7 @@ class ManagerFencings:
 
     async def _look(self) -> frozenset[str]:
         holders = {_boot_of(h): h.lease.holder for h in await self._store.leases() if h.lease.holder.node != self._node}
+        holders |= {(each.node, each.boot_id): each for each in self._users()}
         for gone in self._boots.keys() - holders:
             del self._boots[gone]
         if not holders:

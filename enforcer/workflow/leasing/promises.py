@@ -66,12 +66,15 @@ class Promises:
         root: Path = Path("/"),
         reserved: Callable[[frozenset[ResourceId]], bool] = lambda _: False,
         used: Callable[[ResourceId], bool] = lambda _: False,
+        members: Callable[[Collection[ResourceId]], Iterable[ResourceId]] = lambda _: (),
     ) -> None:
         """``store``: until our leases are adopted, all that an earlier daemon has told stands.
 
         ``reserved``: whether the storage itself will be told whose these are before they are used.
         ``used``: whether something may write there already.
+        ``members``: the other disks of the arrays and pools that run on these.
         """
+        self._members = members
         self._devices, self._run_dir, self._store, self._root = devices, run_dir, store, root
         self._reserved = reserved
         self._used = used
@@ -114,7 +117,8 @@ class Promises:
     def arm(self, resources: Collection[ResourceId], promised: Guarantee) -> Guarantee:
         """Tell revoker or keeper of the disks in use, before a grant is sent. Returns what that grant may promise.
 
-        Its answer may never come, and another node would then take over from a use that nobody ends.
+        Its answer may never come, and another node would then take over from a use that nobody ends. One member
+        lets it start a whole mirror, so the other members are armed too, and the weakest decides.
         """
         new = [r for r in resources if self._of_live(r) not in SELF_FENCING and self._used(r)]
         if not new:
@@ -124,14 +128,24 @@ class Promises:
             if deadline is None or deadline.stop_ns <= boot_ns():
                 raise ValueError("the keeper has not renewed the session")  # the use would be ended at once
             self._inherit()
+            if others := [r for r in self._members(new) if self._of_live(r) not in SELF_FENCING and self._reaches(r)]:
+                new += others
+                common = self.offer(frozenset((*resources, *others)))
+                if common.guarantee not in SELF_FENCING:
+                    raise ValueError(common.reason)
+                promised = common.guarantee if promised is Guarantee.CUT else promised
             if any(self._armed.get(r, self._of_live(r)) not in (None, promised) for r in new):
                 raise ValueError("its use has begun under another promise")
             self._armed.update(dict.fromkeys(new, promised))
             self.tell(self._held, new)
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, sysfs.Unreadable) as error:
             self._log_shortfall(", ".join(sorted({r.lun for r in new})), str(error))
             return Guarantee.NONE
         return promised
+
+    def _reaches(self, member: ResourceId) -> bool:
+        """Tell whether a member is in use, and has a disk left."""
+        return self._used(member) and any(self._is_there(disk.name) for disk in self._disks(member.lun))
 
     def _inherit(self) -> None:
         """Keep what an earlier daemon has armed, because its grant can still reach the store. Raises OSError."""

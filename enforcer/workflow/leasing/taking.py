@@ -27,6 +27,7 @@ from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing._binding import Binding
+from enforcer.workflow.leasing._grant_checks import GrantChecks
 from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -57,7 +58,9 @@ class Taking:
         vetoes: Vetoes,
         freshness: Freshness,
         binding: Binding | None = None,
+        checks: GrantChecks | None = None,
     ) -> None:
+        self._checks = checks
         self._binding = binding or contextlib.nullcontext()
         self._client = client
         self._store = client.store
@@ -85,10 +88,13 @@ class Taking:
             return ours
         disks = frozenset(need.device.resources)
         async with self._turns.of(disks), contextlib.AsyncExitStack() as pool_turn:
+            if self._checks is not None:
+                need = replace(need, new=tuple(self._checks.new_in(need, self._held)))
             settled = (
                 self._ours(wanted, need)
                 or self._in_the_way(need)
                 or self._cannot_convert(need.want)
+                or await self._check_cluster(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
                 or await self._check_paths(need, budget_s - (self._now_ns() - asked_ns) / 1e9)
                 or await self._look_at_reservations(disks, need)
             )
@@ -124,6 +130,7 @@ class Taking:
         await pool_turn.aclose()
         denied = (
             await self._client.session.until_live(budget_s)
+            or await self._check_cluster(need, budget_s, granted=True)
             or await self._reserve(disks, need)
             or await self._check_map(need)
             or (None if need.in_use else await self.drop_after_handover(granted))
@@ -186,6 +193,11 @@ class Taking:
             why = "an external store cannot tell whether another node has written since its reader began"
             return Denied(Standing.UNKNOWN, why, remedy=UMOUNT_FIRST)
         return None
+
+    async def _check_cluster(self, need: Need, left_s: float, *, granted: bool = False) -> Denied | None:
+        if self._checks is None or not need.new:
+            return None
+        return await self._checks.against(need.device, need.new, need.want.mode, left_s, granted=granted)
 
     async def _check_paths(self, need: Need, left_s: float) -> Denied | None:
         """Check that the paths still lead to the LUN. A use that has begun needs its lease anyway."""

@@ -50,6 +50,10 @@ class OlderPools:
         self._warned: dict[DevNum, str] = {}
         self._excused: dict[DevNum, tuple[set[int], float]] = {}  # the tokens in the way, and until when
 
+    async def find_members(self) -> None:
+        """Call it before an older use gets its lease, because all members of its pool are armed with it."""
+        await self._watch.find_zfs_disks()
+
     async def cover(self, conflicts: Conflicts) -> None:
         """Lease each member together with its pools. A pool that another node uses is a conflict."""
         members = self._devices.table.pools

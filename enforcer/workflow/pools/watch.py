@@ -9,6 +9,7 @@ nothing.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -107,6 +108,19 @@ class PoolWatch:
         self._look_at_btrfs()
         if self._devices.table.grips or self._members.unseen or any(self._members.running.values()) or self._has_zfs():
             await asyncio.gather(*map(self._look_at, _MARKERS))  # otherwise no member is leased, and no pool suspended
+
+    async def find_zfs_disks(self) -> None:
+        """Note the disks of each imported pool, which sysfs does not show. Without an answer, the last list stays."""
+        if not self._has_zfs():
+            return
+        with contextlib.suppress(OSError, ValueError, EnforcerError):
+            configs = await self.readings.imported()
+            listed, _ = await self._disks.ask(_LISTING, PoolKind.ZFS, partial(self._resolve, configs))
+            by_pool: dict[Pool, set[DevNum]] = {}
+            for dev, pools in listed.items():
+                for pool in pools:
+                    by_pool.setdefault(pool, set()).add(dev)
+            self._members.zfs_disks = list(by_pool.values())
 
     def _has_zfs(self) -> bool:
         return (self._disks.root / _MARKERS[PoolKind.ZFS]).exists()

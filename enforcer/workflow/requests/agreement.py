@@ -58,6 +58,8 @@ class Agreement:
                 return answer
             if answer.at_once:
                 continue
+            if answer.least_s and request.waits and not request.decision.never_waits:
+                wait_until_ns = max(wait_until_ns, min(soon_ns(request), request.asked_ns + int(answer.least_s * 1e9)))
             refusal = _with_program(reworded(request, answer.verdict))
             request.waited_for = refusal.reason
             step(answer.step)

@@ -9,6 +9,7 @@ from dataclasses import replace
 from enforcer.cluster.claims import may_take_over, needs_takeover
 from enforcer.cluster.view import Stance
 from enforcer.model.clock import boot_ns
+from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import EnforcerError
 from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import FOR_A_READER, Denied, Granted, Liveness, Standing
@@ -34,6 +35,7 @@ from enforcer.workflow.requests.whole_pool import WholePool
 STALE_S = 2.0  # if the store takes longer than this, the cluster manager is asked again
 ANSWER_S = 0.5  # of the caller's time is kept for the answer
 LEAST_S = 0.1  # the store always gets this long
+_TOLD_S = 2 * ROUND_S  # another node tells within this time that a use without a lease has ended
 _WRITERS = ("the answers of the other nodes that write", None)
 
 
@@ -143,9 +145,9 @@ class LeaseStage:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
 
     async def _denied(self, request: Request, denied: Denied, *, takes_over: bool = True) -> Verdict | NotYet:
-        if denied.blocking and not request.holder_fenced:
+        if (denied.blocking or denied.users) and not request.holder_fenced:
             step(("the fencings of the cluster manager", None))
-            request.holder_fenced = await self._fencings.freed(denied.blocking)
+            request.holder_fenced = await self._fencings.freed(denied.blocking, denied.users)
             if request.holder_fenced:
                 return NotYet(self._refusal(request, denied), at_once=True)
         denied = self._fencings.explain(denied)
@@ -154,6 +156,9 @@ class LeaseStage:
         elif self._fences is not None and request.decision.mode is not RuleMode.AUDIT:
             denied = self._fences.on_demand(denied)
         refusal = self._refusal(request, denied)
+        if denied.users:
+            waits = denied.may_be_over and takes_over and request.decision.mode is not RuleMode.AUDIT
+            return NotYet(refusal, step=("the use on {}", denied.users[0].node), least_s=_TOLD_S * waits)
         return NotYet(refusal, step=self._awaited(denied)) if denied.standing is Standing.ELSEWHERE else refusal
 
     def _awaited(self, denied: Denied) -> Step:

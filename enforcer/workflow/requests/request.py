@@ -308,6 +308,7 @@ class NotYet:
     verdict: Verdict
     at_once: bool = False  # what was in the way has just gone
     step: Step = ("the use that is in its way", None)  # names the wait for the next try
+    least_s: float = 0.0  # a caller whose rule has no ``wait`` is tried again for so long
 
 
 GO_ON: Final = None  # what a stage says if the next one has to decide

@@ -81,7 +81,8 @@
   loop: >-
     {{ _mount_enforcer_paths | intersect(_mount_enforcer_credentials | map(attribute='path') | list)
        + (_mount_enforcer_paths | select('match', _mount_enforcer_settings_file) | list if mount_enforcer_purge | bool else [])
-       + ([_mount_enforcer_settings_file, '/var/lib/enforcer', '/var/log/enforcer', '/run/enforcer/cluster.toml']
+       + ([_mount_enforcer_settings_file, '/var/lib/enforcer', '/var/log/enforcer', '/run/enforcer/cluster.toml',
+           '/run/enforcer/terms.json']
           if mount_enforcer_purge | bool and not _mount_enforcer_has_apt else []) }}
   vars:
     _mount_enforcer_paths: "{{ _mount_enforcer_left.files | map(attribute='path') | list }}"

@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Marks this node's record in the cluster that it leaves.
+
+A node that stays behind would otherwise take the LUNs in that record for those of its cluster, and lease them there.
+The LUNs themselves stay listed, so that they still count as shared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from shlex import quote
+
+from enforcer.cluster.etcd.access import EtcdAccess
+from enforcer.cluster.etcd.api import Etcd, get, if_modified_at, put
+from enforcer.cluster.etcd.records import Layout, read_holder, read_seen, write_seen
+from enforcer.cluster.external.store import ExternalStore
+from enforcer.cluster.identity import holder
+from enforcer.cluster.machine import Machine
+from enforcer.cluster.sanlock.client import Space
+from enforcer.cluster.sanlock.store import SanlockStore
+from enforcer.model import request_clock
+from enforcer.model.disk_facts import LEFT, STATE
+from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.lease import Holder
+from enforcer.settings import Settings, StoreKind
+
+_LIMIT_S = 10.0
+
+
+async def tell_old_cluster(before: Settings, root: Path = Path("/")) -> str:
+    """Return a note for the administrator, or "". Keeper and daemon must not run."""
+    run_dir, change = Path(before.paths.run_dir), before.change
+    if change is None or change.remembered is None or before.store.kind in (StoreKind.SQLITE, StoreKind.KUBERNETES):
+        return ""
+    name = before.node.name or os.uname().nodename
+    try:
+        if change.obstacle or not (run_dir / "session-id").exists():  # the record may be that of a clone's original
+            raise StoreUnavailable("this node has not been there since it booted")
+        me = Machine(holder(name, run_dir), Path(before.paths.state_dir), root).holder
+        async with asyncio.timeout(_LIMIT_S):
+            with request_clock.running(_LIMIT_S):
+                await (_in_etcd if before.store.kind is StoreKind.ETCD else _by_publishing)(before, me)
+    except (EnforcerError, OSError) as error:
+        return (
+            f"The old cluster was not told: {str(error) or 'its store did not answer'}. If nodes stay there, and this"
+            f" machine was one of them, run on one: enforcer node retire {quote(name)}"
+        )
+    return ""
+
+
+async def _in_etcd(before: Settings, me: Holder) -> None:
+    """It needs no session, because that may have run out."""
+    access = EtcdAccess(before.store, me.node)
+    etcd, layout = Etcd(access), Layout(before.store.cluster)
+    try:
+        while found := (await etcd.read([get(layout.seen(me.node))], budget_s=_LIMIT_S)).ranges[0]:
+            (record,) = found
+            entries, policy = read_seen(record)
+            marked = put(record.key, write_seen(read_holder(layout, layout.seens, record), _marked(entries), policy))
+            unchanged = if_modified_at(record.key, record.mod_revision)
+            if (await etcd.write([unchanged], [marked], budget_s=_LIMIT_S)).succeeded:
+                return
+    finally:
+        await access.close()
+
+
+async def _by_publishing(before: Settings, me: Holder) -> None:
+    old, state_dir = before.store, Path(before.paths.state_dir)
+    store: SanlockStore | ExternalStore
+    if old.kind is StoreKind.SANLOCK:
+        store = SanlockStore(me, Space(old.cluster, old.device, old.host_id, int(old.io_timeout_s)), state_dir)
+    else:
+        store = ExternalStore(me, old.cluster, state_dir, command=old.command, path=old.socket, schema=old.schema)
+    try:
+        if isinstance(store, ExternalStore):
+            await store.open()
+        elif not await store.open_if_joined():
+            raise StoreUnavailable("this node is not in its lock space")
+        for record in await store.nodes():
+            if record.holder.node == me.node and record.luns:
+                await store.publish(_marked(record.luns), record.policy_digest)
+    finally:
+        await store.close()
+
+
+def _marked(entries: Iterable[str]) -> frozenset[str]:
+    return frozenset({LEFT, *(entry for entry in entries if not entry.startswith(STATE))})

@@ -1,0 +1,174 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Refuses a new lease on a disk that another node uses without one. Nothing here permits a use.
+
+The last round tells of such uses, so an ordinary grant asks the store nothing more. A refusal always goes by a new
+read. So does a grant if that round is old, or if this node had not listed the LUN by then: only a node that sees the
+LUN listed is sure to keep its lease while it uses the disk (``LocalLeases``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Collection, Iterable, Sequence
+from shlex import quote
+from typing import NamedTuple
+
+from enforcer.cluster.claims import fence_command
+from enforcer.cluster.rosters import HasRosters
+from enforcer.cluster.store import FindsUses, LeaseStore
+from enforcer.model.deadlines import ROUND_S
+from enforcer.model.disk_facts import UnleasedUse, uses_in
+from enforcer.model.errors import EnforcerError
+from enforcer.model.lease import SELF_FENCING, Denied, Holder, Lease, NodeRecord, Standing
+from enforcer.model.request_clock import during
+from enforcer.model.resource import Mode, ResourceId, Resources
+from enforcer.model.roster import Role, boot_of
+from enforcer.model.steps import STORE
+from enforcer.storage.names import is_node_only
+from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.grips import Hold
+
+_CURRENT_S = 3 * ROUND_S
+
+
+class _Use(NamedTuple):
+    holder: Holder
+    live: bool
+    resource: ResourceId
+    system: bool
+
+
+class PeerUses:
+    """All methods run on the daemon's loop. A store that does not answer gives a refusal."""
+
+    def __init__(self, store: LeaseStore, me: Holder, devices: Devices) -> None:
+        self._store = store
+        self._me = me
+        self._devices = devices
+        self._search = store if isinstance(store, FindsUses) else None
+        self._records: Sequence[NodeRecord] = ()
+        self._parsed: dict[int, frozenset[UnleasedUse]] = {}  # by the id of the entries in ``_records``
+        self._by_lun: dict[str, list[_Use]] = {}
+        self._listed = frozenset[str]()  # by this node, in the same look
+        self._learnt_s = -math.inf
+        self._self_fenced = set[_Use]()  # of silent nodes, which had leased them and could not say so any more
+
+    def learn(self, records: Sequence[NodeRecord]) -> None:
+        """Take note of the records of all nodes, which have just been read."""
+        self._learnt_s = asyncio.get_running_loop().time()
+        if records == self._records:
+            return
+        known = self._parsed
+        self._parsed = {id(x.luns): known[id(x.luns)] if id(x.luns) in known else uses_in(x.luns) for x in records}
+        self._records = records
+        self._listed = frozenset[str]().union(*[x.luns for x in records if x.holder == self._me])
+        self._by_lun = {}
+        for use in self._uses_of(records):
+            self._by_lun.setdefault(use.resource.lun, []).append(use)
+        self._self_fenced = {use for use in self._self_fenced if use in self._by_lun.get(use.resource.lun, ())}
+
+    def _uses_of(self, records: Sequence[NodeRecord]) -> list[_Use]:
+        """This machine's own records do not count, whichever name they have."""
+        own = {self._me.boot_id, *(self._me.after or ())}
+        live = {x.holder.boot_id for x in records if x.live}
+        return [
+            _Use(x.holder, x.holder.boot_id in live, *use)
+            for x in records
+            if x.holder.node != self._me.node and x.holder.boot_id not in own
+            for use in (self._parsed[id(x.luns)] if id(x.luns) in self._parsed else uses_in(x.luns))
+        ]
+
+    def holders(self) -> set[Holder]:
+        """List the nodes that use a LUN of this node without a lease, as of the last round."""
+        return {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
+
+    def status(self, held: Iterable[tuple[Lease, Hold]]) -> dict[str, object]:
+        """Name the leases under which this node writes to the system of a running node, as after a repair."""
+        found = [
+            {"subject": str(lease.resource), "message": f"IN USE ON TWO NODES: {_sentence(use)}, and it is leased here"}
+            for lease, hold in held
+            for use in self._by_lun.get(lease.resource.lun, ())
+            if use.system and use.live and hold is Hold.LIVE and lease.mode is not Mode.PR
+            if use.resource.meets(lease.resource)
+        ]
+        return {"system_conflicts": found} if found else {}
+
+    async def against(
+        self, wanted: Collection[ResourceId], mode: Mode, left_s: float, *, granted: bool
+    ) -> Denied | None:
+        """Ask before the grant, so that a known use costs nobody a lease, and again after it."""
+        known = [use for r in wanted for use in self._by_lun.get(r.lun, ()) if use.resource.meets(r)]
+        if not known and (not granted or self._is_current(wanted)):
+            return None
+        try:
+            async with asyncio.timeout(left_s):
+                found = await during(STORE, self._read(wanted, mode))
+        except (EnforcerError, TimeoutError) as error:
+            why = str(error) or "the lease store did not answer"
+            return Denied(Standing.UNKNOWN, f"cannot check for uses without a lease: {why}", remedy="enforcer status")
+        return _refusal(found) if found else None
+
+    def _is_current(self, wanted: Collection[ResourceId]) -> bool:
+        current = self._search is None and asyncio.get_running_loop().time() - self._learnt_s < _CURRENT_S
+        unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
+        return not unknown or self._devices.alone
+
+    async def _read(self, wanted: Collection[ResourceId], mode: Mode) -> list[_Use]:
+        """Find the uses that may still last. The stack of a cluster filesystem keeps its own nodes apart."""
+        if self._search is not None and not await self._search.has_unleased_uses({r.lun for r in wanted}):
+            return []
+        meets = Resources(wanted).meet
+        told = self._uses_of(await self._store.nodes())
+        found = [use for use in told if meets(use.resource) and (use.system or mode is not Mode.CW)]
+        fenced = await self._store.fences() if found else {}
+        found = [use for use in found if boot_of(use.holder) not in fenced and use not in self._self_fenced]
+        for lun in {use.resource.lun for use in found}:
+            leases = [held.lease for held in await self._store.leases(lun)]
+            evicted = await self._evicted(lun)
+            over = {
+                x for x in found if x.resource.lun == lun and (boot_of(x.holder) in evicted or self._has(x, leases))
+            }
+            found = [use for use in found if use not in over]
+        return found
+
+    def _has(self, use: _Use, leases: Iterable[Lease]) -> bool:
+        """Tell whether the use has a lease by now. Then that lease decides, and may be taken over."""
+        for lease in leases:
+            is_its = boot_of(lease.holder) == boot_of(use.holder) and lease.resource in use.resource.wholes()
+            if is_its and lease.mode is not Mode.PR:
+                if not use.live and lease.guarantee in SELF_FENCING:
+                    self._self_fenced.add(use)
+                return True
+        return False
+
+    async def _evicted(self, lun: str) -> set[tuple[str, str]]:
+        members = (await self._store.rosters().all()).get(lun, ()) if isinstance(self._store, HasRosters) else ()
+        return {member.boot for member in members if member.role is Role.EVICTED}
+
+
+def _sentence(use: _Use) -> str:
+    if use.system:
+        return f"the system of {use.holder.node} lives on {use.resource}"
+    return f"{use.holder.node} uses {use.resource} without a lease"
+
+
+def _refusal(found: Sequence[_Use]) -> Denied:
+    use = min(found, key=lambda use: (not use.live, not use.system, use.holder.node, use.resource))
+    node = use.holder.node
+    reason = _sentence(use)
+    remedy = f"make sure that {node} is off, then: {fence_command(use.holder)}"
+    if not use.live:
+        reason += f"; {node} is gone but not proven silent"
+        remedy += f"; or, if it is gone for good: enforcer node retire {quote(node)}"
+    elif use.system:
+        remedy = f"use another disk; to repair this one, {remedy}"
+    else:
+        remedy = f"end its use on {node}; if that has ended, restart enforcerd there"
+    return Denied(
+        Standing.ELSEWHERE,
+        reason,
+        remedy=remedy,
+        users=tuple(dict.fromkeys(each.holder for each in found)),
+        may_be_over=all(each.live and not each.system for each in found),
+    )
