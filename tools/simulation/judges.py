@@ -44,7 +44,7 @@ class Judges:
 
     def oust(self, node: str) -> None:
         """Permit the eviction of a node that has a session, because a cluster manager asks for it."""
-        boots = {kernel.boot_id for kernel in self.kernels if kernel.host.name == node}
+        boots = {kernel.boot_id for kernel in self.kernels if kernel.node == node}
         self._promises.ousted |= boots
         self._lapsed |= boots
 
@@ -157,7 +157,7 @@ class Judges:
         disturbed = (
             kernel.conditions.had(_OF_RENEWALS, ttl_s) or kernel.conditions.lost_s("keeper", ttl_s + 1) >= ttl_s / 4
         )
-        if not (disturbed or f"{kernel.host.name}/{kernel.boot_id}" in self._etcd.records("fenced/")):
+        if not (disturbed or f"{kernel.node}/{kernel.boot_id}" in self._etcd.records("fenced/")):
             world.wrong("evicted", f"{kernel.boot_id} {result}, and hardly anything has disturbed its renewals")
 
     def void_permit(self, kernel: Kernel, device: Device) -> None:
@@ -185,7 +185,7 @@ class Judges:
         causes = messages.causes(text)
         anywhere = {each.removeprefix(messages.ANYWHERE) for each in causes if each.startswith(messages.ANYWHERE)}
         there = {each.removeprefix(messages.THERE) for each in causes if each.startswith(messages.THERE)}
-        named = (each for each in self.boots if text.startswith(f"{each.host.name} "))
+        named = (each for each in self.boots if text.startswith(f"{each.node} "))
         caused = self._had(kernel, *causes) or self._anywhere(*anywhere) or any(self._had(x, *there) for x in named)
         if not caused or messages.is_untrue(text, kernel, self.boots):
             world.wrong("warning", f"{kernel.boot_id}: {text}")

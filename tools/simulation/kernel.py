@@ -52,6 +52,7 @@ class Kernel:
         self, host: Host, boot_id: str, conditions: Conditions, void_permit: Callable[[Kernel, Device], None]
     ) -> None:
         self.host = host
+        self.node = host.name  # the host name may change later
         self.boot_id = boot_id
         self.conditions = conditions
         self.machine = Machine(host.root, host.name)

@@ -72,7 +72,7 @@ def is_untrue(text: str, kernel: Kernel, boots: Collection[Kernel]) -> bool:
     """Tell whether the present moment contradicts a warning of ``kernel``. Then no cause excuses it."""
     used = [file for file in kernel.block.files if file.device.lun and not file.holder.startswith("dm-")]
     if text.startswith("IN USE ON TWO NODES"):
-        both = (each for each in boots if each is kernel or each.host.name in text)
+        both = (each for each in boots if each is kernel or each.node in text)
         return not any(each.conditions.had((OUSTED,), AFTER_S) for each in both)
     in_time = time.monotonic_ns() < kernel.gate.deadline_ns()
     if text.endswith("promises no cut: the keeper has not renewed the session"):

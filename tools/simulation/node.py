@@ -126,6 +126,7 @@ class Node:
         if self.boot.host.on:
             world.say(self.boot.id, "is off")
             self.boot.judge_tasks(midway=True)
+            self.boot.at_end.close()
             self.boot.host.on = False
             self._off.enter_context(self.conditions.under(Fault("off", hits=1)))
             shutil.rmtree(self.boot.host.root)
@@ -159,6 +160,7 @@ class Boot:
         self.users = Process(self.id, self.host)
         self.running: dict[str, Process] = {}
         self.assembling = False
+        self.at_end = contextlib.ExitStack()  # is closed when the power goes
         self._loops: dict[str, VirtualLoop] = {}
         self._service: Service | None = None
 

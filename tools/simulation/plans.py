@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tools.simulation import _agents, disks, network
+from tools.simulation import _acts, _agents, disks, network
 from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
 from tools.simulation.steps import Step
@@ -53,7 +53,19 @@ def make(seed: int, **fixed: Any) -> Plan:
     setup = replace(setup, **fixed)
     setup = replace(setup, agents=fixed.get("agents", agents * (setup.takeover == "none")))
     drills = _drills(dice, setup)
-    return Plan(seed, setup, tuple(_Scenes(dice, setup).all(installs=not drills[0].older)), drills)
+    steps = _Scenes(dice, setup).all(installs=not drills[0].older)
+    return Plan(seed, setup, (*steps, *_administration(dice, setup)), drills)
+
+
+def _administration(dice: random.Random, setup: Setup) -> Iterator[Step]:
+    """Plan an administrator's acts. The last edit outlasts a session, and comes late, because it keeps its disk."""
+    terms = ("host-name", *_acts.OF_TERMS, *(_acts.OF_CUT if setup.takeover == "cut" else ()))
+    edits = (tuple(_acts.SAFE), 3, READY_S), (terms, 3, READY_S), (terms, setup.ttl_s + 3, _STORM_S - 10)
+    for kinds, for_s, from_s in edits:
+        at_s = round(dice.uniform(from_s, _STORM_S + 5), 3)
+        yield Step("edit", dice.randrange(setup.nodes), for_s, at_s, disk=dice.randrange(2), twist=dice.choice(kinds))
+    if setup.stack in ("disks", "md") and dice.random() < 0.4:
+        yield Step("late-lun", dice.randrange(1, setup.nodes), dice.choice((5, 10, 30)), disk=dice.randrange(2))
 
 
 def _drills(dice: random.Random, setup: Setup) -> tuple[Drill, ...]:

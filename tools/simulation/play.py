@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
-from tools.simulation import disks, network
+from tools.simulation import _acts, disks, network
 from tools.simulation._quiet import CALM_S, Attempt, nothing_stays, settle
 from tools.simulation.conditions import Fault
 from tools.simulation.node import Boot
@@ -60,7 +61,16 @@ def _do(site: Site, step: Step) -> None:
         return
     if step.what in USES:
         Use(site, step)
-        return
+    elif step.what == "edit":
+        _acts.edit(site, step, partial(_do, site))
+    elif step.what == "late-lun":
+        _acts.attach_late(site, step)
+    else:
+        _disturb(site, step)
+
+
+def _disturb(site: Site, step: Step) -> None:
+    node = site.nodes[step.node]
     world.say("plan", f"{node.name}: {step.what} {step.twist} for {step.for_s:g} s, size {step.size_s:g} s")
     with node.conditions.under(Fault(step.what, step.size_s, step.twist, hits=step.what not in DELAYS)) as fault:
         if step.what in DELAYS:
