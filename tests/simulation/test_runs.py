@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The stories and the first seeds, as ``make simulate`` runs them."""
 
+import json
+import os
 import re
 import signal
 import subprocess
@@ -21,9 +23,30 @@ def simulate(*words, code=0):
     return done.stdout + done.stderr
 
 
+PLAYER = """
+import json, sys
+from tools.simulation import report, runs
+for name in sys.stdin:
+    result = runs.run(*report.STORIES[name.strip()])
+    print(json.dumps([result.complaints, result.trace[-8000:]]), flush=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def player():
+    """One process for all stories, because loading the product takes longer than most of them."""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(
+        [sys.executable, "-c", PLAYER], cwd=CHECKOUT, env=os.environ | {"PYTHONHASHSEED": "0"}, **pipes
+    ) as run:
+        yield run
+
+
 @pytest.mark.parametrize("name", STORIES)
-def test_no_judge_complains_about_a_story(name):
-    assert f"{name}: passed" in simulate("--story", name, "--trace")
+def test_no_judge_complains_about_a_story(player, name):
+    print(name, file=player.stdin, flush=True)
+    complaints, trace = json.loads(player.stdout.readline())
+    assert not complaints, trace
 
 
 @pytest.mark.parametrize("first", range(1, 16, 5))
