@@ -40,7 +40,7 @@ _KEPT = {  # the arguments of a command may hold a password
     for each in SETTINGS
     if (each.section in ("node", "store") and each.key != "command") or each.attribute in _TIMES
 }
-_UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)
+_UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError)
 
 
 def read(run_dir: Path) -> Settings | None:

@@ -12,6 +12,7 @@ import contextlib
 import io
 import json
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from lab_deadlines import Deadlines
@@ -70,6 +71,13 @@ class WholeNode:
         from enforcer.daemon.detached import tell_peers
 
         return await asyncio.to_thread(tell_peers, self._settings)
+
+    async def leave(self) -> str:
+        from enforcer.install._leaving import tell_old_cluster
+        from enforcer.settings.sections import Change, Identity
+
+        change = Change(Identity(settings.StoreKind.SQLITE), Identity.of(self._settings.store))
+        return await tell_old_cluster(replace(self._settings, change=change), self._place / "root")
 
 
 async def main(place: Path) -> None:

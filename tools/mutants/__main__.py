@@ -32,6 +32,7 @@ from pathlib import Path
 
 from tools.mutants import (
     _failover,
+    _terms,
     chaos,
     cluster,
     cut,
@@ -64,6 +65,7 @@ from tools.packaging import bpf
 TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
     _failover,
+    _terms,
     *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)

@@ -269,3 +269,13 @@ def test_the_note_has_the_fenced_boot_in_a_key(lab: Lab) -> None:
     lab.look(50, UNDER_WAY)
     lab.look(60, done(55))
     assert [(kind, facts) for kind, _, facts in notes] == [("fence-confirm", {"boot_ids": [OTHER.boot_id]})]
+
+
+def test_a_fencing_also_ends_a_use_without_a_lease(lab: Lab) -> None:
+    user = replace(OTHER, node="node-3")
+    lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, users=lambda: [user])
+    lab.look(0)
+    lab.look(50)
+    lab.view.told = (done(55, user.node),)
+    lab.now_s = 60
+    assert run(lab.fencings.freed((), [user])) and lab.recorded == [(user.node, user.boot_id, False)]

@@ -23,12 +23,13 @@ from tools.test.at_end import Keep
 pytestmark = pytest.mark.disruptive
 
 W_S = 10
+SETTINGS = "/etc/enforcer/enforcer.toml"
 KEEPER = "$(pgrep -f '[e]nforcer.keeper.main')"
 # a keeper that starts as fast as on real hardware: an interpreter's start may take longer here than the watchdog waits
 HEIR = """
 import fcntl, sys
 sys.path.insert(0, "")
-import enforcer.keeper.duties, enforcer.keeper.main
+import enforcer.keeper.duties, enforcer.keeper.main, enforcer.cluster.etcd.access, enforcer.cluster.etcd.session
 with open("/run/enforcer/keeper.lock") as lock:
     open("/run/heir", "w").close()
     fcntl.flock(lock, fcntl.LOCK_EX)
@@ -100,10 +101,14 @@ def test_a_keeper_that_ends_in_order_with_nothing_in_use_stops_it(watched: Story
     until_fed(cluster, one)
 
 
-def test_a_keeper_that_is_killed_and_started_again_takes_it_over(watched: Story, cluster: Cluster, one: Node) -> None:
+def test_the_next_keeper_takes_it_over_also_if_it_has_left_the_settings(
+    watched: Story, cluster: Cluster, one: Node
+) -> None:
+    until_fed(cluster, one)
     dev = one.device(cluster.ext4)
     watched.works(one, f"mkfs.ext4 -qF {dev} && mount -t ext4 {dev} {ways.MOUNT_POINT}")
     assert promised(cluster, "node-1") == {"watchdog"}
+    watched.works(one, f"sed -i 's/^watchdog =/#&/' {SETTINGS}")
     one.put("/run/enforcer.keeper.main.py", HEIR)
     heir = one.spawn(f"cd {CHECKOUT}; exec {sys.executable} /run/enforcer.keeper.main.py")
     watched.works(one, "while ! test -e /run/heir; do sleep 0.2; done", 60)
@@ -111,7 +116,8 @@ def test_a_keeper_that_is_killed_and_started_again_takes_it_over(watched: Story,
     time.sleep(W_S / 2 + 1)
     assert heir.wait(0) is None, heir.output()
     until_fed(cluster, one)
-    watched.works(one, f"umount {ways.MOUNT_POINT}")
+    assert [each["setting"] for each in cluster.ask(one, "status")["pending"]] == ["lost.watchdog"]
+    watched.works(one, f"sed -i 's/^#watchdog =/watchdog =/' {SETTINGS}; umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, dev)
 
 

@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Each real store carries a node's uses without a lease, beyond its death and until its fencing."""
+
+from types import SimpleNamespace
+
+import pytest
+from lab_asking import play
+from lab_waiting import LONG_S
+
+from enforcer.model.disk_facts import Published, UnleasedUse
+from enforcer.model.resource import Mode, ResourceId
+from enforcer.workflow.leasing._peer_uses import PeerUses
+
+
+@pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
+def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
+    async def scenario(c):
+        async def against(name, mode=Mode.EX):
+            return await peers.against([ResourceId.parse(name)], mode, LONG_S, granted=True)
+
+        one, two = await c.boot("node-1"), await c.boot("node-2")
+        uses = frozenset(
+            {UnleasedUse(ResourceId.parse("a/p1"), system=True), UnleasedUse(ResourceId("b"), system=False)}
+        )
+        await one.store.publish(Published(frozenset(), uses=uses).entries(), "digest")
+        peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
+        for name in ("a", "a/p1", "b/p1"):
+            assert (await against(name)).users == (one.holder,)
+        assert not await against("a/p2") and not await against("c")
+        assert await against("a/p1", Mode.CW) and not await against("b", Mode.CW), "a cluster filesystem is shared"
+        await one.crash()
+        assert "the system of node-1" in (await against("a")).reason
+        await two.store.fence_confirm("node-1", one.holder.boot_id, "root", force=True)
+        assert not await against("a")
+
+    play(cluster, scenario)
