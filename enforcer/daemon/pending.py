@@ -62,7 +62,7 @@ class Pending:
                 if steps.get(name, Step.RELOAD) is Step.RELOAD:
                     steps[name] = step
                 programs.setdefault(name, []).append(program)
-        if "lost.watchdog" in steps and self._watchdog_never_stops():
+        if "lost.watchdog" in steps and _terms.watchdog_never_stops(self._run_dir):
             steps["lost.watchdog"] = Step.REBOOT
         store = wanted.store
         if store.kind is StoreKind.SANLOCK and keeper.io_timeout_s not in (0, store.io_timeout_s):
@@ -79,12 +79,6 @@ class Pending:
             for name, step in sorted(steps.items())
             if self._counts(name, found)
         ]
-
-    def _watchdog_never_stops(self) -> bool:
-        try:
-            return (self._run_dir / _terms.WATCHDOG_RUNS).read_text() == _terms.NOWAYOUT
-        except OSError:
-            return False
 
     def _counts(self, name: str, found: Found) -> bool:
         return name not in self._without_effect and not (found.settings.change and name.startswith(_REMEMBERED))

@@ -72,6 +72,7 @@ def move(before: Settings, written: Settings, runner: Runner | None) -> list[str
     ``runner`` is None without systemd. Then keeper and daemon must not run.
     """
     check_free(before)  # before anything is stopped
+    _check_watchdog(written)
     notes = []
     with _stopped(runner), _locked(Path(before.paths.run_dir)):
         check_free(before)
@@ -86,6 +87,20 @@ def move(before: Settings, written: Settings, runner: Runner | None) -> list[str
         if before.store.kind is StoreKind.KUBERNETES and (labelled := unlabel(before)):
             notes.append(labelled)
     return notes
+
+
+def _check_watchdog(written: Settings) -> None:
+    """Raises EnforcerError if the next keeper would not feed a watchdog that cannot be stopped."""
+    run_dir = Path(written.paths.run_dir)
+    terms = _terms.read(run_dir)
+    if terms is None or not _terms.watchdog_never_stops(run_dir):
+        return
+    fed = written.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace")).watchdog_s
+    if not fed or written.lost.watchdog != terms.lost.watchdog:
+        raise EnforcerError(
+            f"{terms.lost.watchdog} has nowayout, and would reset this node under the new settings",
+            hint=f"keep it in [lost]; or boot with enforcer=off, and run {CONFIRM} then",
+        )
 
 
 def _tell_old_cluster(before: Settings) -> str:

@@ -71,6 +71,14 @@ def are_binding(run_dir: Path, terms: Settings) -> bool:
         return True
 
 
+def watchdog_never_stops(run_dir: Path) -> bool:
+    """Tell whether a keeper has started a watchdog that only a reboot stops."""
+    try:
+        return (run_dir / WATCHDOG_RUNS).read_text() == NOWAYOUT
+    except OSError:
+        return False
+
+
 def in_force(wanted: Settings) -> Settings:
     """Put the terms in the place of the settings that differ from them."""
     terms = read(Path(wanted.paths.run_dir))

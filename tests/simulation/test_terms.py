@@ -10,8 +10,9 @@ from tools.simulation.conditions import Fault
 from tools.simulation.loop import VirtualLoop
 from tools.simulation.messages import EDITED, OTHER_CLUSTER
 from tools.simulation.play import READY_S, play
-from tools.simulation.scheduler import sleep
+from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
+from tools.simulation.uses import Use
 
 
 def _rename_host(node):
@@ -84,6 +85,22 @@ def test_a_lost_session_is_replaced_under_the_name_of_the_leases():
             sleep(TTL_S)
         sleep(READY_S)
         assert refusal(site, "mount", 1)["holder"]["liveness"] == "live"
+
+    check(story)
+
+
+def test_a_grant_without_an_answer_keeps_the_name():
+    def story(site):
+        one = site.nodes[0]
+        _rename_host(one)
+        with one.conditions.under(Fault("lost-answers", aim="grant")):
+            use = Use(site, Step("mount"))
+            assert until(lambda: site.etcd.records("res/"), 5, every_s=0.0001)
+        with away(one):
+            assert not use.worked()
+            restart(site)
+        sleep(TTL_S)
+        assert works(site, "mount", 1)
 
     check(story)
 

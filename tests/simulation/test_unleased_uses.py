@@ -60,7 +60,7 @@ def test_the_root_filesystem_of_a_peer_is_refused_and_its_other_partition_is_not
     check(story, stack=stack)
 
 
-@pytest.mark.parametrize("proof", ["fence-confirm", "node-retire", "boot"])
+@pytest.mark.parametrize("proof", ["fence-confirm", "fence-run", "node-retire", "boot"])
 def test_the_root_lun_of_a_dead_node_can_be_repaired_after_proof(proof):
     def story(site):
         one, two = site.nodes
@@ -73,10 +73,10 @@ def test_the_root_lun_of_a_dead_node_can_be_repaired_after_proof(proof):
             one.power_on()
             sleep(READY_S)
         else:
-            ask(two, proof, node=one.name, boot_id=one.boot.id)
+            ask(two, proof, node=one.name, boot_id=one.boot.id, was_off=True)
         assert works(site, "fsck", 1)
 
-    check(story, takeover="cut")
+    check(story, takeover="cut", agents="by-hand")
 
 
 def test_a_holder_is_not_refused_but_learns_that_a_peer_has_booted_from_its_disk():
@@ -90,20 +90,36 @@ def test_a_holder_is_not_refused_but_learns_that_a_peer_has_booted_from_its_disk
     check(story)
 
 
+def _drop_the_rule_of_a_local_disk(site):
+    """Only node-0 sees the second disk, and has it mounted. Returns the disk as node-1 would get it."""
+    block = site.nodes[1].boot.kernel.block
+    disk = block.disks()[1]
+    block.remove(disk)
+    sleep(READY_S)
+    play(site, [Step("restart")])  # it forgets that the peer has had that disk
+    sleep(READY_S)
+    hold(site, "mount", disk=1)
+    _unguard(site.nodes[0])
+    return disk
+
+
+def test_a_local_disk_keeps_its_lease_if_there_is_no_room_to_publish_its_use(monkeypatch):
+    def story(site):
+        _drop_the_rule_of_a_local_disk(site)
+        sleep(TTL_S)
+        assert site.etcd.records("res/")
+
+    monkeypatch.setattr("enforcer.daemon.rounds.wiring.FEW_USES_BYTES", 1)
+    check(story)
+
+
 def test_a_disk_whose_lease_was_given_back_in_use_is_refused_from_that_moment():
     def story(site):
         one, two = site.nodes
-        block = two.boot.kernel.block
-        disk = block.disks()[1]
-        block.remove(disk)
-        sleep(READY_S)
-        play(site, [Step("restart")])  # it forgets that the peer has had that disk
-        sleep(READY_S)
-        hold(site, "mount", disk=1)
-        _unguard(one)
+        disk = _drop_the_rule_of_a_local_disk(site)
         assert until(lambda: not site.etcd.records("res/"), 20, every_s=0.001)
         with away(one):
-            block.restore(disk)
+            two.boot.kernel.block.restore(disk)
             assert "node-0 uses" in refusal(site, "mount", 1, disk=1)["reason"]
             sleep(TTL_S + 6)
             assert "not proven silent" in refusal(site, "mount", 1, disk=1)["reason"]

@@ -52,9 +52,9 @@ MUTANTS = (
     Mutant(
         "lease-goes-before-its-use-is-told",
         "A local disk keeps its lease until its use is published.",
-        "enforcer/daemon/rounds/covered_uses.py",
-        "published = going <= self._leaving",
-        "published = True",
+        "enforcer/daemon/rounds/_own_uses.py",
+        "published = leases <= self._leaving and",
+        "published =",
         f"{_USES}::test_a_disk_whose_lease_was_given_back_in_use_is_refused_from_that_moment",
     ),
     Mutant(

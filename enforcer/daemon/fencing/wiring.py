@@ -30,7 +30,7 @@ async def wired(base: Base, view: ClusterView, peer_uses: PeerUses | None = None
     """End the agents that still run at the end."""
     node, store, notice = base.me.node, base.store, base.recorder.notice
     agents = Agents(base.settings.fencing, node, switch_off=keeping_output(Failures(base.run_dir)))
-    fences = Fences(agents, store, view, notice)
+    fences = Fences(agents, store, view, notice, peer_uses=peer_uses)
     fencings = ManagerFencings(
         view, store, node, notice, with_facts=notice, users=peer_uses.holders if peer_uses else tuple
     )

@@ -7,13 +7,15 @@ each stack, and neither a reader, an idle map, a use that was cut or evicted, no
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
 from enforcer.cluster.store import Telling
 from enforcer.lost.files import read_beat
 from enforcer.model.disk_facts import UnleasedUse, uses_in
-from enforcer.model.resource import Device, DevNum, Mode, ResourceId
+from enforcer.model.resource import Device, DevNum, Mode, ResourceId, Resources
+from enforcer.storage import mounts
 from enforcer.storage.lvm.tables import is_internal
 from enforcer.storage.names import is_node_only
 from enforcer.storage.read_only import is_read_only
@@ -24,7 +26,7 @@ from enforcer.workflow.portions import in_portions
 
 
 class OwnUses:
-    """``leaving``: the leases that are about to be given back under their uses."""
+    """All methods run on the daemon's loop."""
 
     def __init__(
         self,
@@ -35,10 +37,12 @@ class OwnUses:
         deposed: Callable[[str], bool],
         root: Path,
         run_dir: Path,
+        store_device: str,
         most_bytes: int,
     ) -> None:
         """``uncovered()``: the guarded devices that the last round found in use without a lease; None before one."""
-        self.leaving = set[ResourceId]()
+        self._leaving = frozenset[ResourceId]()  # leases that are about to be given back under their uses
+        self._store_device = os.fsencode(store_device)
         self._devices = devices
         self._leases = leases
         self._uncovered = uncovered
@@ -53,7 +57,7 @@ class OwnUses:
         self._inherited: frozenset[UnleasedUse] | None = None
         self._fitted_for: object = None
         self._told = frozenset[UnleasedUse]()
-        self._untold: list[str] = []
+        self._untold: list[ResourceId] = []
 
     async def inherit(self, boot_id: str, look: Telling) -> None:
         """Take the uses that an earlier daemon of this boot has published. They stand until this one has looked."""
@@ -62,7 +66,13 @@ class OwnUses:
             self._inherited = uses_in(entry for record in records for entry in record.luns)
 
     def status(self) -> dict[str, object]:
-        return {"untold_uses": self._untold} if self._untold else {}
+        return {"untold_uses": [*map(str, self._untold)]} if self._untold else {}
+
+    def can_do_without(self, leases: frozenset[ResourceId]) -> bool:
+        """Tell whether this round has published the uses under these leases. The next round tries in any case."""
+        published = leases <= self._leaving and not any(map(Resources(self._untold).meet, leases))
+        self._leaving = leases
+        return published
 
     def has_data(self) -> bool:
         """Tell whether it has named a use that can end before the node does."""
@@ -85,7 +95,7 @@ class OwnUses:
                 continue
             self._used.add(dev)
             lasts = dev in before or dev in (uncovered or ()) or known.device.system or known.device.in_use
-            if not (lasts or self.leaving):
+            if not (lasts or self._leaving):
                 mounted = self._leases.uses.mounted() if mounted is None else mounted
                 if dev not in mounted:
                     continue
@@ -102,6 +112,7 @@ class OwnUses:
             return
         system = self._devices.of_system()
         below = {dev for device in system for dev in device.below}
+        below.update(mounts.node(self._root, self._store_device))  # all nodes write to the disk of sanlock
         unguarded = [x.device for x in catalogue.known.values() if not x.guarding.guarded and x.device.dev not in below]
         self._unguarded = {
             x.dev async for x in in_portions(unguarded) if not all(is_node_only(r.lun) for r in x.resources)
@@ -118,7 +129,7 @@ class OwnUses:
 
     def _is_leased(self, resource: ResourceId) -> bool:
         held = filter(None, map(self._leases.of, resource.wholes()))
-        return any(x.lease.mode is not Mode.PR and x.lease.resource not in self.leaving for x in held)
+        return any(x.lease.mode is not Mode.PR and x.lease.resource not in self._leaving for x in held)
 
     def _writes(self, device: Device) -> bool:
         devices, dev = self._devices, device.dev
@@ -147,18 +158,21 @@ class OwnUses:
         return all(beat is not None and each.name in beat.cut for each in disks)
 
     def _fit(self, found: Collection[UnleasedUse]) -> None:
-        """If room is short, a LUN that no other node sees is named whole, and last."""
+        """If room is short, a LUN that no other node sees is named whole, and last. No use loses its place."""
         seen = self._devices.seen()
         if _size(found) > self._most_bytes:
             found = {x if x.resource.lun in seen else x._replace(resource=ResourceId(x.resource.lun)) for x in found}
         left = self._most_bytes
+        before = Resources(use.resource for use in self._told)
         told = set()
-        for use in sorted(found, key=lambda use: (use.resource.lun not in seen, not use.system, use.resource)):
+        for use in sorted(
+            found, key=lambda x: (not before.meet(x.resource), x.resource.lun not in seen, not x.system, x.resource)
+        ):
             left -= _size([use])
             if left >= 0:
                 told.add(use)
         self._told = frozenset(told)
-        self._untold = sorted(str(use.resource) for use in found if use not in told)
+        self._untold = sorted(use.resource for use in found if use not in told)
 
 
 def _size(uses: Iterable[UnleasedUse]) -> int:

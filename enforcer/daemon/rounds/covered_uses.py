@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Mapping
 from functools import partial
 
 from enforcer.cluster.store import Telling
+from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.model.lease import Guarantee, HeldLease, Standing
 from enforcer.model.pools import Pool, is_pool, pools_in
 from enforcer.model.resource import LOOK_LOCAL, DevNum, ResourceId
@@ -50,6 +51,7 @@ class CoveredUses:
         self._writers = writers
         self._suspects: set[DevNum] = set()
         self.uncovered: set[DevNum] | None = None  # the last round has failed to lease these; None before the first
+        self.has_asked = False  # for a lease, in that round
 
     async def adopt(self) -> None:
         """Take up what this node held before the daemon started. Raises StoreUnavailable, LeaseLost."""
@@ -76,7 +78,7 @@ class CoveredUses:
             await self._writers.round(self._suspects)
         self._conflicts.begin()
         suspects, uncovered = set[DevNum](), set[DevNum]()
-        first = True
+        self.has_asked = False
         uses, readers = self._leases.uses, self._leases.readers.all()
         counted = uses.counted()
         perhaps_used = [dev for dev, known in self._devices.known.items() if known.device.in_use or dev in counted]
@@ -98,9 +100,9 @@ class CoveredUses:
                     continue  # perhaps it just ends: looked at again in the next round
                 if uncounted and dev in unconfirmed:
                     continue
-                if first and self._pools is not None:
+                if not self.has_asked and self._pools is not None:
                     await self._pools.find_members()
-                first = False
+                self.has_asked = True
                 if not await self._take(known):
                     uncovered.add(dev)
         self._suspects, self.uncovered = suspects, uncovered
@@ -158,13 +160,13 @@ class LocalLeases:
         leases: Leases,
         policy: CurrentPolicy,
         all_told: Callable[[], bool],
-        leaving: set[ResourceId] | None = None,
+        own_uses: OwnUses | None = None,
     ) -> None:
         """``all_told()``: every other node runs, and has listed its disks.
 
-        ``leaving`` gets each lease one round before it goes, so that its use is published first.
+        ``own_uses`` must have published the use of a lease before that goes.
         """
-        self._leaving = leaving
+        self._own_uses = own_uses
         self._all_told = all_told
         self._devices = devices
         self._leases = leases
@@ -185,7 +187,7 @@ class LocalLeases:
             if not is_pool(lease.resource.lun) and not self._is_local(lease.resource):
                 self._shared_pools.update(pools_in(lease.facts))
         going = [lease for lease, _ in self._leases.held() if self._can_go(lease.resource)]
-        if not self._are_published({lease.resource for lease in going}):
+        if self._own_uses and not self._own_uses.can_do_without(frozenset(lease.resource for lease in going)):
             return
         for lease in going:
             self._pools.update(pool.resource for pool in pools_in(lease.facts))
@@ -194,15 +196,6 @@ class LocalLeases:
         for pool in [pool for pool in self._pools if self._can_go(pool)]:
             await self._give_back(pool)
         self._settled = state
-
-    def _are_published(self, going: set[ResourceId]) -> bool:
-        """Tell whether this round has published the uses of these leases. The next round does in any case."""
-        if self._leaving is None:
-            return True
-        published = going <= self._leaving
-        self._leaving.intersection_update(going)
-        self._leaving.update(going)
-        return published
 
     async def _give_back(self, resource: ResourceId) -> None:
         if await self._leases.release_in_use(resource, partial(self._can_go, resource)):

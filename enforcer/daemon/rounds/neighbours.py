@@ -32,7 +32,7 @@ from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.kept_leases import KeptLeases
 
 log = logging.getLogger(__name__)
-_LAST_S = 2.0
+_WITHDRAW_S = 2.0
 _WRITE_S = 0.5  # then the round goes on beside the write
 
 
@@ -134,15 +134,16 @@ class Neighbours:
         if wanted == self._published:
             return False
         told = replace(mine, version=__version__, old_maps=old, kept=kept, state=state)
+        self._published = None  # a write without an answer may have been carried out
         await self._store.publish(told.entries(), digest)
         self._published = wanted
         return True
 
-    async def publish_last(self) -> None:
-        """Tell of uses that have ended just before the daemon does. Otherwise they would refuse a failover."""
+    async def withdraw_uses(self) -> None:
+        """Tell at once of uses that have ended or got a lease. They would refuse a failover if no round followed."""
         if self._own_uses is not None and self._own_uses.has_data():
             with contextlib.suppress(EnforcerError, OSError):
-                async with asyncio.timeout(_LAST_S):
+                async with asyncio.timeout(_WITHDRAW_S):
                     await self.publish()
 
     def publish_again(self) -> None:

@@ -10,8 +10,9 @@ from datetime import UTC, datetime, timedelta
 from enforcer.cluster.retiring import Retires
 from enforcer.cluster.store import LeaseStore, look
 from enforcer.daemon.control import Answer
-from enforcer.model.disk_facts import read
+from enforcer.model.disk_facts import read, uses_in
 from enforcer.model.errors import EnforcerError, UsageError
+from enforcer.model.findings import some
 from enforcer.model.lease import HeldLease, Holder, Liveness
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.leasing.fencing import GONE
@@ -98,6 +99,10 @@ class NodeVerbs:
             raise UsageError("a node is needed", hint="enforcer node retire NAME")
         if not isinstance(self._store, Retires):
             raise EnforcerError(f"the store {self._store.name} cannot forget a node")
+        entries = [entry for x in await self._store.nodes() if x.holder.node == node for entry in x.luns]
         left = await self._store.retire(node)
+        if used := sorted(str(use.resource) for use in uses_in(entries)):
+            freed = f"{node} used {some(used)} without a lease. Other nodes are no longer refused that."
+            left = f"{freed} {left}" if left else freed
         self._notice("node-retire", f"{node} is retired, root on {self._me.node} says")
         return {"node": node, **({"note": left} if left else {})}

@@ -114,6 +114,8 @@ class Reconciler:
             self._uncounted.look_again()
         if not await self._covered.cover(self._uncounted.unconfirmed):
             self._uncounted.look_again()  # what the kernel did not count ends unseen
+        if self._covered.has_asked:
+            await self._neighbours.withdraw_uses()
         await self._covered.settle(now)
         await self._neighbours.remember_soon()
         await self._neighbours.tell_uses(self._covered.used)

@@ -64,6 +64,7 @@ def wire(
         deposed=core.reservations.deposed,
         root=base.disks.root,
         run_dir=base.run_dir,
+        store_device=base.settings.store.device,
         most_bytes=8 * FEW_USES_BYTES if roomy else FEW_USES_BYTES,
     )
     neighbours = Neighbours(
@@ -85,7 +86,7 @@ def wire(
     nodes = NodeVerbs(me, store, notice)
     running = partial(running_pools, PoolReadings(base.disks, devices, base.policy), base.disks)
     rebuild = StoreRebuild(core.client, devices, leases, names, notice, running)
-    local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses.leaving)
+    local = LocalLeases(devices, leases, base.policy, neighbours.all_told, own_uses)
 
     def reconciler_for(features: Feature) -> Reconciler:
         return Reconciler(
@@ -118,7 +119,7 @@ def wire(
             own_uses.status,
         ),
         on_look=(partial(own_uses.inherit, me.boot_id),),
-        on_stop=(neighbours.publish_last,),
+        on_stop=(neighbours.withdraw_uses,),
         # With CSI only the holder sees a disk, so in Kubernetes no missing report proves that it is local.
         on_leases=(nodes.hear,) if isinstance(store, TellsNearby) else (nodes.hear, local.hear),
     )

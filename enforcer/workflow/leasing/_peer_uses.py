@@ -20,7 +20,7 @@ from enforcer.cluster.store import FindsUses, LeaseStore
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.disk_facts import UnleasedUse, uses_in
 from enforcer.model.errors import EnforcerError
-from enforcer.model.lease import SELF_FENCING, Denied, Holder, Lease, NodeRecord, Standing
+from enforcer.model.lease import SELF_FENCING, Denied, HeldLease, Holder, Lease, Liveness, NodeRecord, Standing
 from enforcer.model.request_clock import during
 from enforcer.model.resource import Mode, ResourceId, Resources
 from enforcer.model.roster import Role, boot_of
@@ -82,6 +82,19 @@ class PeerUses:
     def holders(self) -> set[Holder]:
         """List the nodes that use a LUN of this node without a lease, as of the last round."""
         return {use.holder for lun in self._by_lun.keys() & self._listed for use in self._by_lun[lun]}
+
+    async def as_leases(self, node: str) -> list[HeldLease]:
+        """Describe one node's uses of the LUNs here as leases, for its fencing. Raises StoreUnavailable."""
+        records = [each for each in await self._store.nodes() if each.holder.node == node]
+        if len({each.holder.boot_id for each in records}) > 1:
+            return []  # nobody knows which machine its agent reaches
+        uses = [use for use in self._uses_of(records) if use.resource.lun in self._listed]
+        fenced = await self._store.fences() if uses else {}
+        return [
+            HeldLease(Lease(x.resource, Mode.EX, x.holder, 0, ""), Liveness.LIVE if x.live else Liveness.STRANDED)
+            for x in uses
+            if boot_of(x.holder) not in fenced
+        ]
 
     def status(self, held: Iterable[tuple[Lease, Hold]]) -> dict[str, object]:
         """Name the leases under which this node writes to the system of a running node, as after a repair."""
@@ -160,7 +173,7 @@ def _refusal(found: Sequence[_Use]) -> Denied:
     remedy = f"make sure that {node} is off, then: {fence_command(use.holder)}"
     if not use.live:
         reason += f"; {node} is gone but not proven silent"
-        remedy += f"; or, if it is gone for good: enforcer node retire {quote(node)}"
+        remedy += f"; or, if it has left this disk for good: enforcer node retire {quote(node)}"
     elif use.system:
         remedy = f"use another disk; to repair this one, {remedy}"
     else:

@@ -38,6 +38,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import SELF_FENCING, Denied, Guarantee, HeldLease, Liveness
 from enforcer.settings import FenceAgent
+from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing.fence_agents import Agents
 
 log = logging.getLogger(__name__)
@@ -83,7 +84,9 @@ class Fences:
         notice: Notice,
         *,
         now_ns: Callable[[], int] = boot_ns,
+        peer_uses: PeerUses | None = None,
     ) -> None:
+        self._peer_uses = peer_uses
         self._agents, self._store, self._view, self._notice, self._now_ns = agents, store, view, notice, now_ns
         self._running: dict[str, tuple[frozenset[str], asyncio.Task[Fenced]]] = {}
         self._demanded: dict[str, asyncio.Task[None]] = {}
@@ -165,6 +168,8 @@ class Fences:
     async def _in_the_way(self, node: str, *, alive: bool, demanded: bool) -> list[HeldLease]:
         """What ``node`` holds and its fencing would free, if it may be fenced now. Raises EnforcerError."""
         held = [h for h in await self._leases(demanded=demanded) if h.lease.holder.node == node]
+        if self._peer_uses is not None and not demanded and not any(h.liveness in GONE for h in held):
+            held += await self._peer_uses.as_leases(node)
         live = {h.lease.holder.boot_id for h in held if h.liveness is Liveness.LIVE}
         for boot_id in live:
             self._went_off.pop((node, boot_id), None)  # what was seen going off was another machine

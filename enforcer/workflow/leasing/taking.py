@@ -61,7 +61,7 @@ class Taking:
         checks: GrantChecks | None = None,
     ) -> None:
         self._checks = checks
-        self._binding = binding or contextlib.nullcontext()
+        self._binding = binding
         self._client = client
         self._store = client.store
         self._ledger = ledger
@@ -102,7 +102,7 @@ class Taking:
                 return settled
             # All members of a pool need its turn, so it is had for the store alone, and always after that of disks.
             await pool_turn.enter_async_context(self._turns.of(wanted - disks))
-            with self._binding:
+            with self._binding or contextlib.nullcontext():
                 outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
                 if isinstance(outcome, Denied):
                     self._learn(outcome)
@@ -258,6 +258,8 @@ class Taking:
         if denied.standing is Standing.ELSEWHERE:
             self._others.learn(denied.blocking)
             self._ledger.publish()
+        elif self._binding is not None:
+            self._binding.doubt()
 
     # -- the steps after a grant ---------------------------------------------------------------------------------------
 

@@ -11,10 +11,12 @@ from hypothesis import strategies as st
 from enforcer import settings
 from enforcer.cluster.identity import boot_id
 from enforcer.cluster.machine import Machine
+from enforcer.install import cluster_change
 from enforcer.keeper import watchdog, watchdog_hold
 from enforcer.keeper.in_force import InForce, under_terms
 from enforcer.lost.files import write_deadline
 from enforcer.lost.named import Named, write_named
+from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Holder
 from enforcer.settings import _terms
 
@@ -130,3 +132,11 @@ def test_any_terms_are_read_or_ignored(tmp_path_factory, told):
     (place / _terms.FILE).write_text(json.dumps({"node.name": "node-1"} | told))
     terms = _terms.read(place)
     assert terms is None or (terms.node.name and isinstance(terms.lost.cut_s, float))
+
+
+def test_a_move_to_another_cluster_drops_no_watchdog_that_cannot_be_stopped(node):
+    before = node.keeper(lost=WATCHDOG)
+    (node.place / _terms.WATCHDOG_RUNS).write_text(_terms.NOWAYOUT)
+    with pytest.raises(EnforcerError, match="nowayout"):
+        cluster_change.move(before, node.load(store=ETCD + 'cluster = "other"\n'), None)
+    assert cluster_change.move(before, node.load(store=ETCD + 'cluster = "other"\n', lost=WATCHDOG), None) == []

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A disk that a peer uses without a lease: that of its system, or one that it does not guard."""
 
-
 import pytest
 
 from enforcer.model.disk_facts import uses_in
