@@ -23,6 +23,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from enforcer.cluster import _settling
 from enforcer.daemon.backends import Guarantees, OfName, make_view
 from enforcer.daemon.control import Answer, Control
 from enforcer.daemon.core import Base, opened_base
@@ -55,7 +56,6 @@ from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
 from enforcer.linux.accounts import group_id
 from enforcer.model.intent import Intent, Verdict
-from enforcer.settings import _terms
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.in_the_way import InTheWay
@@ -101,7 +101,7 @@ async def put_together(
         return configuration.taken.settings.findings.accept
 
     # The core.
-    start = replace(start, settings=_terms.for_daemon(start.settings))
+    start = replace(start, settings=_settling.for_daemon(start.settings))
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
     configuration = Configuration(start.settings, audit_only=start.audit_only)
     base = stack.enter_context(opened_base(start, configuration, Guarantees(promises), judged))

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer import settings
+from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.install import generator, layout, left_reservations, ungated
@@ -73,7 +74,7 @@ def reboot_notice() -> None:
 def _remember_boot() -> None:
     """An older daemon runs on and writes no boot down. Without this, a crash would leave its leases stranded."""
     with contextlib.suppress(EnforcerError, OSError):
-        chosen = _terms.settle(_terms.as_wanted(settings.load(fencing=False)), lambda running: running)
+        chosen = _settling.settle(_terms.as_wanted(settings.load(fencing=False)), lambda running: running)
         me = holder(node_name(chosen.node.name), Path(chosen.paths.run_dir))
         Machine(me, Path(chosen.paths.state_dir)).remember()
 

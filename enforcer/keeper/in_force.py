@@ -13,6 +13,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from enforcer.cluster import _settling
 from enforcer.cluster.identity import forget_session, promise_nothing
 from enforcer.cluster.keeper_state import KeeperState, last_ttl_s, read_state, write_state
 from enforcer.lost.files import read_deadline
@@ -37,11 +38,11 @@ def under_terms(chosen: Settings, cpuinfo: str) -> Settings:
             return terms
         if drops_watchdog or (old != new and (old.cut_s or old.watchdog_s)):
             end_promises(run_dir)  # first: a grant that begins after the next line must not promise the old times
-            if _terms.are_binding(run_dir, terms):
+            if _settling.are_binding(run_dir, terms):
                 return terms
         return replace(terms, lost=wanted.lost)
 
-    return _terms.settle(wanted, retimed)
+    return _settling.settle(wanted, retimed)
 
 
 def end_promises(run_dir: Path) -> None:

@@ -140,7 +140,7 @@ class Denied:
     veto: str = ""  # the store granted it, and this kind of mark on the disk objects
     unread: bool = False  # nothing objects, but a disk could not be read
     joining: bool = False  # the time has gone to this node's wait for a namesake, at the start of its session
-    users: tuple[Holder, ...] = ()  # other nodes that use the disk without a lease
+    users: tuple[HeldLease, ...] = ()  # the uses of other nodes that have no lease, each described as one
     may_be_over: bool = False  # those uses may have ended just now, which their nodes would soon tell
 
 

@@ -35,7 +35,7 @@ class GrantChecks:
             return []  # its lease is not known yet
         found = []
         for resource in device.resources:
-            lease = most_specific(held, resource) if held else None
+            lease = most_specific(held, resource)
             if lease is None or held[lease].stale or held[lease].lease.mode not in (Mode.EX, need.want.mode):
                 found.append(resource)
         return found

@@ -38,6 +38,10 @@ class _Use(NamedTuple):
     resource: ResourceId
     system: bool
 
+    def as_lease(self) -> HeldLease:
+        lease = Lease(self.resource, Mode.EX, self.holder, 0, "")
+        return HeldLease(lease, Liveness.LIVE if self.live else Liveness.STRANDED)
+
 
 class PeerUses:
     """All methods run on the daemon's loop. A store that does not answer gives a refusal."""
@@ -90,11 +94,7 @@ class PeerUses:
             return []  # nobody knows which machine its agent reaches
         uses = [use for use in self._uses_of(records) if use.resource.lun in self._listed]
         fenced = await self._store.fences() if uses else {}
-        return [
-            HeldLease(Lease(x.resource, Mode.EX, x.holder, 0, ""), Liveness.LIVE if x.live else Liveness.STRANDED)
-            for x in uses
-            if boot_of(x.holder) not in fenced
-        ]
+        return [x.as_lease() for x in uses if boot_of(x.holder) not in fenced]
 
     def status(self, held: Iterable[tuple[Lease, Hold]]) -> dict[str, object]:
         """Name the leases under which this node writes to the system of a running node, as after a repair."""
@@ -182,6 +182,6 @@ def _refusal(found: Sequence[_Use]) -> Denied:
         Standing.ELSEWHERE,
         reason,
         remedy=remedy,
-        users=tuple(dict.fromkeys(each.holder for each in found)),
+        users=tuple(each.as_lease() for each in found),
         may_be_over=all(each.live and not each.system for each in found),
     )

@@ -76,9 +76,9 @@ class ManagerFencings:
             await self.look()
             await asyncio.sleep(EVERY_S)
 
-    async def freed(self, blocking: Iterable[HeldLease], users: Iterable[Holder] = ()) -> bool:
+    async def freed(self, blocking: Iterable[HeldLease]) -> bool:
         """True if somebody in the way turns out to have been fenced by the manager: it is worth to ask again."""
-        others = {each.node for each in (*users, *(h.lease.holder for h in blocking))} - {self._node}
+        others = {h.lease.holder.node for h in blocking} - {self._node}
         return bool(others) and not isinstance(self._view, NoCluster) and bool(await self.look() & others)
 
     def explain(self, denied: Denied) -> Denied:

@@ -147,7 +147,7 @@ class LeaseStage:
     async def _denied(self, request: Request, denied: Denied, *, takes_over: bool = True) -> Verdict | NotYet:
         if (denied.blocking or denied.users) and not request.holder_fenced:
             step(("the fencings of the cluster manager", None))
-            request.holder_fenced = await self._fencings.freed(denied.blocking, denied.users)
+            request.holder_fenced = await self._fencings.freed(denied.blocking + denied.users)
             if request.holder_fenced:
                 return NotYet(self._refusal(request, denied), at_once=True)
         denied = self._fencings.explain(denied)
@@ -158,7 +158,7 @@ class LeaseStage:
         refusal = self._refusal(request, denied)
         if denied.users:
             waits = denied.may_be_over and takes_over and request.decision.mode is not RuleMode.AUDIT
-            return NotYet(refusal, step=("the use on {}", denied.users[0].node), least_s=_TOLD_S * waits)
+            return NotYet(refusal, step=("the use on {}", denied.users[0].lease.holder.node), least_s=_TOLD_S * waits)
         return NotYet(refusal, step=self._awaited(denied)) if denied.standing is Standing.ELSEWHERE else refusal
 
     def _awaited(self, denied: Denied) -> Step:

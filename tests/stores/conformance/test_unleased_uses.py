@@ -25,7 +25,7 @@ def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
         await one.store.publish(Published(frozenset(), uses=uses).entries(), "digest")
         peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
         for name in ("a", "a/p1", "b/p1"):
-            assert (await against(name)).users == (one.holder,)
+            assert [each.lease.holder for each in (await against(name)).users] == [one.holder]
         assert not await against("a/p2") and not await against("c")
         assert await against("a/p1", Mode.CW) and not await against("b", Mode.CW), "a cluster filesystem is shared"
         await one.crash()

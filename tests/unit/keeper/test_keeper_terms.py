@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer import settings
+from enforcer.cluster import _settling
 from enforcer.cluster.identity import boot_id
 from enforcer.cluster.machine import Machine
 from enforcer.install import cluster_change
@@ -38,7 +39,7 @@ class Node:
         return under_terms(self.load(**file), "")
 
     def daemon(self, **file):
-        return _terms.for_daemon(self.load(**file))
+        return _settling.for_daemon(self.load(**file))
 
     def lease(self):
         _terms.free_marker(self.place, _terms.read(self.place).store).unlink()
@@ -58,7 +59,7 @@ def test_under_a_lease_programs_and_commands_keep_name_and_times_but_take_new_en
 
 
 def test_a_new_ttl_waits_if_the_promised_times_do_not_fit_into_it(node):
-    first = node.keeper(lost=WATCHDOG + 'cut = "6s"')
+    first = node.keeper(lost=WATCHDOG + 'cut = "3s"')
     node.lease()
     assert node.keeper(store=ETCD + 'ttl = "8s"\nrenew = "2s"\n').deadlines() == first.deadlines()
 
@@ -119,7 +120,7 @@ def test_missing_or_damaged_terms_are_taken_from_what_runs(node, terms):
 
 def test_terms_that_cannot_be_written_do_not_change(node, monkeypatch):
     node.daemon()
-    monkeypatch.setattr(_terms.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
+    monkeypatch.setattr(_settling.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
     assert node.daemon(name="db").node.name == "node-1"
 
 

@@ -194,6 +194,10 @@ def test_a_command_understands_the_released_daemon(version: Version, command: st
         daemon.start()
         said = run_as_before(version, f"--socket {tmp_path}/control.sock {command}")
         daemon.join(LONG_S)
+    if command == "metrics --json":  # each new code of a finding is one more series
+        codes = {each["labels"].get("code") for each in before["said"]["json"][0]["samples"]}
+        samples = said["json"][0]["samples"]
+        samples[:] = [each for each in samples if each["labels"].get("code") in codes]
     assert still(said, before["said"]) == corrected(before["said"], version)
     assert heard == [talk["request"] for talk in before["talk"]]
 

@@ -276,6 +276,4 @@ def test_a_fencing_also_ends_a_use_without_a_lease(lab: Lab) -> None:
     lab.fencings = ManagerFencings(lab.view, lab.node.store, ME.node, users=lambda: [user])
     lab.look(0)
     lab.look(50)
-    lab.view.told = (done(55, user.node),)
-    lab.now_s = 60
-    assert run(lab.fencings.freed((), [user])) and lab.recorded == [(user.node, user.boot_id, False)]
+    assert lab.look(60, done(55, user.node)) == {user.node} and lab.recorded == [(user.node, user.boot_id, False)]

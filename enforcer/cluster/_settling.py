@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Writes the terms of this boot (``settings/_terms.py``) when a program starts.
+
+The terms change only while no lease depends on them:
+
+- The daemon applies a new name at its start, and a running keeper follows.
+- The keeper applies new times at its start.
+- Either applies another store, once ``settings/membership.py`` lets the node go there.
+
+The daemon removes a marker file before it asks for a lease, and creates it again after the last release. So a crash or
+a full run directory can only keep the terms as they are.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import logging
+import os
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from enforcer.cluster import machine
+from enforcer.cluster.identity import boot_id
+from enforcer.cluster.keeper_state import read_state
+from enforcer.linux import atomic_file
+from enforcer.lost import files
+from enforcer.lost.named import read_named
+from enforcer.settings import Settings, membership
+from enforcer.settings._terms import (
+    FILE,
+    NO_NAMES,
+    UNREADABLE,
+    are_for,
+    as_wanted,
+    free_marker,
+    in_force,
+    read,
+    under,
+    values,
+    with_values,
+)
+
+log = logging.getLogger(__name__)
+
+
+def are_binding(run_dir: Path, terms: Settings) -> bool:
+    """Tell whether a lease may depend on the terms."""
+    try:
+        free_marker(run_dir, terms.store).stat()
+        named = any(each.token or each.promised for each in read_named(run_dir))
+        return named or bool(files.read_promises(run_dir) or files.read_resets(run_dir))
+    except (OSError, ValueError):
+        return True
+
+
+def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings:
+    """Return the settings for a program that starts. ``change(terms)`` returns the terms that hold from now on.
+
+    Raises OSError if the first terms for a store cannot be written.
+    """
+    run_dir = Path(wanted.paths.run_dir)
+    if wanted.change and wanted.change.obstacle:
+        return in_force(wanted)
+    with _locked(run_dir):
+        stored = read(run_dir)
+        before = stored or _of_running_programs(wanted)
+        before = before if before and are_for(before, wanted.store) else None
+        chosen = under(change(before), wanted) if before else wanted
+        try:
+            if before is None:
+                free_marker(run_dir, chosen.store).touch()
+            if chosen.node.name not in NO_NAMES and (stored is None or values(stored) != values(chosen)):
+                atomic_file.write(run_dir / FILE, json.dumps(values(chosen)) + "\n", mode=0o600)
+        except OSError as error:
+            if before is None:
+                raise
+            log.error("cannot write the terms of this boot: %s", error)
+            return under(before, wanted)
+        return chosen
+
+
+def for_daemon(chosen: Settings) -> Settings:
+    """Settle the terms, with the wanted name unless a lease has the old one."""
+    wanted = as_wanted(chosen)
+
+    def renamed(terms: Settings) -> Settings:
+        stays = wanted.node.name in NO_NAMES or are_binding(Path(wanted.paths.run_dir), terms)
+        return terms if stays else replace(terms, node=wanted.node)
+
+    return settle(wanted, renamed)
+
+
+def _of_running_programs(wanted: Settings) -> Settings | None:
+    """Gather the terms from the files of programs that have written none, as those before 0.5.0."""
+    run_dir = Path(wanted.paths.run_dir)
+    if not any(os.path.lexists(run_dir / name) for name in (files.DEADLINE, membership.FILE)):
+        return None  # no store has answered in this boot
+    found = wanted
+    with contextlib.suppress(*UNREADABLE):
+        if files.read_promises(run_dir) and (deadline := files.read_deadline(run_dir)):
+            found = with_values(found, {"lost.cut": deadline.cut_s, "lost.hypervisor_pauses": "no"})
+    with contextlib.suppress(*UNREADABLE):
+        found = with_values(found, read_state(run_dir).settings)
+    with contextlib.suppress(*UNREADABLE):  # the leases have the daemon's name, if the keeper has another
+        newest = json.loads(Path(wanted.paths.state_dir, machine.FILE).read_bytes())["boots"][0]
+        if newest["boot_id"] == boot_id():
+            found = with_values(found, {"node.name": newest["node"]})
+    return found
+
+
+@contextlib.contextmanager
+def _locked(run_dir: Path) -> Iterator[None]:
+    """Keeper and daemon may start at once. Where the lock cannot be created, no terms can be written either."""
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):
+            run_dir.mkdir(parents=True, exist_ok=True, mode=0o755)
+            descriptor = os.open(run_dir / "terms.lock", os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            stack.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            stack.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)
+        yield
