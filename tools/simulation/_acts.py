@@ -37,7 +37,6 @@ SAFE = {  # enforcer.toml(5) lets disks stay in use for these
     "lvm": ("[paths]", 'lvm.whole_groups = ["another"]\n[paths]'),
     "disks": ("[paths]", 'disks.spare = "fs-uuid:3f0c8a52-6a3e-4c1b-9d54-0e6f1f7a2b90"\n[paths]'),
     "policy-dirs": ('policy.d"]', 'policy.d/50-san.toml"]'),
-    "log-dir": ('/log"', '/log/"'),
 }
 _EDITS = OF_TERMS | OF_CUT | SAFE
 _AFTERWARDS = (("kill-keeper",), ("kill-keeper",), ("restart",), ("kill-keeper", "restart"), ("reload",))
