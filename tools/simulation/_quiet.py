@@ -16,6 +16,7 @@ QUIET_S = 5.0
 CALM_S = 90.0
 AT_ONCE_S = 1.0  # a quiet cluster answers within this time
 _RECORDS = ("res", "conflict", "roster", "mount")
+_LONGEST_CALL_S = 30.0  # a request's deadline, and the grace for a slow etcd
 _AGENT_S = 8.0  # a fence agent has ended by then
 
 
@@ -24,6 +25,8 @@ def settle(site: Site) -> None:
     for node in (node for node in site.nodes if node.boot.host.on):
         until(lambda: not node.boot.host.on or all(x.ended for x in node.boot.users.threads), 10_000)  # noqa: B023
     until(lambda: not site.network.on_the_way, CALM_S)
+    if not until(lambda: not site.network.has_waiters(), _LONGEST_CALL_S):
+        fail("stuck", f"a node still waits for a lost answer, {_LONGEST_CALL_S:g} s after the last fault")
     if not until(lambda: _revive(site), CALM_S):
         fail("no-session", f"{CALM_S:g} s after the last fault, only {list(site.etcd.records('node/'))} have a session")
     nothing_stays(site, *_RECORDS)

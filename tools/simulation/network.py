@@ -11,7 +11,7 @@ from functools import partial
 from tools.simulation.conditions import Conditions, Fault
 from tools.simulation.etcd import Etcd, Json, text
 from tools.simulation.loop import Connection
-from tools.simulation.scheduler import world
+from tools.simulation.scheduler import Process, world
 
 PORT = 2379
 WRITES = ("grant", "release", "rewrite", "roster", "mounts", "record")  # the other kinds are "read" and "session"
@@ -29,6 +29,11 @@ class Network:
     def __init__(self, etcd: Etcd) -> None:
         self._etcd = etcd
         self.on_the_way: dict[int, tuple[str, Callable[[], None]]] = {}  # each with its fault, and its arrival
+        self._unanswered: list[tuple[Process, Connection]] = []
+
+    def has_waiters(self) -> bool:
+        """Tell whether a sender still waits for the lost answer to a write. That fault is not over then."""
+        return any(sender.alive and not x.is_closing() for sender, x in self._unanswered)
 
     def connect(self, conditions: Conditions, protocol: asyncio.Protocol) -> Connection:
         return Connection(protocol, partial(self._send, conditions))
@@ -74,6 +79,8 @@ class Network:
             silent = fault.name != "late-writes" and (fault.name == "stuck-writes" or dice.random() < 0.5)
             if not silent:
                 world.after(0.008, connection.deliver, dice.choice((None, _response(*_TIMED_OUT))))
+            elif kind in WRITES:
+                self._unanswered.append((world.thread.process, connection))
 
 
 def _journeys(fault: Fault) -> list[tuple[float, float | None]]:
