@@ -143,6 +143,8 @@ class Reservations:
                         await member.change(lambda roster: (roster, None))
                 except EnforcerError as error:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+                if in_use and not member.in_use():
+                    return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
             if member.deposed and member.in_use():
                 remedy = f"umount it here; enforcer uses {quote(lun)}"
                 return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=remedy)
