@@ -270,3 +270,25 @@ def test_all_members_of_an_older_mirror_are_cut_if_only_one_got_its_lease(stack,
             assert [x["guarantee"] for x in leases(site.nodes[1])] == ["cut"] and writable(one) == []
 
     check(story, stack=stack, takeover="cut", install_s=2 * READY_S + 1)
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_a_late_withdrawal_does_not_erase_a_use_that_has_begun_again(killed):
+    def story(site):
+        one = site.nodes[0]
+        on_the_way = site.network.on_the_way.values()
+        site.network.let_arrive = lambda _: None
+        _unguard(one)
+        use = hold(site, "mount")
+        sleep(2 * READY_S)
+        with one.conditions.under(Fault("stuck-writes", aim="record")):
+            end(use)
+            assert until(lambda: any(fault for fault, _ in on_the_way), 6, every_s=0.01)
+        hold(site, "mount")
+        if killed:
+            play(site, [Step("kill-daemon")])
+        assert until(lambda: not any(fault for fault, _ in on_the_way), 20, every_s=0.01)
+        sleep(7 * killed)  # only the daemon that has sent the write knows of it. Another one repairs the record
+        assert _published(site) and "node-0" in refusal(site, "mount", 1)["reason"]
+
+    check(story)

@@ -149,6 +149,7 @@ class EtcdStore:
         self._sure = SureTokens()
         self._same = client if isinstance(client, SameCluster) and client.grants else None
         self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
+        self._unanswered_publish = False  # it may still arrive, unless a newer one moves the record's revision
 
     @property
     def joining(self) -> str:
@@ -369,23 +370,30 @@ class EtcdStore:
         layout, node = self._layout, self.holder.node
         key, value = layout.seen(node), write_seen(self.holder, luns, policy_digest)
         mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
-        session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
-        alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
-        if alive and any(pair.value == value and pair.mod_revision > facts.create_revision for pair in seen):
-            return  # to write it again would make every other node read it again
-        try:
-            answer = await self._etcd.write(
-                self._if_session(facts),
-                # without a TTL: a node that fell silent may still have mounted what it saw
-                [put(key, value)],
-                budget_s=CALL_S,
-            )
-        except EtcdRefused as error:
-            if error.code == GRPC_NOT_FOUND:
-                raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper") from None
-            raise
-        if not answer.succeeded:
-            raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
+        for _ in range(2):  # an earlier write may arrive just before the first try
+            session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
+            alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
+            is_stored = any(pair.value == value and pair.mod_revision > facts.create_revision for pair in seen)
+            if alive and is_stored and not self._unanswered_publish:
+                return  # to write it again would make every other node read it again
+            self._unanswered_publish = True
+            try:
+                answer = await self._etcd.write(
+                    [*self._if_session(facts), if_modified_at(key, seen[0].mod_revision if seen else 0)],
+                    # without a TTL: a node that fell silent may still have mounted what it saw
+                    [put(key, value)],
+                    budget_s=CALL_S,
+                )
+            except EtcdRefused as error:
+                if error.code != GRPC_NOT_FOUND:
+                    raise
+                break
+            if answer.succeeded:
+                self._unanswered_publish = False
+                return
+            if not alive:
+                break
+        raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         fence = self._layout.fence(node, boot_id)

@@ -54,6 +54,7 @@ class OwnUses:
         self._unguarded = set[DevNum]()
         self._system = set[DevNum]()
         self._used = set[DevNum]()  # at the last look
+        self._used_before = set[DevNum]()  # in the round before
         self._inherited: frozenset[UnleasedUse] | None = None
         self._fitted_for: object = None
         self._told = frozenset[UnleasedUse]()
@@ -78,15 +79,16 @@ class OwnUses:
         """Tell whether it has named a use that can end before the node does."""
         return not all(use.system for use in self._told)
 
-    async def now(self) -> frozenset[UnleasedUse]:
-        """Look, and return as many as the store has room for. Call it once in each round."""
+    async def now(self, *, same_round: bool) -> frozenset[UnleasedUse]:
+        """Look, and return as many as the store has room for."""
         devices = self._devices
         await self._sort()
         uncovered = self._uncovered()
         suspects = self._used.union(uncovered or (), self._system, self._unguarded & devices.uses.all_noted())
         if self._unguarded - suspects:
             suspects |= self._unguarded & self._leases.uses.counted()
-        before, self._used = self._used, set()
+        before = self._used_before = self._used_before if same_round else self._used
+        self._used = set()
         found = set(self._inherited or ()) if uncovered is None or devices.unseen else set()
         mounted: set[DevNum] | None = None
         async for dev in in_portions(suspects):

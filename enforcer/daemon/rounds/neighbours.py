@@ -21,7 +21,7 @@ from enforcer.daemon.rounds._mark_names import MarkNames
 from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.linux import atomic_file
-from enforcer.model.disk_facts import STATE, USE, Published, read
+from enforcer.model.disk_facts import STATE, USE, Published, UnleasedUse, read, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import TAKEN_OVER, HeldLease, NodeRecord
 from enforcer.model.resource import ResourceId
@@ -114,19 +114,21 @@ class Neighbours:
         self._peer_uses = peer_uses
         self._absences = store if isinstance(store, TellsAbsences) else None
         self._sorted = _Sorted()
+        self._told_uses = frozenset[UnleasedUse]()
+        self._wrong_uses = frozenset[UnleasedUse]()  # in this node's record, at the last look
 
     async def look(self) -> Telling:
         """One look at the store, for all that a round asks it. Raises StoreUnavailable."""
         return await look_nearby(self._store)
 
-    async def publish(self) -> bool:
+    async def publish(self, *, same_round: bool = False) -> bool:
         """Tell the others what this node sees. False if they know it. Raises StoreUnavailable, LeaseLost."""
         mine, digest = await self._devices.publication.now(), self._policy.now.digest
         state = await self._report.state(mine) if self._report else ""
         if self._mark_names is not None:
             mine = await self._mark_names.added_to(mine)
         if self._own_uses is not None:
-            mine = replace(mine, uses=await self._own_uses.now())
+            mine = replace(mine, uses=await self._own_uses.now(same_round=same_round))
         if self._initiators is not None:
             mine = replace(mine, initiators=self._initiators(), reserves=True)
         old, kept = self.old_maps(), self._kept.to_publish() if self._kept else {}
@@ -137,6 +139,7 @@ class Neighbours:
         self._published = None  # a write without an answer may have been carried out
         await self._store.publish(told.entries(), digest)
         self._published = wanted
+        self._told_uses = told.uses
         return True
 
     async def withdraw_uses(self) -> None:
@@ -144,7 +147,7 @@ class Neighbours:
         if self._own_uses is not None and self._own_uses.has_data():
             with contextlib.suppress(EnforcerError, OSError):
                 async with asyncio.timeout(_WITHDRAW_S):
-                    await self.publish()
+                    await self.publish(same_round=True)
 
     def publish_again(self) -> None:
         """The store may have lost what was published."""
@@ -156,7 +159,10 @@ class Neighbours:
         nodes = await now.nodes()
         if self._peer_uses is not None:
             self._peer_uses.learn(nodes)
-        found = self._sorted = self._sorted.after(nodes, self._here)
+        found = self._sorted.after(nodes, self._here)
+        if found is not self._sorted:
+            self._check_own_uses(found.mine)
+        self._sorted = found
         peers = found.others if self._former is None else await self._former.others(found.others, now)
         if peers is not found.others:
             found = _Sorted(nodes, found.mine, peers, peers, all(each.live for each in peers))
@@ -183,6 +189,13 @@ class Neighbours:
                 self._to_remember = True
         self._heard = heard
         return changed
+
+    def _check_own_uses(self, records: Iterable[NodeRecord]) -> None:
+        """Repair the record after a late write, as of a killed daemon. Try once, because a store may drop entries."""
+        wrong = self._told_uses ^ uses_in([entry for record in records if record.live for entry in record.luns])
+        if wrong and wrong != self._wrong_uses:
+            self.publish_again()
+        self._wrong_uses = wrong
 
     def all_told(self) -> bool:
         """Tell whether every other node runs and has listed its disks. A silent one may have more disks by now."""
