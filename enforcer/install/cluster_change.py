@@ -97,9 +97,10 @@ def _check_watchdog(written: Settings) -> None:
         return
     fed = written.lost.tiers(Path("/proc/cpuinfo").read_text(errors="replace")).watchdog_s
     if not fed or written.lost.watchdog != terms.lost.watchdog:
+        keep = "keep it in [lost]; or " if written.store.kind is terms.store.kind else ""
         raise EnforcerError(
             f"{terms.lost.watchdog} has nowayout, and would reset this node under the new settings",
-            hint=f"keep it in [lost]; or boot with enforcer=off, and run {CONFIRM} then",
+            hint=f"{keep}boot with enforcer=off, and run {CONFIRM} then",
         )
 
 

@@ -104,5 +104,6 @@ class NodeVerbs:
         if used := sorted(str(use.resource) for use in uses_in(entries)):
             freed = f"{node} used {some(used)} without a lease. Other nodes are no longer refused that."
             left = f"{freed} {left}" if left else freed
-        self._notice("node-retire", f"{node} is retired, root on {self._me.node} says")
+        ends = f"; that ends its use of {some(used)}" if used else ""
+        self._notice("node-retire", f"{node} is retired, root on {self._me.node} says{ends}")
         return {"node": node, **({"note": left} if left else {})}
