@@ -27,7 +27,6 @@ from enforcer.cluster.identity import boot_id
 from enforcer.cluster.keeper_state import read_state
 from enforcer.linux import atomic_file
 from enforcer.lost import files
-from enforcer.lost.named import read_named
 from enforcer.settings import Settings, membership
 from enforcer.settings._terms import (
     FILE,
@@ -37,6 +36,7 @@ from enforcer.settings._terms import (
     as_wanted,
     free_marker,
     in_force,
+    may_hold_leases,
     read,
     under,
     values,
@@ -49,9 +49,7 @@ log = logging.getLogger(__name__)
 def are_binding(run_dir: Path, terms: Settings) -> bool:
     """Tell whether a lease may depend on the terms."""
     try:
-        free_marker(run_dir, terms.store).stat()
-        named = any(each.token or each.promised for each in read_named(run_dir))
-        return named or bool(files.read_promises(run_dir) or files.read_resets(run_dir))
+        return may_hold_leases(run_dir, terms.store) or bool(files.read_promises(run_dir) or files.read_resets(run_dir))
     except (OSError, ValueError):
         return True
 

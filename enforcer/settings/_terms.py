@@ -8,6 +8,7 @@ directory, whatever the settings and the host name say by now. ``cluster/_settli
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -46,6 +47,20 @@ def are_for(terms: Settings, store: Store) -> bool:
 def free_marker(run_dir: Path, store: Store) -> Path:
     """Name the file that exists while this node has no lease of a disk in that store, and asks for none."""
     return run_dir / f"no-lease-in-{store.kind}"
+
+
+def may_hold_leases(run_dir: Path, store: Store) -> bool:
+    """The marker stands for the leases of disks. Named leases have their own file: see ``lost/named.py``."""
+    import json
+
+    if not os.path.lexists(free_marker(run_dir, store)):
+        return True
+    try:
+        return any(each["token"] or each["promised"] for each in json.loads((run_dir / "named.json").read_bytes()))
+    except FileNotFoundError:
+        return False
+    except UNREADABLE:
+        return True
 
 
 def watchdog_never_stops(run_dir: Path) -> bool:

@@ -118,7 +118,7 @@ def _stay(written: Settings) -> Settings:
 def _binding_terms(paths: Paths) -> Settings | None:
     run_dir = Path(paths.run_dir)
     terms = _terms.read(run_dir)
-    return terms if terms and not os.path.lexists(_terms.free_marker(run_dir, terms.store)) else None
+    return terms if terms and _terms.may_hold_leases(run_dir, terms.store) else None
 
 
 def _doubt(memory: _Memory, written: Settings) -> str:

@@ -89,9 +89,14 @@ def test_a_lost_session_is_replaced_under_the_name_of_the_leases():
     check(story)
 
 
-def test_a_grant_without_an_answer_keeps_the_name():
+@pytest.mark.parametrize("before_the_first_round", [False, True])
+def test_a_grant_without_an_answer_keeps_the_name(before_the_first_round):
     def story(site):
         one = site.nodes[0]
+        if before_the_first_round:
+            with away(one):
+                play(site, [Step("kill-daemon")])
+                sleep(4.5)
         _rename_host(one)
         with one.conditions.under(Fault("lost-answers", aim="grant")):
             use = Use(site, Step("mount"))

@@ -79,7 +79,7 @@ def wire(
     )
     news = LeaseNews(base.news)
     writers = UnleasedWriters(devices, uncounted, disks)
-    binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state)
+    binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     peer_uses = PeerUses(store, me, devices)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Sized
+from collections.abc import Callable, Sized
 from pathlib import Path
 
 from enforcer.workflow.leasing.store_state import StoreState
@@ -14,7 +14,8 @@ from enforcer.workflow.leasing.store_state import StoreState
 class Binding:
     """``marker`` exists only while no lease is held or asked for. Ask for one inside ``with``, which raises OSError."""
 
-    def __init__(self, marker: Path, store: StoreState) -> None:
+    def __init__(self, marker: Path, store: StoreState, session: Callable[[], object]) -> None:
+        self._session = session
         self._marker = str(marker)
         self._store = store
         self._is_free = self._began_free = marker.exists()
@@ -37,7 +38,7 @@ class Binding:
 
         A store that has never let this node in may never do so, and then a new name may be the remedy.
         """
-        if self._store.adopted:
+        if self._store.adopted or self._session() is not None:
             self._rounds_in_doubt = 2
 
     def hear(self, held: Sized, _changed: object = None) -> None:

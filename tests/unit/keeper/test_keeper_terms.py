@@ -74,6 +74,8 @@ def test_a_named_lease_keeps_the_terms(node):
     node.keeper(lost='cut = "3s"')
     write_named(node.place, (Named("job", 7),))
     assert (node.daemon(name="db").node.name, node.keeper().lost.cut_s) == ("node-1", 3)
+    stays = node.keeper(name="db", store=ETCD + 'cluster = "other"\n')
+    assert stays.store.cluster != "other" and not stays.change.obstacle
 
 
 def test_a_node_leaves_sqlite_under_its_leases_but_no_cluster_that_is_not_remembered_yet(node):
