@@ -26,8 +26,18 @@ from enforcer.cluster.mount_board import HasMountBoard
 from enforcer.cluster.rebuilding import HasRebuilder, Report
 from enforcer.cluster.retiring import Retires
 from enforcer.cluster.rosters import HasRosters
-from enforcer.cluster.store import HearsOfUses, Joins, KeepsCleanReleases, TellsAbsences, TellsAtOnce, TellsNearby, look
+from enforcer.cluster.store import (
+    FindsUses,
+    HearsOfUses,
+    Joins,
+    KeepsCleanReleases,
+    TellsAbsences,
+    TellsAtOnce,
+    TellsNearby,
+    look,
+)
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disk_facts import Published, UnleasedUse
 from enforcer.model.errors import LeaseLost, StoreStopped
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.mounted import GuardedMount, MountedBy
@@ -217,6 +227,14 @@ async def others_see_that_a_lease_is_used(c: Cluster, _place: Path) -> None:
     await until(is_told)
 
 
+async def a_search_finds_the_uses_of_other_nodes(c: Cluster, _place: Path) -> None:
+    one, two = await pair(c)
+    uses = frozenset({UnleasedUse(ResourceId.parse("a/p1"), system=True)})
+    await one.store.publish(Published(frozenset({"a", "b"}), uses=uses).entries(), "digest")
+    await until(lambda: two.store.has_unleased_uses(["b", "a"]))
+    assert not await two.store.has_unleased_uses(["b"]) and not await one.store.has_unleased_uses(["a"])
+
+
 #: The protocol by which the code asks -> the first words of its row in the manual, and its trial.
 ABILITIES = {
     KeepsCleanReleases: ("Keeps the record for the veto", a_record_reaches_the_next_holder_and_no_later_one),
@@ -230,6 +248,7 @@ ABILITIES = {
     TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
+    FindsUses: ("Searches the uses", a_search_finds_the_uses_of_other_nodes),
     TellsAbsences: ("Leaves a deleted node out", a_silent_node_without_its_node_object_is_no_peer),
     HearsOfUses: ("Hears when", others_see_that_a_lease_is_used),
 }

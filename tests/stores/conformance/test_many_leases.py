@@ -80,4 +80,4 @@ def test_the_bench_counts_a_whole_daemon_on_sanlock(sanlock_hosts, tmp_path):
 
 def test_the_bench_counts_a_whole_daemon_on_kubernetes(kubernetes, tmp_path):
     uses, _ = first_uses(kubernetes.plane, tmp_path, 2)
-    assert [work.requests for work in uses] == [10, 9], "the first creates the DiskLease"
+    assert [work.requests for work in uses] == [11, 10], "the first creates the DiskLease"

@@ -201,6 +201,7 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     two.process.kill()
     two.process.wait()
     two.start(stack, code_of_0_3)
+    pace.until(LONG_S, lambda: "0.3.0" in one.ask("typed", "node", "list"), "the record of 0.3.0")
     one.comes_to_find(("peer-unknown", "node-2"))
     assert one.rows() == [("node-1", "ok", "on"), ("node-2", "unknown", "unknown")]
     take_turns(two, one)

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from lab_asking import play
+from lab_cluster import until
 from lab_waiting import LONG_S
 
 from enforcer.model.disk_facts import Published, UnleasedUse
@@ -24,6 +25,7 @@ def test_a_use_refuses_what_it_meets_until_its_node_is_fenced(cluster):
         )
         await one.store.publish(Published(frozenset(), uses=uses).entries(), "digest")
         peers = PeerUses(two.store, two.holder, SimpleNamespace(alone=False))
+        await until(lambda: against("a"))  # an API server answers from its cache
         for name in ("a", "a/p1", "b/p1"):
             assert [each.lease.holder for each in (await against(name)).users] == [one.holder]
         assert not await against("a/p2") and not await against("c")

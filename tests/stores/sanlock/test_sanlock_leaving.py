@@ -128,7 +128,8 @@ def test_a_node_that_changes_its_store_leaves(node: Node, monkeypatch: pytest.Mo
     store = Store(StoreKind.SANLOCK, cluster=node.disk.name, device=node.disk.device, host_id=1)
     membership.remember(replace(written, store=store))
     monkeypatch.setattr(Sight, "tables", lambda _: DictTables())
-    assert cluster_change.move(settings.load(), written, None) == []
+    (note,) = cluster_change.move(settings.load(), written, None)
+    assert "enforcer node retire" in note, "no daemon has run here, so the old cluster cannot be told"
     assert not node.is_in() and settings.load() == written
 
 
