@@ -23,7 +23,7 @@ RESTARTS = ("restart", "kill-daemon", "kill-keeper", "reload")
 LAPSES = ("lapse", "race", "outage")
 _MARGIN_S = 5.6  # "35.6 s at most", with a ttl of 30 s
 _MOVE_S = 2.0  # the holder waits a moment after a close
-_OLDER_MOVE_S = 7.0  # a look at all processes must confirm the end of an older use, and that comes every 5 s
+_OLDER_ARRAY_S = 5.0  # the lease of an array from before the gate goes with the next round
 _STOP_S = 30.0  # then systemd kills the daemon
 _LONG_S = 1000.0
 _GUARANTEES = {"none": "none", "cut": "cut", "reserve": "reservation"}
@@ -260,7 +260,8 @@ class _Run:
         """The taker comes when the use has only just ended."""
         self._held.end()
         sleep(0 if self._drill.older else self._dice.choice((0, 0.1, 2)))
-        self._must_take(self._take(), "stuck", _OLDER_MOVE_S if self._drill.older else _MOVE_S)
+        is_older_array = self._drill.older and self._site.setup.stack == "md"
+        self._must_take(self._take(), "stuck", _OLDER_ARRAY_S if is_older_array else _MOVE_S)
 
     def _shut_down(self) -> None:
         """A node that shuts down in order needs no takeover."""

@@ -153,6 +153,8 @@ class LettingGo:
             if held is None or quiet_ns > _MOST_NS:
                 del self._ended[resource]
             elif self._is_unused(resource) and (ended.entry or ended.listed < _PROMPTLY or quiet_ns > _QUIET_NS):
+                if not ended.listed:
+                    held.looked_ns = 0  # the pause between looks for an older use would outlast a mount of btrfs
                 ended.listed += not ended.entry
                 ended.entry = f"{_mark(held.lease)}.{ended.listed % 256:02x}"
                 found[ended.entry] = resource
