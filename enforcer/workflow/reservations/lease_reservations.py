@@ -272,7 +272,9 @@ class Reservations:
                 return
             deposed = [each.boot for each in roster.members if each.deposed]
             if deposed and not report.type and not await self.look([ResourceId(lun)]) and self.trouble.get(lun) == "":
-                self._notice("alarm", f"{lun}: the storage has lost the reservation that held {deposed[0][0]} back")
+                # An eviction that was only begun may never have reserved the LUN, and has freed no lease.
+                if evicted := [each.node for each in roster.members if each.role is Role.EVICTED]:
+                    self._notice("alarm", f"{lun}: the storage has lost the reservation that held {evicted[0]} back")
                 self._evictions[lun] = asyncio.create_task(self.evict_now(lun, deposed, shared=True))
 
     async def admit(self, mapped: DevNum | None, paths: Collection[Device]) -> str:
