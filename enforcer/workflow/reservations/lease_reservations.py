@@ -10,6 +10,7 @@ as any other. ``joining.py`` has the rules.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
@@ -44,6 +45,7 @@ __all__ = ["IN_USE", "LAYER", "LOOK_S", "MOVE_S", "TRIES", "UNANSWERED", "Reserv
 log = logging.getLogger(__name__)
 LAYER = "scsi-pr"
 SHOWS = "enforcer who DEVICE shows its keys"
+_LOOK_S = 1.0  # for a look of the watch that is under way
 _UNNAMED = "[lost] reservation does not name it on this node"
 
 
@@ -137,6 +139,8 @@ class Reservations:
                 self.trouble.pop(lun, None)
                 continue
             member = self.member(lun)
+            if in_use and member.role is Role.WRITER and await _awaits_roster(member):
+                return Denied(Standing.UNKNOWN, f"{lun}: this node may have been evicted from it", remedy="try again")
             if member.in_use() and (in_use or not member.known) and not member.lock.locked():
                 try:
                     async with member.lock:
@@ -401,3 +405,11 @@ def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
     if reason := joining.needs_reservation(roster, me):
         raise EnforcerError(reason)
     return leaving.lowered(roster, me), None
+
+
+async def _awaits_roster(member: Membership) -> bool:
+    """Tell whether a writer that has lost its lease must wait to learn why. A new lease would hinder its successor."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_LOOK_S), member.lock:
+            return False
+    return not member.known
