@@ -54,6 +54,12 @@ class Disks(disks.Disks):
         finally:
             self._own.remove(device)
 
+    @contextlib.contextmanager
+    def device_mapper(self) -> Iterator[OpenDisk]:
+        maps = (each for each in self._block.devices.values() if each.dev in self.mapper.names)
+        self.mapper.opens = {each.dev: int(self._block.is_open(each)) for each in maps}
+        yield self.mapper
+
     def behind(self, tid: int, path: bytes) -> DevNum | None:
         return next((dev for dev, each in self._block.devices.items() if path == f"/dev/{each.name}".encode()), None)
 
