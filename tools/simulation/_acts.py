@@ -41,6 +41,7 @@ SAFE = {  # enforcer.toml(5) lets disks stay in use for these
 _EDITS = OF_TERMS | OF_CUT | SAFE
 _AFTERWARDS = (("kill-keeper",), ("kill-keeper",), ("restart",), ("kill-keeper", "restart"), ("reload",))
 _GRANT_S = 5.0
+_EDITING = "editing"
 
 
 def edit(site: Site, step: Step, do: Callable[[Step], None]) -> None:
@@ -49,14 +50,16 @@ def edit(site: Site, step: Step, do: Callable[[Step], None]) -> None:
     boot = node.boot
     use = Use(site, step._replace(what="mount", twist="", for_s=step.for_s + 1))
     until(lambda: use.ready or use.thread.ended, _GRANT_S, every_s=0.05)
-    if not use.ready or not _holds(site, boot) or node.conditions.had((EDITED,), 0):
+    if not use.ready or not _holds(site, boot) or node.conditions.had((_EDITING,), 0):
         return
     file, before = node.place / "enforcer.toml", node.settings
     text = file.read_text()
     world.say("plan", f"{node.name}: an edit of {step.twist}")
+    # A program that has started under the edit keeps it, so the undone edit is pending in its turn.
+    boot.at_end.enter_context(node.conditions.under(Fault(EDITED, hits=1)))
     with contextlib.ExitStack() as undo:
         boot.at_end.callback(undo.close)
-        for cause in (EDITED, *[OTHER_CLUSTER] * (step.twist == "cluster")):
+        for cause in (_EDITING, *[OTHER_CLUSTER] * (step.twist == "cluster")):
             undo.enter_context(node.conditions.under(Fault(cause, hits=1)))
         undo.callback(file.write_text, text)
         undo.callback(setattr, node, "settings", before)
