@@ -265,6 +265,8 @@ class _Run:
 
     def _shut_down(self) -> None:
         """A node that shuts down in order needs no takeover."""
+        if self._drill.meanwhile == "outage":
+            until_joined(self._site)  # a node that was away waits for its peers' answer, up to a ttl
         daemon = self._boot.running["daemon"]
         self._held.end()
         self._boot.terminate()
