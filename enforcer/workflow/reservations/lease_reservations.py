@@ -133,13 +133,16 @@ class Reservations:
         ``in_use``: something here used them before there was a lease. It may have written, so nothing is promised.
         """
         wanted = list(resources)
-        for lun in sorted({r.lun for r in wanted}) if self.wanted else ():
+        # A refusal for one half of a mirror must come before the other half is noted as unreserved.
+        for lun in sorted({r.lun for r in wanted}, key=lambda x: (not self.deposed(x), x)) if self.wanted else ():
             named = self._is_named(lun)
             if not named and not self._luns.may_be_ours(lun):
                 self.trouble.pop(lun, None)
                 continue
             member = self.member(lun)
-            if in_use and member.role is Role.WRITER and await _awaits_roster(member):
+            if member.lock.locked() and (in_use or not member.known) and member.in_use():
+                await _let_look_end(member)
+            if in_use and member.role is Role.WRITER and not member.known and member.lock.locked():
                 return Denied(Standing.UNKNOWN, f"{lun}: this node may have been evicted from it", remedy="try again")
             if member.in_use() and (in_use or not member.known) and not member.lock.locked():
                 try:
@@ -407,9 +410,8 @@ def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
     return leaving.lowered(roster, me), None
 
 
-async def _awaits_roster(member: Membership) -> bool:
-    """Tell whether a writer that has lost its lease must wait to learn why. A new lease would hinder its successor."""
+async def _let_look_end(member: Membership) -> None:
+    """Wait a moment for the lock. Without its roster, a member can tell neither its reservation nor its eviction."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_LOOK_S), member.lock:
-            return False
-    return not member.known
+            return
