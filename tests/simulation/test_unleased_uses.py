@@ -288,7 +288,6 @@ def test_a_late_withdrawal_does_not_erase_a_use_that_has_begun_again(killed):
         if killed:
             play(site, [Step("kill-daemon")])
         assert until(lambda: not any(fault for fault, _ in on_the_way), 20, every_s=0.01)
-        sleep(7 * killed)  # only the daemon that has sent the write knows of it. Another one repairs the record
         assert _published(site) and "node-0" in refusal(site, "mount", 1)["reason"]
 
     check(story)

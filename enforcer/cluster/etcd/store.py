@@ -93,6 +93,7 @@ from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
+from enforcer.model.disk_facts import uses_in
 from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (
     UNHEARD,
@@ -149,7 +150,8 @@ class EtcdStore:
         self._sure = SureTokens()
         self._same = client if isinstance(client, SameCluster) and client.grants else None
         self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
-        self._unanswered_publish = False  # it may still arrive, unless a newer one moves the record's revision
+        # It may still arrive, unless a newer one moves the record's revision. None: only an earlier daemon would know.
+        self._unanswered_publish: bool | None = None
 
     @property
     def joining(self) -> str:
@@ -370,6 +372,8 @@ class EtcdStore:
         layout, node = self._layout, self.holder.node
         key, value = layout.seen(node), write_seen(self.holder, luns, policy_digest)
         mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
+        if self._unanswered_publish is None and uses_in(luns):
+            self._unanswered_publish = True
         for _ in range(2):  # an earlier write may arrive just before the first try
             session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
             alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
