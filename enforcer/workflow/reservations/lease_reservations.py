@@ -10,7 +10,6 @@ as any other. ``joining.py`` has the rules.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
@@ -25,7 +24,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Denied, Guarantee, HeldLease, Holder, Lease, Liveness, Standing
 from enforcer.model.reservation import Report
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
-from enforcer.model.roster import Boot, Role, Roster, boot_of
+from enforcer.model.roster import Boot, Member, Role, Roster, boot_of
 from enforcer.storage import caches
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
@@ -133,31 +132,17 @@ class Reservations:
         ``in_use``: something here used them before there was a lease. It may have written, so nothing is promised.
         """
         wanted = list(resources)
+        luns = {lun: self._is_named(lun) for lun in sorted({r.lun for r in wanted})} if self.wanted else {}
         # A refusal for one half of a mirror must come before the other half is noted as unreserved.
-        for lun in sorted({r.lun for r in wanted}, key=lambda x: (not self.deposed(x), x)) if self.wanted else ():
-            named = self._is_named(lun)
-            if not named and not self._luns.may_be_ours(lun):
+        for lun, named in luns.items():
+            if (named or self._luns.may_be_ours(lun)) and (denied := await _if_evicted(self.member(lun), in_use)):
+                return denied
+        for lun, named in luns.items():
+            if not named:
                 self.trouble.pop(lun, None)
                 continue
             member = self.member(lun)
-            if member.lock.locked() and (in_use or not member.known) and member.in_use():
-                await _let_look_end(member)
-            if in_use and member.role is Role.WRITER and not member.known and member.lock.locked():
-                return Denied(Standing.UNKNOWN, f"{lun}: this node may have been evicted from it", remedy="try again")
-            if member.in_use() and (in_use or not member.known) and not member.lock.locked():
-                try:
-                    async with member.lock:
-                        await member.change(lambda roster: (roster, None))
-                except EnforcerError as error:
-                    return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
-                if in_use and not member.in_use():
-                    return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
-            if member.deposed and member.in_use():
-                remedy = f"umount it here; enforcer uses {quote(lun)}"
-                return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=remedy)
-            if not named:
-                self.trouble.pop(lun, None)
-            elif in_use or (member.in_use() and member.role is not Role.WRITER):
+            if in_use or (member.in_use() and member.role is not Role.WRITER):
                 self._troubled(lun, IN_USE)
             else:
                 try:
@@ -410,8 +395,30 @@ def _lowered(me: Boot, roster: Roster) -> tuple[Roster, None]:
     return leaving.lowered(roster, me), None
 
 
-async def _let_look_end(member: Membership) -> None:
-    """Wait a moment for the lock. Without its roster, a member can tell neither its reservation nor its eviction."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_LOOK_S), member.lock:
-            return
+async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
+    """Refuse a LUN that is in use here since before an eviction. A new lease would hinder the next holder."""
+    lun, entry = member.lun, member.entry
+    if member.in_use() and (in_use or not member.known):
+        try:
+            entry = await _read_entry(member)
+        except EnforcerError as error:
+            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
+        if in_use and not member.in_use():
+            return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
+    if entry is not None and entry.deposed and member.in_use():
+        return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
+    return None
+
+
+async def _read_entry(member: Membership) -> Member | None:
+    """Read the roster. The member learns from it only under its lock, which a slow path can hold for long."""
+    try:
+        async with asyncio.timeout(_LOOK_S):
+            await member.lock.acquire()
+    except TimeoutError:
+        return (await member.read()).member(member.me)
+    try:
+        await member.change(lambda roster: (roster, None))
+    finally:
+        member.lock.release()
+    return member.entry
