@@ -139,3 +139,18 @@ def test_a_live_holder_that_the_cluster_manager_has_evicted_loses_its_mirror():
         assert (writable(one), writable(two)) == ([], ["sda", "sdb"])
 
     check(story, takeover="reserve", stack="md")
+
+
+def test_an_eviction_does_not_wait_out_the_lost_answer_to_a_write():
+    def story(site):
+        one, two = site.nodes
+        hold(site, "open")
+        one.power_off()
+        _wait_until_preemptible(two)
+        with two.conditions.under(Fault("stuck-writes", aim="roster")) as fault:
+            first = Use(site, Step("open", 1))
+            assert until(lambda: fault.hits, 5, every_s=0.001)
+        site.network.on_the_way.clear()
+        assert first.worked() or works(site, "open", 1)
+
+    check(story, takeover="reserve")

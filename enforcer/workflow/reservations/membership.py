@@ -12,8 +12,8 @@ from functools import partial
 from typing import TypeVar
 
 from enforcer.cluster.rosters import Rosters
-from enforcer.model.errors import EnforcerError
-from enforcer.model.request_clock import during
+from enforcer.model.errors import EnforcerError, StoreUnavailable
+from enforcer.model.request_clock import during, own_limits
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Boot, Member, Role, Roster
@@ -111,6 +111,8 @@ class Membership:
         if self.ports.unanswered:
             return Step(End.REFUSED, UNANSWERED)
         progress, self.joining = Progress(), bool(goal.leases)
+        # All callers wait for one eviction, so a lost answer must not use up its time. A slow store gets the rest.
+        may_retry = bool(goal.victims)
         try:
             await self.note_and_wait()
             for attempt in range(TRIES + joining.PATIENCE):
@@ -119,7 +121,15 @@ class Membership:
                 if not attempt and report.keys - {self.entry.key if self.entry is not None else 0}:
                     goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys))
                 now = replace(goal, me=self.newcomer(kept=any(map(is_kept, report.keys))), in_use=self.in_use())
-                _, step = await self.change(partial(joining.advance, report=report, goal=now, progress=progress))
+                advance = partial(joining.advance, report=report, goal=now, progress=progress)
+                try:
+                    with own_limits() if may_retry else contextlib.nullcontext():
+                        _, step = await self.change(advance)
+                except StoreUnavailable:
+                    if not may_retry:
+                        raise
+                    may_retry = False
+                    continue
                 if step.end is End.UNFIT and not report.type and (await self.ports.report()).type:
                     continue  # another node has reserved since that report, so nothing has vanished
                 if step.end is not None:
