@@ -57,8 +57,8 @@ from enforcer.cluster.claims import (
     weakest,
 )
 from enforcer.cluster.etcd import cleans
+from enforcer.cluster.etcd._seen_record import SeenRecord
 from enforcer.cluster.etcd.api import (
-    GRPC_NOT_FOUND,
     Etcd,
     delete,
     delete_prefix,
@@ -70,7 +70,7 @@ from enforcer.cluster.etcd.api import (
     put,
 )
 from enforcer.cluster.etcd.board import EtcdBoard
-from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, EtcdUnusable, Json
+from enforcer.cluster.etcd.client import EtcdCaller, EtcdUnusable, Json
 from enforcer.cluster.etcd.grants import grant_ops, turn_key
 from enforcer.cluster.etcd.joining import Joining
 from enforcer.cluster.etcd.mount_board import EtcdMountBoard
@@ -83,7 +83,6 @@ from enforcer.cluster.etcd.records import (
     utc_now,
     write_fence,
     write_lease,
-    write_seen,
 )
 from enforcer.cluster.etcd.rosters import EtcdRosters
 from enforcer.cluster.etcd.same_cluster import SameCluster
@@ -93,7 +92,6 @@ from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.disk_facts import uses_in
 from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (
     UNHEARD,
@@ -150,8 +148,7 @@ class EtcdStore:
         self._sure = SureTokens()
         self._same = client if isinstance(client, SameCluster) and client.grants else None
         self._joining = Joining(self._etcd, self._layout, holder, ttl_s) if self._same is not None else None
-        # It may still arrive, unless a newer one moves the record's revision. None: only an earlier daemon would know.
-        self._unanswered_publish: bool | None = None
+        self._seen = SeenRecord(self._etcd, self._layout, holder, CALL_S)
 
     @property
     def joining(self) -> str:
@@ -369,35 +366,8 @@ class EtcdStore:
         facts = self._session()
         if facts is None:
             raise SessionMissing(NO_SESSION, hint="systemctl status enforcer-keeper")
-        layout, node = self._layout, self.holder.node
-        key, value = layout.seen(node), write_seen(self.holder, luns, policy_digest)
-        mine = [get(layout.node(node)), get(layout.fence(node, self.holder.boot_id)), get(key)]
-        if self._unanswered_publish is None and uses_in(luns):
-            self._unanswered_publish = True
-        for _ in range(2):  # an earlier write may arrive just before the first try
-            session, fences, seen = (await self._etcd.read(mine, budget_s=CALL_S)).ranges
-            alive = not fences and any(pair.create_revision == facts.create_revision for pair in session)
-            is_stored = any(pair.value == value and pair.mod_revision > facts.create_revision for pair in seen)
-            if alive and is_stored and not self._unanswered_publish:
-                return  # to write it again would make every other node read it again
-            self._unanswered_publish = True
-            try:
-                answer = await self._etcd.write(
-                    [*self._if_session(facts), if_modified_at(key, seen[0].mod_revision if seen else 0)],
-                    # without a TTL: a node that fell silent may still have mounted what it saw
-                    [put(key, value)],
-                    budget_s=CALL_S,
-                )
-            except EtcdRefused as error:
-                if error.code != GRPC_NOT_FOUND:
-                    raise
-                break
-            if answer.succeeded:
-                self._unanswered_publish = False
-                return
-            if not alive:
-                break
-        raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
+        if not await self._seen.publish(luns, policy_digest, facts, self._if_session(facts)):
+            raise SessionEnded(NO_SESSION, hint="systemctl status enforcer-keeper")
 
     async def fence_confirm(self, node: str, boot_id: str, by: str, *, force: bool = False) -> None:
         fence = self._layout.fence(node, boot_id)
