@@ -190,6 +190,14 @@ class Joins(Protocol):
 
 
 @runtime_checkable
+class TellsStarts(Protocol):
+    """A store in which a new boot speaks before it has a session. That proves nothing, and frees no lease."""
+
+    async def starting_boot(self, node: str) -> str:
+        """Name the boot that has spoken last for a node without a session, or "". Raises StoreUnavailable."""
+
+
+@runtime_checkable
 class HearsOfUses(Protocol):
     """A store that wants to hear, beside all that, when a lease is put to use."""
 

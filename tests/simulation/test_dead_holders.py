@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""A node loses its power while it holds a part of a mirror, or one side of a hand-over."""
+"""A node loses its power while it holds a disk, a part of a mirror, or one side of a hand-over."""
 
 import pytest
 from lab_site import TTL_S, ask, check, end, hold, leases, refusal, works, writable
 
+from tools.simulation.conditions import Fault
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.tasks import running
 
@@ -70,3 +71,22 @@ def test_a_death_in_a_migration_frees_nothing(dies, step):
         assert works(site, "guest", number)
 
     check(story, stack="volumes")
+
+
+@pytest.mark.parametrize("new_boot_hangs", [False, True])
+def test_a_holder_that_has_booted_again_is_switched_off_only_if_it_gets_no_session(new_boot_hangs):
+    def story(site):
+        one, two = site.nodes
+        hold(site, "open")
+        sleep(TTL_S)
+        one.power_off()
+        one.power_on()
+        assert until(lambda: site.etcd.records("join/")[one.name]["boot_id"] == one.boot.id, TTL_S / 2)
+        if new_boot_hangs:
+            site.judges.evicted = lambda *_: None
+        with one.conditions.under(Fault("away") if new_boot_hangs else Fault("late-answers", 4, "session")):
+            assert until(lambda: one.name not in site.etcd.records("node/"), TTL_S, every_s=0.01)
+            assert until(lambda: works(site, "open", 1), 20, every_s=1), two.refusals
+        assert one.boot.host.on is not new_boot_hangs
+
+    check(story, agents="on-demand")

@@ -124,6 +124,11 @@ class Joining:
         finally:
             self._speaking = False
 
+    def boot_of(self, node: str, now: Records) -> str:
+        """Name the boot of a node that has spoken last, or ""."""
+        word = dict(map(self._word, now.below[self._layout.joins])).get(node)
+        return word.boot_id if word else ""
+
     async def _write(self, said: Mapping[str, object]) -> int:
         """Return the record's revision, or 0 if the store has refused the write."""
         record = put(self._layout.join(self._me.node), write_value({"boot_id": self._me.boot_id, **said}))

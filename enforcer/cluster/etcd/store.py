@@ -163,6 +163,13 @@ class EtcdStore:
         """See Attended."""
         return self._snapshots.attendance.watched
 
+    async def starting_boot(self, node: str) -> str:
+        """See TellsStarts."""
+        seen = await self.look()
+        if self._joining is None or seen.records is None or node in seen.now.sessions:
+            return ""
+        return self._joining.boot_of(node, seen.records)
+
     async def open(self) -> None:
         """Nothing to prepare: a store that cannot be reached yet must not keep the daemon from starting."""
 

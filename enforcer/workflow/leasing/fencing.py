@@ -24,6 +24,7 @@ manager, once at a time for each node, and after a failure not before ``FIRST_PA
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
@@ -32,7 +33,7 @@ from functools import partial
 from enforcer.cluster.attendance import Attended
 from enforcer.cluster.claims import fence_command, why_unproven
 from enforcer.cluster.fence_agent import WasOff
-from enforcer.cluster.store import LeaseStore
+from enforcer.cluster.store import LeaseStore, TellsStarts
 from enforcer.cluster.view import ClusterView, Quorum
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError, StoreUnavailable
@@ -48,6 +49,7 @@ AGAIN_S = 1.0  # between two questions to a store that does not answer
 SEEN_NS = 600_000_000_000  # so long it counts that a boot was seen going off; a wrong plug may show only later
 SLACK_S = 10.0
 CLOSE_S = 2.0
+_START_S = 5.0  # for the session of a node that has booted again
 
 Notice = Callable[[str, str, Mapping[str, object]], None]
 
@@ -167,6 +169,8 @@ class Fences:
 
     async def _in_the_way(self, node: str, *, alive: bool, demanded: bool) -> list[HeldLease]:
         """What ``node`` holds and its fencing would free, if it may be fenced now. Raises EnforcerError."""
+        if demanded:
+            await self._await_new_boot(node)
         held = [h for h in await self._leases(demanded=demanded) if h.lease.holder.node == node]
         if self._peer_uses is not None and not demanded and not any(h.liveness in GONE for h in held):
             held += await self._peer_uses.as_leases(node)
@@ -184,6 +188,20 @@ class Fences:
                 hint=f"unmount there; or enforcer fence run {node} --alive, which ends its uses with its power",
             )
         return wanted
+
+    async def _await_new_boot(self, node: str) -> None:
+        """Give a node that has booted again the time to open its session, which frees its old leases.
+
+        It cannot do that before its old session has expired, and that very moment makes its fencing due.
+        """
+        if not isinstance(self._store, TellsStarts):
+            return
+        with contextlib.suppress(TimeoutError, StoreUnavailable):
+            async with asyncio.timeout(_START_S):
+                while boot_id := await self._store.starting_boot(node):
+                    if any(held.lease.holder.boot_id == boot_id for held in await self._store.leases()):
+                        return
+                    await asyncio.sleep(AGAIN_S / 4)
 
     async def _leases(self, *, demanded: bool) -> tuple[HeldLease, ...]:
         """All leases; if ``demanded``, only while the cluster has its quorum. Raises EnforcerError."""
