@@ -2,7 +2,7 @@
 """A node loses its power while it holds a disk, a part of a mirror, or one side of a hand-over."""
 
 import pytest
-from lab_site import TTL_S, ask, check, end, hold, leases, refusal, works, writable
+from lab_site import TTL_S, ask, away, check, end, hold, leases, refusal, works, writable
 
 from tools.simulation.conditions import Fault
 from tools.simulation.scheduler import sleep, until
@@ -88,5 +88,10 @@ def test_a_holder_that_has_booted_again_is_switched_off_only_if_it_gets_no_sessi
             assert until(lambda: one.name not in site.etcd.records("node/"), TTL_S, every_s=0.01)
             assert until(lambda: works(site, "open", 1), 20, every_s=1), two.refusals
         assert one.boot.host.on is not new_boot_hangs
+        if not new_boot_hangs:
+            hold(site, "open")
+            with away(one):
+                assert until(lambda: one.name not in site.etcd.records("node/"), 2 * TTL_S)
+                assert until(lambda: works(site, "open", 1), 6, every_s=1), "the wait has counted as a failed fencing"
 
     check(story, agents="on-demand")

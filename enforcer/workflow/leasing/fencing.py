@@ -75,6 +75,10 @@ class _Pause:
     flag: str
 
 
+class _NothingToFree(EnforcerError):
+    """A fencing is not needed, which is no failure of the agent."""
+
+
 class Fences:
     """Runs the agents. ``notice(kind, sentence, facts)`` writes to the audit log."""
 
@@ -179,7 +183,7 @@ class Fences:
             self._went_off.pop((node, boot_id), None)  # what was seen going off was another machine
         wanted = [h for h in held if h.liveness in GONE or h.liveness is Liveness.LIVE]
         if not wanted:
-            raise EnforcerError(f"{node} holds no lease that waits for its fencing", hint="enforcer who")
+            raise _NothingToFree(f"{node} holds no lease that waits for its fencing", hint="enforcer who")
         if doubted := next((h for h in wanted if h.namesake), None):  # nobody knows which machine its agent reaches
             raise EnforcerError(why_unproven(doubted), hint=fence_command(doubted.lease.holder))
         if live and not alive:
@@ -285,6 +289,8 @@ class Fences:
         pause, why, flag = FIRST_PAUSE_S, "", ""
         try:
             await self.run(node, asked_by="because its lease is wanted here", demanded=True)
+        except _NothingToFree:
+            pause = 0.0
         except EnforcerError as error:
             why, flag = str(error), " --was-off" if isinstance(error, WasOff) else ""
         except Exception as error:
