@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Real daemons evict a holder by reservations: not too early, and from all that belongs together."""
 
+import pytest
 from lab_site import (
     TTL_S,
     ask,
@@ -141,7 +142,8 @@ def test_a_live_holder_that_the_cluster_manager_has_evicted_loses_its_mirror():
     check(story, takeover="reserve", stack="md")
 
 
-def test_an_eviction_does_not_wait_out_the_lost_answer_to_a_write():
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_an_eviction_does_not_wait_out_the_lost_answer_to_a_write(is_stored):
     def story(site):
         one, two = site.nodes
         hold(site, "open")
@@ -150,7 +152,30 @@ def test_an_eviction_does_not_wait_out_the_lost_answer_to_a_write():
         with two.conditions.under(Fault("stuck-writes", aim="roster")) as fault:
             first = Use(site, Step("open", 1))
             assert until(lambda: fault.hits, 5, every_s=0.001)
-        site.network.on_the_way.clear()
-        assert first.worked() or works(site, "open", 1)
+        if is_stored:
+            site.network.let_arrive("stuck-writes")
+        else:
+            site.network.on_the_way.clear()
+        assert until(lambda: _roles(site)["node-0"] == "evicted", 20)
+        first.worked()  # its deadline may have passed
+        assert works(site, "open", 1)
 
     check(story, takeover="reserve")
+
+
+def test_a_new_daemon_with_slow_disks_promises_the_reservation_that_the_node_has():
+    def story(site):
+        one, two = site.nodes
+        hold(site, "open")
+        sleep(3)
+        with one.conditions.under(Fault("slow-disks", 1.5, "keys")):
+            play(site, [Step("kill-daemon")])
+            assert until(lambda: one.boot.verb("status").get("ok"), 30, every_s=0.1)
+            sleep(0.1)
+            hold(site, "open", disk=1)
+        assert [lease["guarantee"] for lease in leases(one)] == ["reservation"] * 2
+        one.power_off()
+        _wait_until_preemptible(two)
+        assert works(site, "open", 1, disk=1)
+
+    check(story, takeover="reserve", stack="partitions")

@@ -411,12 +411,15 @@ async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
 
 
 async def _read_entry(member: Membership) -> Member | None:
-    """Read the roster. The member learns from it only under its lock, which a slow path can hold for long."""
+    """Read the roster. A slow path can hold the member's lock for long, and without it no entry is replaced."""
     try:
         async with asyncio.timeout(_LOOK_S):
             await member.lock.acquire()
     except TimeoutError:
-        return (await member.read()).member(member.me)
+        entry = (await member.read()).member(member.me)
+        if member.entry is None and not member.known:  # a new daemon would take its own reservation for none
+            member.entry = entry
+        return entry
     try:
         await member.change(lambda roster: (roster, None))
     finally:
