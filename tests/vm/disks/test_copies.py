@@ -38,11 +38,10 @@ class Backup:
         said = self.cluster.ask(node, "policy-reload")
         assert "generation" in said, said
 
-    def snapshot(self) -> None:
+    def snapshot(self, host: bytes = b"host-of-node1") -> None:
         self.cluster.nodes[0].run("sync", check=True)
         with self.cluster.private.image.open("r+b") as copy:
-            # The MMP mark of a node of the cluster would need no key.
-            copy.write(self.cluster.forgotten.image.read_bytes().replace(b"host-of-node1", b"host-of-other"))
+            copy.write(self.cluster.forgotten.image.read_bytes().replace(b"host-of-node1", host))
 
     def refusal(self, node: Node, command: str) -> dict[str, str]:
         before = self.cluster.now_ns(node)
@@ -61,7 +60,7 @@ def backup(cluster: Cluster, spoils: None) -> Backup:
 def test_the_copy_of_a_mounted_ext4_with_mmp_mounts_with_the_key(backup: Backup, story: Story, one: Node, two: Node):
     story.works(one, f"mkfs.ext4 -qF -O mmp,^metadata_csum {backup.origin} && mount {backup.origin} {MOUNT_POINT}")
     story.works(one, f"echo books >{MOUNT_POINT}/file")
-    backup.snapshot()
+    backup.snapshot(b"host-of-other")  # the MMP mark of a node of the cluster would need no key
     mount = f"mount {backup.copy} {MOUNT_POINT}"
     refusal = backup.refusal(two, mount)
     assert refusal["veto"] == "ext4-mmp"
