@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 
+from enforcer.linux._crc32c import crc32c as crc32c
 from enforcer.model.escape import from_bytes
 from enforcer.storage.vetoes.marks import ANY_DEVICE, Damaged, Mark, Read
 
@@ -93,22 +94,3 @@ def _place(data: bytes) -> tuple[int, int | None] | None:
         (given,) = struct.unpack_from("<I", data, 0x270)
         seed = given if incompat & _CSUM_SEED else crc32c(data[0x68:0x78], 0xFFFFFFFF)
     return block * (1024 << log_size), seed
-
-
-def _table() -> tuple[int, ...]:
-    made = []
-    for value in range(256):
-        for _ in range(8):
-            value = value >> 1 ^ (0x82F63B78 if value & 1 else 0)
-        made.append(value)
-    return tuple(made)
-
-
-_CRC32C = _table()
-
-
-def crc32c(data: bytes, crc: int) -> int:
-    """The kernel's crc32c(): Castagnoli, reflected, without the final inversion."""
-    for byte in data:
-        crc = crc >> 8 ^ _CRC32C[(crc ^ byte) & 0xFF]
-    return crc
