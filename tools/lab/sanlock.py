@@ -15,7 +15,28 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tools.lab.debian_programs import this_machine
 from tools.lab.listening import listens
+from tools.lab.unpacked import unpacked
+
+_PACKAGES = ("sanlock", "libsanlock1", "libsanlock-client1", "libc6", "libblkid1", "libuuid1")
+_MORE_PACKAGES = {
+    "bookworm": ("libaio1",),
+    "trixie": ("libaio1t64",),
+    "sid": ("libaio1t64", "libdevmapper1.02.1", "libselinux1", "libudev1", "libpcre2-8-0"),
+}
+
+
+def program(release: str = "") -> list[str]:
+    """Give the command for the sanlock of a Debian release, or of this machine. Raises OSError, KernelError."""
+    if release in ("", this_machine()):
+        if not (found := shutil.which("sanlock", path=f"{os.environ.get('PATH', '')}:/usr/sbin")):
+            raise FileNotFoundError("sanlock is missing: apt install sanlock")
+        return [found]
+    root = unpacked(*_PACKAGES, *_MORE_PACKAGES[release], release=release)
+    libraries = ":".join(sorted({str(file.parent) for file in root.rglob("lib*.so.*")}))
+    loader = next(file for file in root.rglob("ld-linux*") if not file.is_symlink())
+    return [str(loader), "--library-path", libraries, str(root / "usr/sbin/sanlock")]
 
 
 def create(image: Path) -> None:
@@ -41,6 +62,8 @@ class SanlockHost:
     number: int
     place: Path
     process: subprocess.Popen[bytes] | None = None
+    release: str = ""
+    options: tuple[str, ...] | None = None  # in the place of a name that outlasts a restart
 
     @property
     def socket(self) -> str:
@@ -50,11 +73,9 @@ class SanlockHost:
         """Nothing happens if it runs already. Raises OSError."""
         if self.process is not None and self.process.poll() is None:
             return
-        program = shutil.which("sanlock", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
-        if program is None:
-            raise FileNotFoundError("sanlock is missing: apt install sanlock")
         self.place.mkdir(exist_ok=True)
-        command = [program, "daemon", "-D", "-w", "0", "-h", "0", "-l", "0", "-e", f"host-{self.number}"]
+        options = ("-e", f"host-{self.number}") if self.options is None else self.options
+        command = [*program(self.release), "daemon", "-D", "-w", "0", "-h", "0", "-l", "0", *options]
         with open(self.place / "log", "wb") as log:
             self.process = subprocess.Popen(
                 command,
@@ -89,9 +110,12 @@ class SanlockHosts:
 
     place: Path
     hosts: dict[int, SanlockHost] = field(default_factory=dict)
+    release: str = ""
+    options: tuple[str, ...] | None = None
 
     def host(self, number: int) -> SanlockHost:
-        host = self.hosts.setdefault(number, SanlockHost(number, self.place / f"host-{number}"))
+        new = SanlockHost(number, self.place / f"host-{number}", release=self.release, options=self.options)
+        host = self.hosts.setdefault(number, new)
         if host.process is None:
             host.start()
         return host

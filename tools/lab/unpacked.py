@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Packages of this machine's Debian release, unpacked into the cache, for a test that needs one more program.
+"""Debian packages, by default of this machine's release, unpacked into the cache for a test that needs a program.
 
 Installing them would change /usr, and so make every image of the guests anew. apt checks the signatures, and no script
 of a package runs. Dependencies are not followed: name each library that this machine lacks.
@@ -16,9 +16,9 @@ from tools.lab.debian_programs import this_machine
 from tools.lab.images import digest
 
 
-def unpacked(*packages: str) -> Path:
+def unpacked(*packages: str, release: str = "") -> Path:
     """The directory with the files of these packages, downloaded once. Raises KernelError if they cannot be had."""
-    release = this_machine()
+    release = release or this_machine()
     names = sorted(set(packages))
     base = kernels.cache_dir() / "unpacked"
     target = base / f"{release}.{digest(names)}"
