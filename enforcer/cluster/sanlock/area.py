@@ -19,7 +19,8 @@ on the disk is still its own *after* it. Until then nobody else can have read an
 **The leader can go back.** Every host that finishes a ballot writes its winner into the leader record, without a look
 at it (``paxos_lease_acquire`` in src/paxos_lease.c). So a slow loser can overwrite the leader of a later ballot, and
 sanlock then gives that ``lver`` again. A step that notices this before its write begins again. After the write it
-fails, because the old leader may hide that the lease was given away.
+fails, because the old leader may hide that the lease was given away. A write that hangs on a dead path can set the
+leader further back, and ``repaired_leader`` then moves it forward. To a step, that is one more late write.
 
 **A damaged copy** never brings back what was before. Both copies are written, one after the other, before a write
 counts. So one of them may be torn or rot; if no good copy bears the highest sequence that any header shows, or if
@@ -44,6 +45,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
+from enforcer.cluster.sanlock import _sectors
 from enforcer.model.errors import BadConfiguration, StoreUnavailable
 
 MIB: Final = 1 << 20
@@ -124,11 +126,25 @@ class Area:
 
     def __init__(self, device: str, space: str) -> None:
         self.device, self.space = device, space
+        self._damaged_copies: set[tuple[int, int]] = set()  # of the newest records at the last read: host id, copy
 
     def leader(self) -> Leader:
         """The lease as it stands on the disk now."""
         with self._opened(os.O_RDONLY) as fd:
             return self._leader(fd)
+
+    def repaired_leader(self) -> Leader:
+        """Read the lease, and repair it if a late write has set it so far back that sanlock 3.8 gives it to nobody."""
+        sector = self.sector_bytes()
+        with self._opened(os.O_RDONLY) as fd:
+            lease = _pread(fd, LOCK_AT, -(-(_sectors.FIRST_BALLOT + HOSTS) * sector // BLOCK) * BLOCK)
+            found = self._leader_in(lease)
+            repaired = _sectors.caught_up_leader(lease, sector)
+            if repaired is None or self._leader(fd) != found:  # the sectors of one read are not of one moment
+                return found
+        with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
+            _write_exactly(fd, LOCK_AT, repaired)  # the next sectors are other hosts'
+        return self._leader_in(repaired)
 
     def read(self) -> Image:
         """Everything. Raises BadConfiguration for a device that was not made for this."""
@@ -160,7 +176,8 @@ class Area:
                 raise WrongLeader(str(error), hint=error.hint) from None
             if time.monotonic() >= end_s:
                 raise self._trouble("took too long", "look for disk errors in the kernel log")
-            worse_first = sorted(COPIES, key=lambda copy: found.get((lease.host_id, copy), -1))
+            good = {place: number for place, number in found.items() if place not in self._damaged_copies}
+            worse_first = sorted(COPIES, key=lambda copy: good.get((lease.host_id, copy), -1))
             for copy in worse_first:
                 slot = (_SLOT_MAGIC, lease.host_id, copy, geometry.first_token, sequence, len(body))
                 _pwrite(fd, geometry.body_at(lease.host_id, copy), body)
@@ -174,6 +191,9 @@ class Area:
         geometry = Geometry(hosts, body_bytes, first_token, self.space)
         with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
             _pwrite(fd, HEAD_AT, b"")
+            leases = _pread(fd, 0, HEAD_AT)
+            if (for_all := _sectors.in_old_version(leases, self.sector_bytes())) != leases:
+                _pwrite(fd, 0, for_all)
             for host_id in range(1, hosts + 1):
                 for copy in COPIES:
                     slot = (_SLOT_MAGIC, host_id, copy, first_token, first_token, len(body))
@@ -212,7 +232,10 @@ class Area:
             raise self._trouble("was written too late: sanlock has given the lease away", "systemctl status sanlock")
 
     def _leader(self, fd: int) -> Leader:
-        record = _RECORD.unpack_from(_pread(fd, LOCK_AT, BLOCK))
+        return self._leader_in(_pread(fd, LOCK_AT, BLOCK))
+
+    def _leader_in(self, data: bytes) -> Leader:
+        record = _RECORD.unpack_from(data)
         magic, _, _, _, _, _, owner, generation, lver, space, name, stamp = record
         if (magic, _text(space), _text(name)) != (_PAXOS, self.space, LOCK):
             raise self._trouble(
@@ -264,17 +287,19 @@ class Area:
 
     def _newest(self, fd: int, geometry: Geometry, found: Mapping[tuple[int, int], int]) -> tuple[bytes, bool]:
         highest = max(found.values())
-        good = []
+        good: dict[tuple[int, int], bytes] = {}
         places = [place for place, sequence in found.items() if sequence == highest]
-        for host_id, copy in places if highest > geometry.first_token else places[: len(COPIES)]:
+        places = places if highest > geometry.first_token else places[: len(COPIES)]
+        for host_id, copy in places:
             *_, length, digest = _SLOT.unpack_from(_pread(fd, geometry.header_at(host_id, copy), BLOCK))
             if length <= geometry.body_bytes:
                 body = _pread(fd, geometry.body_at(host_id, copy), -(-length // BLOCK) * BLOCK)[:length]
                 if _digest(body) == digest:
-                    good.append(body)
+                    good[host_id, copy] = body
+        self._damaged_copies = set(places) - good.keys()
         if not good:
             raise self._damaged(f"no copy of the records with sequence {highest}")
-        return good[0], len(good) >= len(COPIES)
+        return next(iter(good.values())), len(good) >= len(COPIES)
 
     def _damaged(self, what: str) -> StoreUnavailable:
         hint = f'see docs/when-parts-fail.md, "sanlock", about {self.device}'
@@ -317,12 +342,15 @@ def _pread(fd: int, at: int, size: int) -> bytes:
 
 def _pwrite(fd: int, at: int, data: bytes) -> None:
     """Padded to whole blocks, one at least."""
-    size = max(1, -(-len(data) // BLOCK)) * BLOCK
-    with mmap.mmap(-1, size) as buffer:
-        buffer[: len(data)] = data
+    _write_exactly(fd, at, data.ljust(max(1, -(-len(data) // BLOCK)) * BLOCK, b"\0"))
+
+
+def _write_exactly(fd: int, at: int, data: bytes) -> None:
+    with mmap.mmap(-1, len(data)) as buffer:
+        buffer[:] = data
         put = os.pwritev(fd, [buffer], at)
-        if put != size:
-            raise ValueError(f"{put} of {size} bytes at {at} were written")
+        if put != len(data):
+            raise ValueError(f"{put} of {len(data)} bytes at {at} were written")
 
 
 def _size(fd: int) -> int:

@@ -40,14 +40,18 @@ _HOST = struct.Struct("<3Q2I")  # struct sanlk_host
 _ALIGN_1M, _SECTOR_512, _SECTOR_4K = 0x10, 0x100, 0x200  # SANLK_LSF_*, SANLK_RES_*
 _OWNER_NOWAIT = 0x8  # SANLK_ACQUIRE_OWNER_NOWAIT
 _ASYNC = 0x1  # SANLK_ADD_ASYNC, SANLK_REM_ASYNC
+_NO_CAW = 0x4  # SANLK_WRITE_LS_NO_CAW, SANLK_WRITE_NO_CAW of sanlock 5; older versions ignore it
 
 _MEANINGS = {  # src/sanlock_rv.h
     -202: "a request to the disk took longer than its io_timeout",
+    -203: "sanlock gets no watchdog: wdmd does not run, or another program such as SBD or systemd has the device",
     -223: "the disk holds no such lock space",
+    -224: "a newer sanlock has formatted the disk, so this one must be upgraded",
     -226: "the disk holds another lock space",
     -227: "the disk holds another lease",
     -229: "a record on the disk is damaged",
     -262: "another host uses this host id",
+    -errno.ENODEV: "sanlock cannot open the disk",
 }
 # SANLK_ACQUIRE_IDLIVE, _OWNED, _OTHER, _OWNED_RETRY: somebody else holds it, or was faster
 BUSY: Final = frozenset({-243, -244, -245, -247, -errno.EAGAIN, -errno.EBUSY, -errno.EEXIST})
@@ -127,7 +131,7 @@ class SanlockDaemon:
 
     async def join(self, space: Space, *, budget_s: float) -> int:
         """Begin to join, if that has not begun. 0: joined, -EINPROGRESS: under way, else sanlock's reason."""
-        joined = await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
+        joined = await self.membership(space, budget_s=budget_s)
         if joined != -errno.ENOENT:
             return joined
         begun = await self._call(
@@ -135,9 +139,22 @@ class SanlockDaemon:
         )
         return -errno.EINPROGRESS if begun == 0 else begun
 
+    async def membership(self, space: Space, *, budget_s: float) -> int:
+        """0: joined, -EINPROGRESS: it joins or leaves, -ENOENT: none of these."""
+        return await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
+
+    async def join_and_wait(self, space: Space, *, budget_s: float) -> int:
+        """Join, and return 0 or sanlock's reason, which it tells only to who waits. It goes on if the caller ends."""
+        return await self._call(_Call.ADD_LOCKSPACE, space.packed(), data=space.io_timeout_s, budget_s=budget_s)
+
+    async def pid(self, *, budget_s: float) -> int:
+        async with self._connection(budget_s) as (_, writer):
+            peer = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+            return int(struct.unpack("3i", peer)[0])
+
     async def joined(self, space: Space, *, budget_s: float) -> bool:
         """Whether this host is in the lock space now."""
-        return await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s) == 0
+        return await self.membership(space, budget_s=budget_s) == 0
 
     async def leave(self, space: Space, *, budget_s: float, wait: bool = True) -> int:
         """Leave the lock space; what is held in it is given back, and its holders are ended."""
@@ -175,10 +192,12 @@ class SanlockDaemon:
 
     async def format(self, space: Space, resource: str, offset: int, *, budget_s: float) -> None:
         """Write an empty lock space at 0 and one free lease at ``offset``. Whatever was there is gone."""
-        done = await self._call(_Call.WRITE_LOCKSPACE, space.formatting(), data2=space.io_timeout_s, budget_s=budget_s)
+        done = await self._call(
+            _Call.WRITE_LOCKSPACE, space.formatting(), flags=_NO_CAW, data2=space.io_timeout_s, budget_s=budget_s
+        )
         if done == 0:
             body = space.resource(resource, space.sizes) + _disk(space.device, offset)
-            done = await self._call(_Call.WRITE_RESOURCE, body, budget_s=budget_s)
+            done = await self._call(_Call.WRITE_RESOURCE, body, flags=_NO_CAW, budget_s=budget_s)
         if done == -errno.ENODEV:  # its answer for every failed open
             hint = "let the user that sanlock runs as read and write the disk; /var/log/sanlock.log has the reason"
             raise StoreUnavailable(f"sanlock cannot open {space.device}", hint=hint)
