@@ -198,6 +198,15 @@ class TellsStarts(Protocol):
 
 
 @runtime_checkable
+class HasPaths(Protocol):
+    """A store on a disk, to which several paths may lead."""
+
+    @property
+    def single_path(self) -> str:
+        """The path on which the session depends, although multipath claims it; else ""."""
+
+
+@runtime_checkable
 class HearsOfUses(Protocol):
     """A store that wants to hear, beside all that, when a lease is put to use."""
 

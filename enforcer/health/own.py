@@ -87,6 +87,9 @@ def _store(status: Status) -> Iterator[Finding]:
         yield finding("store-unreachable", text(store, "kind"), detail and f"store: {detail}")
     elif store.get("joining"):
         yield finding("joining", text(store, "kind"), text(store, "joining", SENTENCE))
+    if path := text(store, "single_path"):
+        said = f"sanlock renews by the path {path} and not by its multipath map: if it fails, this node can be evicted"
+        yield finding("store-single-path", path, said)
     if _has_manager(status) and text(cluster, "quorum") != "held":
         yield finding("no-quorum", text(cluster, "view"), text(cluster, "detail", SENTENCE))
 

@@ -186,6 +186,11 @@ CODES: dict[str, Code] = {
         "correct [store] and reload; if the change is meant: enforcer store confirm",
     ),
     "stranded": _warning(Verdict.BUT, "a node that is gone has stranded leases", "enforcer who", published=False),
+    "store-single-path": _warning(
+        Verdict.BUT,
+        "the session depends on one path to the store's disk",
+        "move this node's work away, set device in [store] to the map's /dev/disk/by-id/dm-uuid-* link, and reboot",
+    ),
     "files-differ": _warning(Verdict.BUT, "the files differ from what is in force", "systemctl reload enforcerd"),
     "ttl-pending": _warning(
         Verdict.BUT,

@@ -31,6 +31,7 @@ from enforcer.cluster.etcd import tls as etcd_tls
 from enforcer.cluster.external import peer as external_peer
 from enforcer.cluster.external import store as external_store
 from enforcer.cluster.kubernetes import api as kubernetes_api
+from enforcer.cluster.sanlock import _joining as sanlock_joining
 from enforcer.cluster.sanlock import rosters as sanlock_rosters
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sqlite_store import SqliteStore
@@ -56,6 +57,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """The servers keep times of their own (sanlock gives a disk one second), so they get a CPU before others."""
     prefer(os.getpid())
     config.addinivalue_line("markers", "thorough: takes long, so make test leaves it to CI")
+    config.addinivalue_line("markers", "soak: takes too long for CI, so only the suite sanlock-faults has it")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -81,6 +83,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(call, "__defaults__", (30.0,))
     for limit in ("CONNECT_S", "HUNG_S"):  # gfs_clusterd syncs a file before it answers, on a disk that all suites use
         monkeypatch.setattr(external_peer, limit, 30.0)
+    monkeypatch.setattr(sanlock_joining, "POLL_S", 0.1)  # every case on sanlock waits for a join
     monkeypatch.setattr(kubernetes_api, "CALL_S", 30.0)
     monkeypatch.setattr(etcd_access, "LOGIN_TRY_S", 30.0)
     monkeypatch.setattr(etcd_tls, "LOOK_WAIT_S", 30.0)

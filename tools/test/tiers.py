@@ -89,14 +89,14 @@ STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-se
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
 QUICK: dict[str, Suite] = {
     "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough and not hypothesis"),
-    "quick-stores": pytest(*STORES, "-m", "not thorough"),
+    "quick-stores": pytest(*STORES, "-m", "not thorough and not soak"),
     "quick-story": in_machines(MAIN, VM, "-m", "quick", *ONE_LAB),
 }
 ALONE: dict[str, Suite] = {
     "lint": lint,
     **QUICK,
     "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), "--dist", "loadfile", "--no-loadscope-reorder"),
-    "stores": pytest(*STORES),
+    "stores": pytest(*STORES, "-m", "not soak"),
     "pairs": boot_pairs,
     "newest-python": on_newest_python(QUICK["quick-unit"], program("tools.simulation", "--seeds", "10", "--jobs", "1")),
 }
@@ -133,6 +133,7 @@ SIDE_BY_SIDE: dict[str, Suite] = {
     "cluster": pytest("tests/cluster", f"--ignore={SANLOCK}"),
     **{f"cluster-{release}": pytest("tests/cluster", "--release", release) for release in RELEASES},
     "sanlock": pytest(SANLOCK),
+    "sanlock-faults": pytest(*STORES, "-m", "soak"),
     "model": model,
     "long-simulation": program("tools.simulation", "--seeds", "500", "--jobs", "1"),
 }
@@ -145,6 +146,7 @@ WITHOUT_MACHINES = (
     "long-simulation",
     "screens",
     "packages",
+    "sanlock-faults",
 )
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(WITHOUT_MACHINES)}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
@@ -160,7 +162,7 @@ TIERS: dict[str, tuple[str, ...]] = {
         *("long-chaos", *SOAK_CASES),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),
         *("cluster", *(f"cluster-{release}" for release in RELEASES if release != HERE)),
-        *("sanlock", "model", "simulation", "packages", "screens"),
+        *("sanlock", "sanlock-faults", "model", "simulation", "packages", "screens"),
     ),
     "vm": tuple(f"vm-{series}" for series in kernels.SERIES),
 }

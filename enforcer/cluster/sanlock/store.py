@@ -26,17 +26,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 import random
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
 from enforcer.cluster import state_room
-from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.claims import (
     Witness,
     check_fence,
@@ -54,15 +51,19 @@ from enforcer.cluster.highest_tokens import HighestTokens
 from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.sanlock import records as sanlock_records
 from enforcer.cluster.sanlock import states as node_states
-from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area, Image, WrongLeader
-from enforcer.cluster.sanlock.client import BUSY, SOCKET, HostState, SanlockDaemon, SanlockHold, Space, meaning
+from enforcer.cluster.sanlock._disk import Disk
+from enforcer.cluster.sanlock._joining import POLL_S as POLL_S
+from enforcer.cluster.sanlock._joining import Joining
+from enforcer.cluster.sanlock._lock import ASK_AGAIN_S as ASK_AGAIN_S
+from enforcer.cluster.sanlock._lock import STATUS, Lock, late
+from enforcer.cluster.sanlock._paths import Paths
+from enforcer.cluster.sanlock.area import Area, Image, WrongLeader
+from enforcer.cluster.sanlock.client import SOCKET, HostState, SanlockDaemon, Space
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
 from enforcer.cluster.sanlock.snapshot import Moment, gone, registered
-from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
 from enforcer.cluster.sure_tokens import SureTokens
 from enforcer.model.clean_release import CleanRelease
-from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Holder, Lease, NodeRecord, Standing
 from enforcer.model.lease_names import is_name
@@ -74,12 +75,8 @@ T = TypeVar("T")
 
 CALL_S = 3.0  # budget of calls that bring none of their own, where no caller waits
 HOSTS_S = 0.5  # for the daemon's word on which hosts are dead; without it nobody is, and the request goes on
-POLL_S = 1.0  # between looks whether this host is still in the lock space
 GIVE_BACK_S = 1.0
-FIRST_PAUSE_S, MOST_PAUSE_S = 0.02, 0.16  # between bids for the lease; one step takes about 15 ms
-ASK_AGAIN_S = 0.5  # for a lease whose holder may have died
 _TRIES = 3  # of a step that finds a wrong leader: one for that leader, and one for a number that is given again
-_STATUS = "sanlock client status; systemctl status sanlock"
 
 
 class SanlockStore:
@@ -95,25 +92,42 @@ class SanlockStore:
         *,
         socket: str = SOCKET,
         guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
+        root: Path = Path("/"),
     ) -> None:
-        """``guarantee``: what a lease of these resources, granted now, may promise. Only a reservation counts."""
+        """``guarantee``: what a lease of these resources, granted now, may promise. Only a reservation counts.
+
+        ``root``: where /sys, /proc and /run are.
+        """
         self.ttl_s: float | None = None  # nobody is taken over by time
         self.gone_after_s = float(space.dead_after_s)
         self.holder = holder
-        self.trouble = "has not begun to join"  # why this host is not in the lock space; "": it is
         self._space, self._guarantee = space, guarantee
-        self._standstill = Standstill(space.host_id, space.io_timeout_s)
-        self._attendance = Attendance(STILL_TIMEOUTS * space.io_timeout_s)
         self._area = Area(space.device, space.name)
         self._daemon = SanlockDaemon(socket)
+        self._disk = Disk(self._area, space)
+        self._joining = Joining(self._daemon, space, Paths(root), self._has_leases)
+        self._lock = Lock(self._daemon, space, self._area, self._disk, self._joining)
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure = SureTokens()
         self._last_read = Records()
         self._offered: node_states.Offer | None = None
         self._turn = asyncio.Lock()
-        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
         self._tasks: set[asyncio.Task[Any]] = set()
+
+    @property
+    def trouble(self) -> str:
+        """The reason why this host is not in the lock space; "" if it is."""
+        return self._joining.trouble
+
+    @property
+    def single_path(self) -> str:
+        """See HasPaths."""
+        return self._joining.single_path
+
+    def has_watched(self) -> bool:
+        """See Attended."""
+        return self._disk.attendance.watched
 
     async def open(self) -> None:
         """Raises BadConfiguration for a host id or a name that another live node has, or an area that is none.
@@ -122,15 +136,15 @@ class SanlockStore:
         """
         self._tokens.load()
         try:
-            image, still = await self._within(lambda end: self._in_thread(self._read), CALL_S)
-            joined = await self._daemon.join(self._space, budget_s=CALL_S) == 0
+            image, still = await self._within(lambda end: self._disk.run(self._disk.read), CALL_S)
+            joined = await self._daemon.joined(self._space, budget_s=CALL_S)
             registered(await self._moment(image, still), self.holder, self._space.host_id, joined=joined)
         except BadConfiguration:
             await self.close()
             raise
         except (StoreUnavailable, LeaseLost) as error:
             log.warning("%s; what is guarded is denied", error)
-        self._spawn(self._stay())
+        self._spawn(self._joining.stay(CALL_S))
 
     async def open_if_joined(self) -> bool:
         """Open the store for a short command, which must not join the lock space. Raises StoreUnavailable."""
@@ -141,26 +155,11 @@ class SanlockStore:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._thread.shutdown(wait=False)
+        self._disk.close()
 
     def rosters(self) -> SanlockRosters:
         """See HasRosters."""
         return SanlockRosters(self.holder, self._look, self._change)
-
-    async def _stay(self) -> None:
-        """In the lock space, from the moment at which the daemon answers."""
-        while True:
-            try:
-                result = await self._daemon.join(self._space, budget_s=CALL_S)
-                now = "" if result == 0 else f"joins: {meaning(result)}"
-                if result not in (0, -errno.EINPROGRESS):
-                    now = f"cannot join as host id {self._space.host_id}: {meaning(result)}"
-            except StoreUnavailable as error:
-                now = str(error)
-            if now != self.trouble:
-                log.info("lock space %s: %s", self._space.name, now or "joined")
-            self.trouble = now
-            await asyncio.sleep(POLL_S)
 
     # -- taking and giving back ------------------------------------------------------------------------------------
 
@@ -187,14 +186,29 @@ class SanlockStore:
             after = replace(now.records, leases=kept + new, turns={**now.records.turns, **turns}, cleans=stay)
             return Granted(now.token, new, fresh, tuple(x for x in cleans if x.resource in ruling.wanted)), after
 
+        async def decide(end: float) -> Granted | Denied:
+            return await self._refusal_again(claims, end) or await self._step(work, end)
+
         try:
-            answer = await self._change(work, budget_s)
+            answer = await self._answer(decide, budget_s)
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         if isinstance(answer, Granted):
             self._told.update((lease.resource, answer.token) for lease in answer.leases)
             self._sure.confirm(answer.leases)
         return answer
+
+    async def _refusal_again(self, claims: frozenset[Claim], end: float) -> Denied | None:
+        """Refuse without a step, if the last read lets expect that. A standby may ask every second, for years."""
+        mine = self._last_read.nodes.get(self.holder.node)
+        others = (lease for lease in near(self._last_read.leases, claims) if not self._same_boot(lease.holder))
+        if self.trouble or mine is None or mine.holder != self.holder or not any(others):
+            return None
+        now = await self._quiet_moment(end)
+        if now is None or (self.holder.node, self.holder.boot_id) in now.records.fenced:
+            return None
+        blocking = judge(claims, self.holder, now.held_near(claims)).blocking
+        return refusal(blocking) if blocking else None
 
     def _promised(self, claims: frozenset[Claim], mine: Collection[Lease]) -> Guarantee:
         """The guarantee of a grant. What is in use already never comes to promise more; a reader wrote nothing."""
@@ -355,17 +369,23 @@ class SanlockStore:
         """All records at one moment, without the lease if nobody writes."""
 
         async def look(end: float) -> Moment:
-            async with self._turn:
-                for _ in range(5):
-                    before, (image, still), after = await self._in_thread(
-                        lambda: (self._area.leader(), self._read(), self._area.leader())
-                    )
-                    if before == after and not after.held:
-                        return await self._moment(image, still)
-                    await asyncio.sleep(random.uniform(0, 0.02))
-            return await self._step(lambda now: (now, now.records), end)
+            return await self._quiet_moment(end) or await self._step(lambda now: (now, now.records), end)
 
         return await self._answer(look, budget_s)
+
+    async def _quiet_moment(self, end: float) -> Moment | None:
+        """Read all records without the lease. None if others write all the while."""
+        async with self._turn:
+            if asyncio.get_running_loop().time() >= end:  # after a stall, the callers that have gone come first
+                raise late("an earlier access to the disk took too long")
+            for _ in range(5):
+                before, (image, still), after = await self._disk.run(
+                    lambda: (self._area.leader(), self._disk.read(), self._area.leader())
+                )
+                if before == after and not after.held:
+                    return await self._moment(image, still)
+                await asyncio.sleep(random.uniform(0, 0.02))
+        return None
 
     async def _change(self, work: Callable[[Moment], tuple[T, Records]], budget_s: float) -> T:
         return await self._answer(lambda end: self._step(work, end), budget_s)
@@ -387,15 +407,15 @@ class SanlockStore:
             return await self._try_step(work, end, always_writes)
 
     async def _try_step(self, work: Callable[[Moment], tuple[T, Records]], end: float, always_writes: bool) -> T:
-        hold = await self._hold(end)
+        hold = await self._lock.take(end)
         try:
-            lease, (image, still) = await self._in_thread(lambda: (self._area.leader(), self._read()))
+            lease, (image, still) = await self._lock.under(hold, lambda: (self._area.leader(), self._disk.read()))
             if lease.host_id != self._space.host_id or not lease.held:
-                raise WrongLeader("sanlock gave this node a lease that the disk gives to another one", hint=_STATUS)
+                raise WrongLeader("sanlock gave this node a lease that the disk gives to another one", hint=STATUS)
             token = image.geometry.first_token + lease.lver
             if token <= image.sequence:
                 what = f"sanlock gave its lease under number {token}, and {image.sequence} was written"
-                raise WrongLeader(what, hint=_STATUS)
+                raise WrongLeader(what, hint=STATUS)
             now = await self._moment(image, still, token)
             here = registered(now, self.holder, self._space.host_id, joined=True)
             present = {**now.witness.present, self.holder.node: self.holder}
@@ -403,47 +423,13 @@ class SanlockStore:
             answer, after = work(replace(now, records=here, witness=witness))
             crowded = node_states.must_go(after, now.used_bytes, now.most_bytes)
             if always_writes or after != now.records or not image.whole or crowded:
-                await self._in_thread(lambda: self._area.write(lease, token, _body(after, now.most_bytes), end_s=end))
+                await self._lock.under(
+                    hold, lambda: self._area.write(lease, token, _body(after, now.most_bytes), end_s=end)
+                )
                 await self._tokens.raise_to({"": token})
             return answer
         finally:
             await hold.give_back(budget_s=GIVE_BACK_S)
-
-    async def _hold(self, end: float) -> SanlockHold:
-        """The lease on the records. Who sees on the disk that it is held does not ask: each bid slows others down."""
-        clock = asyncio.get_running_loop().time
-        asked, seen, pause_s = 0.0, None, FIRST_PAUSE_S
-        while True:
-            left = end - clock()
-            if left <= 0:
-                raise self._late("another node, or one that died this moment, holds sanlock's lease on the records")
-            leader = await self._in_thread(self._area.leader)
-            if not leader.held or (leader == seen and clock() - asked > ASK_AGAIN_S):
-                got = await self._daemon.hold(self._space, LOCK, LOCK_AT, budget_s=left)
-                if isinstance(got, SanlockHold):
-                    return got
-                if got not in BUSY:
-                    why = "this host is not in the lock space" if got == -errno.ENOSPC else meaning(got)
-                    raise self._unavailable(f"does not give the lease on the records: {why}")
-                asked = clock()
-            elif leader != seen:
-                asked = clock()
-            seen = leader
-            await asyncio.sleep(random.uniform(0, pause_s))
-            pause_s = min(pause_s * 2, MOST_PAUSE_S)
-
-    def _read(self) -> tuple[Image, frozenset[int]]:
-        """Read the area, and tell which hosts have stopped renewing. Only the disk's thread calls it."""
-        began_ns = boot_ns()
-        try:
-            image = self._area.read()
-        except (OSError, EnforcerError):
-            self._attendance.missed()
-            raise
-        if boot_ns() - began_ns > self._space.io_timeout_s * 1e9:  # the others' renewals may have timed out too
-            self._attendance.missed()
-        self._attendance.read()
-        return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
 
     async def _moment(self, image: Image, still: frozenset[int], token: int = 0) -> Moment:
         """Raises StoreUnavailable for an area that was set back."""
@@ -469,7 +455,7 @@ class SanlockStore:
         present = {name: e.holder for name, e in records.nodes.items() if not gone(e, image.deltas, states)}
         if not self.trouble:
             present[self.holder.node] = self.holder
-        witness = Witness(present, records.fenced.keys(), watched=self._attendance.watched)
+        witness = Witness(present, records.fenced.keys(), watched=self.has_watched())
         sizes = (len(image.body), image.geometry.body_bytes)
         return Moment(records, witness, token, still, self.holder.boot_id, image.deltas, *sizes)
 
@@ -478,7 +464,7 @@ class SanlockStore:
         task = self._spawn(work(asyncio.get_running_loop().time() + budget_s))
         done, _ = await asyncio.wait({task}, timeout=budget_s)
         if not done:
-            raise self._late(f"no decision within {budget_s:.1f} s")
+            raise late(f"no decision within {budget_s:.1f} s")
         return task.result()
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
@@ -492,18 +478,12 @@ class SanlockStore:
         if not task.cancelled() and task.exception() is not None:
             log.debug("a step failed: %s", task.exception())
 
-    async def _in_thread(self, job: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, job)
-
     def _believe(self) -> None:
         if what := self._tokens.set_back:
             raise StoreUnavailable(what, hint=self._tokens.remedy)
 
-    def _late(self, what: str) -> StoreUnavailable:
-        return StoreUnavailable(f"the lease store did not answer: {what}", hint="sanlock client status")
-
-    def _unavailable(self, what: str) -> StoreUnavailable:
-        return StoreUnavailable(f"sanlock {what}", hint=_STATUS)
+    def _has_leases(self) -> bool:
+        return any(self._same_boot(lease.holder) for lease in self._last_read.leases)
 
     def _same_boot(self, other: Holder) -> bool:
         return (other.node, other.boot_id) == (self.holder.node, self.holder.boot_id)

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
-from enforcer.cluster.store import Joins, LeaseStore
+from enforcer.cluster.store import HasPaths, Joins, LeaseStore
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model.clock import boot_ns
@@ -77,6 +77,7 @@ def of_store(
     """Whether it answers, and what is wrong with the leases."""
     sessionless, joining = state.no_session, store.joining if isinstance(store, Joins) else ""
     unusual = {"stopped": state.stopped, "no_session": sessionless, "joining": not state.trouble and joining}
+    unusual["single_path"] = isinstance(store, HasPaths) and store.single_path
     return {
         "store": {
             "kind": store.name,

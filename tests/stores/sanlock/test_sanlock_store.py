@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from lab_sanlock import BODY_BYTES, FIRST_TOKEN, JOIN_S, Disk, SanlockHosts
 
+from enforcer.cluster.sanlock import _lock
 from enforcer.cluster.sanlock import area as sanlock_area
 from enforcer.cluster.sanlock import store as sanlock_store
 from enforcer.cluster.sanlock.area import BLOCK, HEAD_AT, LOCK, LOCK_AT, MIB, Area, Geometry, Leader
@@ -152,14 +153,14 @@ def test_a_write_that_comes_after_the_lease_was_given_away_undoes_nothing_and_is
                 asyncio.run_coroutine_threadsafe(meanwhile(), loop).result(20)
 
         one_holds = None
-        take_lease = one._hold
+        take_lease = one._lock.take
 
         async def hold(end: float) -> Any:
             nonlocal one_holds
             one_holds = await take_lease(end)
             return one_holds
 
-        monkeypatch.setattr(one, "_hold", hold)
+        monkeypatch.setattr(one._lock, "take", hold)
         monkeypatch.setattr(Area, "_still", pause)
         assert "written too late" in await unknown(one, "a", budget_s=30)
         assert paused.is_set()
@@ -176,7 +177,7 @@ def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_wr
     async def scenario(disk: Disk, one: SanlockStore, two: SanlockStore) -> None:
         async def late_commit(winner: int) -> Callable[[], None]:
             """The leader of a real ballot, as the other host writes it if it has finished that ballot too."""
-            hold = await (one, two)[winner - 1]._hold(time.monotonic() + 30)
+            hold = await (one, two)[winner - 1]._lock.take(time.monotonic() + 30)
             record = bytearray(keep(disk, LOCK_AT, 512))
             await hold.give_back(budget_s=30)
             record[WRITE_ID_AT] = 3 - winner
@@ -192,7 +193,7 @@ def test_a_step_begins_again_if_a_slow_bidder_sets_the_leader_back_before_the_wr
 
             monkeypatch.setattr(owner, name, late)
 
-        monkeypatch.setattr(sanlock_store, "ASK_AGAIN_S", 0.05)
+        monkeypatch.setattr(_lock, "ASK_AGAIN_S", 0.05)
         once_before(Area, "write", await late_commit(1))
         grants = [await must_take(one, "before-the-write")]
         once_before(SanlockHold, "__init__", await late_commit(2))

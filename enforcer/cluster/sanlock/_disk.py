@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The store's accesses to its disk, and what they show of the other hosts.
+
+A stall that delays this host may have kept the others from renewing too. So after any slow or failed access, they get
+the whole time of a standstill anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from enforcer.cluster.attendance import Attendance
+from enforcer.cluster.sanlock.area import Area, Image
+from enforcer.cluster.sanlock.client import Space
+from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
+from enforcer.model.clock import boot_ns
+
+_T = TypeVar("_T")
+
+
+class Disk:
+    """One access at a time, in a thread that may hang."""
+
+    def __init__(self, area: Area, space: Space) -> None:
+        self.attendance = Attendance(STILL_TIMEOUTS * space.io_timeout_s)
+        self._area = area
+        self._slow_ns = space.io_timeout_s * 1_000_000_000
+        self._standstill = Standstill(space.host_id, space.io_timeout_s)
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
+
+    def close(self) -> None:
+        self._thread.shutdown(wait=False)
+
+    async def run(self, job: Callable[[], _T]) -> _T:
+        def watched_job() -> _T:
+            with self.watched():
+                return job()
+
+        return await asyncio.get_running_loop().run_in_executor(self._thread, watched_job)
+
+    def read(self) -> tuple[Image, frozenset[int]]:
+        """Read the area, and tell which hosts have stopped renewing. Only a job of :meth:`run` calls it."""
+        began_ns = boot_ns()
+        image = self._area.read()
+        self.attendance.read()
+        return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
+
+    @contextlib.contextmanager
+    def watched(self) -> Iterator[None]:
+        """Count an access, also one that sanlock makes for us. A caller that gives up early shows nothing."""
+        began_ns = boot_ns()
+        try:
+            yield
+        except Exception as error:
+            cause = error.__context__
+            if isinstance(cause, OSError) and cause.errno:
+                self.attendance.missed()
+            raise
+        finally:
+            if boot_ns() - began_ns > self._slow_ns:
+                self.attendance.missed()
