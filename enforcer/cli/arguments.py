@@ -331,6 +331,9 @@ def _setup(parser: Parser) -> None:
     parser.add_argument(
         "--reserve", action="append", metavar="MASK", help="with --pair: LUNs with data; may be repeated"
     )
+    parser.add_argument(
+        "--io-timeout", metavar="TIME", help="with --pair: a third of the storage's longest failover (default: 2s)"
+    )
     parser.add_argument("--kubernetes", action="store_true", help="only keep this node's leases in its cluster's API")
     parser.add_argument("--kubeconfig", type=path, metavar="FILE", help="with --kubernetes: the kubelet's kubeconfig")
     parser.add_argument("--audit", action="store_true", help="with --kubernetes: begin in mode audit, refuse nothing")

@@ -59,6 +59,11 @@ def check(config: Path | None, client: Client) -> list[Check]:
         found.append(machine_identity())
     if chosen.store.kind is StoreKind.KUBERNETES:
         found += kubelet_checks(chosen)
+    if chosen.store.kind is StoreKind.SANLOCK:
+        from enforcer.cli._sanlock_checks import of_node
+        from enforcer.install.pair.services import Services
+
+        found += [Check("sanlock", True, *each) for each in of_node(Services(), Path(chosen.paths.run_dir))]
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
     found += callers_memory()

@@ -18,14 +18,16 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import confirm_cluster, find_device, this_node
+from enforcer.cli import _sanlock_checks, confirm_cluster, find_device, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
+from enforcer.cluster.sanlock._joining import CANNOT_JOIN
 from enforcer.install.pair import disk, settings_file
 from enforcer.install.pair.services import START_OURS, Command, Services
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
+from enforcer.policy.fields import parse_duration
 from enforcer.settings import Settings, Store, StoreKind
 from enforcer.settings.sections import CONFIRM
 
@@ -49,12 +51,21 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     _check_options(options)
     services = services or Services()
     now = settings.load(as_written=True)
+    io_timeout_s = _io_timeout_s(options, now)
     device = choose_disk(options.pair, options.reserve, now)
-    warning = services.check()
+    warnings = [
+        services.check(),
+        *(f"{what}; {remedy}." for what, remedy in _sanlock_checks.of_version(services.runner)),
+    ]
     steps = _plan(device, options, now, services)
     shown = Output(sys.stderr) if options.json else output
     _show(steps, now.node.name, shown)
-    if warning:
+    shown.line(
+        f"A node that alone loses the storage for over {3 * io_timeout_s} s can be evicted. "
+        "If a path or controller fails over more slowly, raise --io-timeout.",
+        at_once=True,
+    )
+    for warning in filter(None, warnings):
         shown.line(f"Warning: {warning}", at_once=True)
     if not options.yes:
         _ask(shown)
@@ -67,8 +78,10 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     with _uninterrupted(shown):
         for step in steps:
             step.take()
-    shown.line("All steps are done. This node joins now, which takes about 15 s.", at_once=True)
-    _wait(JOIN_S, partial(_has_joined, Client(options.socket)), "this node has not joined", "enforcer status")
+    takes = f"about {4 * io_timeout_s + 7} s, or {12 * io_timeout_s + 67} s in the place of a dead machine"
+    shown.line(f"All steps are done. This node joins now, which takes {takes}.", at_once=True)
+    has_joined = partial(_has_joined, Client(options.socket))
+    _wait(JOIN_S + 12 * io_timeout_s, has_joined, "this node has not joined", "enforcer status")
     if options.json:
         output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})
         return Exit.OK
@@ -76,7 +89,8 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     output.line("Once a rule guards your LUNs, see whether they can be reserved: enforcer reservation test DEVICE")
     if options.host_id == disk.FIRST_HOST:
         masks = [word for mask in options.reserve for word in ("--reserve", mask)]
-        command = shlex.join(["enforcer", "setup", "--pair", device, "--host-id", "2", *masks])
+        timeout = ["--io-timeout", f"{io_timeout_s}s"] if io_timeout_s != IO_TIMEOUT_S else []
+        command = shlex.join(["enforcer", "setup", "--pair", device, "--host-id", "2", *masks, *timeout])
         output.line(f"On the other node, unless you have done so:\n    {for_terminal(command, 4096)}")
     return Exit.OK
 
@@ -104,6 +118,18 @@ def _check_options(options: Namespace) -> None:
         raise PermissionRefused("only root may set up a pair", hint="run it with sudo")
 
 
+def _io_timeout_s(options: Namespace, now: Settings) -> int:
+    """Read the option. Without it, a node that is set up again keeps its time. Raises UsageError."""
+    typed = getattr(options, "io_timeout", None)
+    if typed is None:
+        return int(now.store.io_timeout_s) if now.store.kind is StoreKind.SANLOCK else IO_TIMEOUT_S
+    with contextlib.suppress(ValueError):
+        if (seconds := parse_duration(f"{typed}s" if typed.isdecimal() else typed)) in range(1, 61):
+            return int(seconds)
+    hint = "give a third of the storage's longest failover, such as 10s for 30 s"
+    raise UsageError(f"--io-timeout takes whole seconds from 1 to 60, not {typed!r}", hint=hint)
+
+
 def _plan(device: str, options: Namespace, now: Settings, services: Services) -> list[Step]:
     """The steps that are missing. The settings come late, because enforcerd does not start with a blank disk."""
     from enforcer.cluster.sanlock import initialise
@@ -120,13 +146,14 @@ def _plan(device: str, options: Namespace, now: Settings, services: Services) ->
         _wait(SANLOCK_S, services.sanlock_is_ready, "sanlock does not answer", "systemctl status sanlock")
 
     def make() -> None:
-        asyncio.run(initialise.make(device, now.store.cluster, IO_TIMEOUT_S))
+        asyncio.run(initialise.make(device, now.store.cluster, io_timeout_s))
 
     def confirm() -> None:
         for note in confirm_cluster.confirm(written, services.runner):
             Output(sys.stderr).line(for_terminal(note, 2048), at_once=True)
 
-    wanted = settings_file.of_pair(device, options.host_id, options.reserve)
+    io_timeout_s = _io_timeout_s(options, now)
+    wanted = settings_file.of_pair(device, options.host_id, options.reserve, io_timeout_s)
     edit = settings_file.edit(Path(settings.DEFAULT_PATH), now, wanted)
     written = settings.parse(edit.text, str(edit.file), private=True)
     moves = confirm_cluster.is_needed(written, Client(options.socket))
@@ -135,6 +162,7 @@ def _plan(device: str, options: Namespace, now: Settings, services: Services) ->
     *first, last = services.start_sanlock()
     return [
         *write(services.sanlock_options()),
+        *write(services.sanlock_name()),
         *commands(first),
         Step("run", shlex.join(last), partial(start_sanlock, last)),
         *([Step("format", device, make)] if blank else []),
@@ -185,6 +213,11 @@ def _has_joined(client: Client) -> bool:
     except EnforcerError:
         return False
     store = mapping(status, "store")
+    detail = text(store, "detail", 1024)
+    if CANNOT_JOIN in detail and "io_timeout" not in detail:  # a slow request passes
+        raise EnforcerError(
+            detail, hint="fix that; this node keeps trying, and enforcer status shows when it has joined"
+        )
     ready = store.get("reachable") is True and mapping(status, "keeper").get("alive") is True
     return ready and text(store, "kind") == StoreKind.SANLOCK
 

@@ -18,7 +18,7 @@ from enforcer import settings
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
-from enforcer.install import generator, layout, left_reservations, ungated
+from enforcer.install import _sanlock_name, generator, layout, left_reservations, ungated
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
@@ -164,6 +164,7 @@ def remove() -> None:
         subprocess.call(
             ["systemctl", "-q", "--no-reload", "disable", "enforcer-drain", "enforcer-metrics.timer", *DAEMONS]
         )
+    _sanlock_name.remove()
     with contextlib.suppress(OSError):
         Path(layout.ON_ZFS).unlink(missing_ok=True)
         Path(layout.EARLY).unlink(missing_ok=True)

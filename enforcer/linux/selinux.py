@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 FS = Path("/sys/fs/selinux")
+_PERMISSIVE = 0x1  # AVD_FLAGS_PERMISSIVE: of the source's domain alone
 
 
 class Policy(NamedTuple):
@@ -28,3 +29,19 @@ def loaded() -> Policy | None:
         return Policy(*((FS / name).read_bytes().startswith(b"1") for name in ("enforce", "mls")))
     except OSError:
         return None
+
+
+def context_of(pid: int) -> str:
+    """Read the context of a process. Raises OSError."""
+    return Path(f"/proc/{pid}/attr/current").read_text().rstrip("\0\n")
+
+
+def may_kill(source: str, target: str) -> bool:
+    """Tell whether SIGKILL passes between two contexts now (``sel_write_access``). Raises OSError, ValueError."""
+    if not (policy := loaded()) or not policy.enforcing:
+        return True
+    kind, permission = (int((FS / "class/process" / name).read_bytes()) for name in ("index", "perms/sigkill"))
+    with (FS / "access").open("r+b", buffering=0) as access:
+        access.write(f"{source} {target} {kind}".encode())
+        allowed, *_, flags = access.read(256).split()
+    return bool(int(allowed, 16) >> (permission - 1) & 1 or int(flags, 16) & _PERMISSIVE)

@@ -108,6 +108,8 @@ def _refuse_audit(options: Namespace) -> None:
 def _refuse_stray_options(options: Namespace) -> None:
     if getattr(options, "host_id", None) is not None or getattr(options, "reserve", None):
         raise UsageError("--host-id and --reserve need --pair", hint="add --pair with the small shared disk")
+    if getattr(options, "io_timeout", None) is not None:
+        raise UsageError("--io-timeout needs --pair", hint="or set io_timeout in [store]")
     if getattr(options, "kubeconfig", None):
         raise UsageError("--kubeconfig needs --kubernetes", hint="add --kubernetes")
 

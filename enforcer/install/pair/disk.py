@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
+from shlex import quote
 
 from enforcer.cluster.sanlock import records
-from enforcer.cluster.sanlock.area import Area
+from enforcer.cluster.sanlock.area import Area, Delta
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.resource import Device
 from enforcer.policy import spellings
@@ -37,11 +39,14 @@ def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -
 
 
 def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
-    """A path that means the same disk after a reboot."""
+    """Find a name that means the same disk after a reboot, and never one of its paths."""
+    node = (root / "dev" / disk.name).resolve()
+    links = sorted(link.name for link in (root / "dev/disk/by-id").glob("*") if link.resolve() == node)
+    of_map = [name for name in links if name.startswith("dm-uuid-")]  # at boot, a path has the other links first
+    if of_map and not typed.startswith(("/dev/mapper/", "/dev/disk/by-id/dm-")):
+        return f"/dev/disk/by-id/{of_map[0]}"
     if typed.startswith(("/dev/disk/", "/dev/mapper/")):
         return typed
-    node = (root / "dev" / disk.name).resolve()
-    links = [link.name for link in (root / "dev/disk/by-id").glob("*") if link.resolve() == node]
     if not links:
         hint = "give the disk a WWN or a serial number, or name a link of it below /dev/disk"
         raise UsageError(f"{typed} may be another disk after a reboot, and has no link in /dev/disk/by-id", hint=hint)
@@ -81,9 +86,25 @@ def _check_free(area: Area, node: str, host_id: int, joined_before: bool) -> Non
     joined = {number for number, delta in image.deltas.items() if delta.timestamp}
     entries = records.load(image.body).nodes
     free = min(image.deltas.keys() - joined - {entry.host_id for entry in entries.values()}, default="another")
-    user = next((name for name, entry in entries.items() if entry.host_id == host_id and name != node), "")
-    if user or (host_id in joined and not joined_before):
-        raise EnforcerError(f"host id {host_id} belongs to {user or 'another node'}", hint=f"use --host-id {free}")
+    user = next((name for name, entry in entries.items() if entry.host_id == host_id), "")
+    is_taken = host_id in joined and not joined_before and (user or _renews(area, host_id, image.deltas[host_id]))
+    if is_taken or user not in ("", node):
+        hint = f"use --host-id {free}"
+        if user:
+            hint += (
+                f"; if this machine replaces that one, first run on another node: enforcer node retire {quote(user)}"
+            )
+        raise EnforcerError(f"host id {host_id} belongs to {'another node' if user in ('', node) else user}", hint=hint)
     if node in entries and entries[node].host_id != host_id:
         hint = f"set [node] name to a name of its own; if that node is gone for good, enforcer node retire {node}"
         raise EnforcerError(f"a node with the name {node} is host id {entries[node].host_id} already", hint=hint)
+
+
+def _renews(area: Area, host_id: int, before: Delta) -> bool:
+    """Tell a node that is just joining from a retired one. Before sanlock takes a host id, it watches much longer."""
+    end_s = time.monotonic() + 3 * before.io_timeout_s + 1
+    while area.deltas()[host_id] == before:
+        if time.monotonic() > end_s:
+            return False
+        time.sleep(0.25)
+    return True

@@ -9,7 +9,8 @@ import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from enforcer.install import units
+from enforcer.install import _sanlock_name, units
+from enforcer.install.pair import _watchdogs
 from enforcer.install.pair.settings_file import Edit
 from enforcer.linux import run
 from enforcer.linux.distribution import text_of
@@ -37,6 +38,12 @@ def run_command(command: Sequence[str]) -> tuple[int, str]:
     except run.TimeoutExpired:
         return 124, f"it has not ended within {WITHIN_S:.0f} s"
     return code, said.decode(errors="backslashreplace").strip()
+
+
+def old_sanlock(runner: Runner = run_command) -> str:
+    """Give the installed sanlock's version if it is older than 3.9.5, the first that was seen without its faults."""
+    found = re.search(r"\b(\d+)\.(\d+)\.(\d+)\b", runner(("sanlock", "version"))[1])
+    return found[0] if found and tuple(map(int, found.groups())) < (3, 9, 5) else ""
 
 
 def _is_softdog(place: Path) -> bool:
@@ -68,16 +75,15 @@ class Services:
                 install = "enforcer setup" if name in OURS else "install the package sanlock, which has wdmd too"
                 hint = f"systemctl unmask {name}" if state == "masked" else install
                 raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
-        if not any((self._root / "dev" / name).exists() for name in ("watchdog", "watchdog0", "watchdog1")):
-            hint = "switch it on in the firmware and load its driver, or give the virtual machine one"
-            raise PrerequisiteMissing("this machine has no watchdog, which sanlock needs", hint=hint)
+        has_sbd = self._runner(("systemctl", "is-enabled", "sbd")) == (0, "enabled")
+        taken = _watchdogs.check(self._root, has_sbd=has_sbd)
         if self._root == Path("/") and units.has_systemd() and (bound := units.requiring("enforcerd")):
             raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
-        return self._softdog_warning()
+        return self._softdog_warning(taken)
 
-    def _softdog_warning(self) -> str:
+    def _softdog_warning(self, taken: set[str]) -> str:
         """Debian's wdmd loads softdog if it finds no watchdog. No device is opened here: that would start it."""
-        found = sorted((self._root / "sys/class/watchdog").glob("watchdog*"))
+        found = sorted(x for x in (self._root / "sys/class/watchdog").glob("watchdog*") if x.name not in taken)
         soft = [place for place in found if _is_softdog(place)]
         if not soft or soft[0] != found[0]:  # wdmd takes the first
             return ""
@@ -97,16 +103,24 @@ class Services:
         lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
         return Edit(file, _WATCHDOG_OFF.sub(r"\g<1>1\2", text), lines) if lines else None
 
+    def sanlock_name(self) -> Edit | None:
+        """Make the drop-in by which an old sanlock keeps its name over a crash, if it needs one."""
+        if not old_sanlock(self._runner):
+            return None
+        lines = _sanlock_name.drop_in(self._runner(("systemctl", "cat", "sanlock"))[1])
+        return Edit(self._root / _sanlock_name.DROP_IN, "\n".join([*lines, ""]), tuple(lines)) if lines else None
+
     def start_sanlock(self) -> tuple[Command, ...]:
-        """The commands after which sanlock runs with the watchdog."""
-        start = ("systemctl", "enable", "--now", "wdmd", "sanlock")
+        """List the commands after which sanlock runs with the watchdog. In a lock space, its name waits for a boot."""
+        start = ("systemctl", "enable", "--now", "wdmd", "sanlock")  # this reloads the units too
         status = self._status()
-        if "use_watchdog=0" not in status:
-            return (start,)
-        if space := re.search(r"^s ([^:]+):", status, re.MULTILINE):
+        space = re.search(r"^s ([^:]+):", status, re.MULTILINE)
+        if "use_watchdog=0" in status and space:
             what = f"sanlock runs without a watchdog, and cannot be restarted while it is in the lock space {space[1]}"
             raise EnforcerError(what, hint=f"take -w 0 out of /{OPTIONS}, reboot, and run this again")
-        return start, ("systemctl", "restart", "sanlock")
+        if "use_watchdog=0" in status or (status and not space and self.sanlock_name()):
+            return start, ("systemctl", "restart", "sanlock")
+        return (start,)
 
     def sanlock_is_ready(self) -> bool:
         """True once sanlock answers."""

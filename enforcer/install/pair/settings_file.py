@@ -19,6 +19,7 @@ from enforcer import settings
 from enforcer.linux import atomic_file, distribution
 from enforcer.model.errors import BadConfiguration, PrerequisiteMissing
 from enforcer.policy.document import Document, parse_bytes
+from enforcer.policy.fields import show_duration
 from enforcer.settings import SETTINGS, Settings, SettingsErrors
 
 if TYPE_CHECKING:
@@ -46,9 +47,9 @@ class Edit:
         atomic_file.write(real, self.text, mode=mode, owner=owner, durable=True)
 
 
-def of_pair(device: str, host_id: int, masks: Sequence[str]) -> Values:
+def of_pair(device: str, host_id: int, masks: Sequence[str], io_timeout_s: int = IO_TIMEOUT_S) -> Values:
     """What a node of a pair needs."""
-    store = {"kind": "sanlock", "device": device, "host_id": host_id, "io_timeout": f"{IO_TIMEOUT_S}s"}
+    store = {"kind": "sanlock", "device": device, "host_id": host_id, "io_timeout": show_duration(io_timeout_s)}
     return {**{("store", key): value for key, value in store.items()}, ("lost", "reservation"): list(masks)}
 
 

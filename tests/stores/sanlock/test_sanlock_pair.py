@@ -21,11 +21,13 @@ from enforcer import settings
 from enforcer.cli import pair
 from enforcer.cluster.sanlock import initialise
 from enforcer.cluster.sanlock.area import Area
-from enforcer.install import units
+from enforcer.install import _sanlock_name, units
 from enforcer.install.pair.services import OPTIONS, Services
 from enforcer.model.errors import Exit
-from enforcer.model.lease import Holder
+from enforcer.model.lease import Claim, Granted, Holder
+from enforcer.model.resource import ResourceId
 from enforcer.settings import membership
+from tools.lab.sanlock import program
 
 DEBIAN = '# Use -w 0 if you have no wdmd\nsanlock_opts="-w 0"\n'
 
@@ -46,16 +48,19 @@ class Node:
             (self.root / path).write_text(text)
         self.file.write_text(f'[node]\nname = "{name}"\n[store]\ncluster = "{disk.name}"\n')
         self.ran: list[str] = []
+        self.answers = {"is-enabled": "disabled", "cat": ""}
         self.states = ["loaded"] * 6
         self.before_each = lambda command: 0  # its exit code
 
     def run(self, command: Sequence[str]) -> tuple[int, str]:
         if command[0] == "sanlock":
             where = {**os.environ, "SANLOCK_RUN_DIR": str(self._disk.hosts.host(1).place), "SANLOCK_PRIVILEGED": "0"}
-            said = subprocess.check_output(["/usr/sbin/sanlock", *command[1:]], env=where, text=True)
+            said = subprocess.check_output([*program("bookworm"), *command[1:]], env=where, text=True)
             return 0, said.replace("use_watchdog=0", f"use_watchdog={self.ran.count('restart sanlock')}")
         if command[1] == "show":
             return 0, "\n\n".join(self.states)
+        if command[1] in self.answers:
+            return 0, self.answers[command[1]]
         self.ran.append(" ".join(command[1:]))
         return self.before_each(self.ran[-1]), "it broke"
 
@@ -70,7 +75,7 @@ class Node:
 
 @pytest.fixture
 def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    hosts = SanlockHosts(tmp_path)  # of its own: a lock space of another test would forbid the restart
+    hosts = SanlockHosts(tmp_path, release="bookworm")  # a lock space of another test would forbid the restart
     made = Disk(hosts, tmp_path)
     create(Path(made.device))
     os.truncate(made.device, 68 << 20)
@@ -140,7 +145,7 @@ def test_a_host_id_or_a_name_that_is_in_use_is_refused(disk: Disk, one: Node, mo
     asyncio.run(join())
     assert one.set_up(1, "--yes").code == Exit.OK
     two = Node("node-2", disk, monkeypatch)
-    assert two.set_up(1, "--yes").err == "enforcer: host id 1 belongs to node-1\n  hint: use --host-id 2\n"
+    assert two.set_up(1, "--yes").err.startswith("enforcer: host id 1 belongs to node-1\n  hint: use --host-id 2;")
     assert f"while it is in the lock space {disk.name}" in two.set_up(2, "--yes").err
     two.file.write_text(two.file.read_text().replace("node-2", "node-1"))
     assert "belongs to another node" in two.set_up(1, "--yes").err
@@ -191,3 +196,66 @@ def test_it_goes_on_after_a_unit_has_failed(disk: Disk, one: Node) -> None:
     assert is_blank(disk) and settings.load(one.file).store.kind == "sqlite"
     one.before_each = lambda _: 0
     assert one.set_up(1, "--yes").code == Exit.OK and first_token(disk)
+
+
+def test_the_io_timeout_reaches_the_disk_the_settings_and_the_other_node(disk: Disk, one: Node) -> None:
+    for wrong in ("0s", "1.5s", "2m", "soon", ""):
+        assert "whole seconds from 1 to 60" in one.set_up(1, "--yes", "--io-timeout", wrong).err and one.untouched()
+    said = one.set_up(1, "--yes", "--io-timeout", "5").out
+    assert "over 15 s can be evicted" in said and said.endswith("--io-timeout 5s\n")
+    assert one.set_up(1, "--yes").code == Exit.OK
+    assert settings.load(one.file).store.io_timeout_s == Area(disk.device, disk.name).deltas()[2].io_timeout_s == 5
+
+
+def test_an_old_sanlock_is_warned_of_and_gets_its_name_at_each_start(one: Node) -> None:
+    one.answers["cat"] = "[Service]\nExecStart=/usr/sbin/sanlock daemon $sanlock_opts\n"
+    one.ran.append("restart sanlock")  # it has its watchdog already
+    assert "Warning: sanlock 3.8.5" in one.set_up(1, "--yes").out
+    one.answers["cat"] += (one.root / _sanlock_name.DROP_IN).read_text()
+    assert _sanlock_name.DROP_IN not in one.set_up(1, "--yes").out and one.ran.count("restart sanlock") == 2
+
+
+@pytest.mark.parametrize("user", ["systemd", "sbd", "wdmd"])
+def test_a_watchdog_that_another_program_has_is_refused_unless_there_is_a_second(one: Node, user: str) -> None:
+    if user == "sbd":
+        one.answers["is-enabled"] = "enabled"
+    else:
+        (one.root / "proc/1/fd").mkdir(parents=True)
+        (one.root / "proc/1/fd/9").symlink_to("/dev/watchdog0")
+        (one.root / "proc/1/comm").write_text(f"{user}\n")
+    if user != "wdmd":
+        assert f"{user} uses /dev/watchdog0" in one.set_up(1, "--yes").err and one.untouched()
+        (one.root / "dev/watchdog1").touch()
+    assert one.set_up(1, "--yes").code == Exit.OK
+
+
+@pytest.mark.soak
+def test_new_hardware_gets_the_name_and_host_id_of_a_node_that_was_fenced_and_retired(disk, one, monkeypatch) -> None:
+    claims = frozenset({Claim(ResourceId("a"))})
+
+    async def die() -> None:
+        old, two = [await disk.open(Holder(f"node-{number}", f"boot-{number}", "s")) for number in (1, 2)]
+        assert isinstance(await old.acquire(claims, {}, budget_s=30), Granted)
+        disk.hosts.host(1).kill()
+        while (await two.leases())[0].liveness != "stranded":  # noqa: ASYNC110, the disk tells nobody
+            await asyncio.sleep(1)
+
+    async def retire() -> None:
+        two = await disk.open(Holder("node-2", "boot-2", "s"))
+        await two.fence_confirm("node-1", "boot-1", "root")
+        await two.retire("node-1")
+
+    async def take() -> None:
+        store = await disk.open(Holder("node-1", "another machine", "s", after=()))
+        assert isinstance(await store.acquire(claims, {}, budget_s=30), Granted)
+
+    monkeypatch.setattr("lab_sanlock.JOIN_S", 120)
+    disk.hosts.host(1).options = ()  # its next start has another name
+    new = Node("new", disk, monkeypatch)
+    new.file.write_text(one.file.read_text())
+    assert one.set_up(1, "--yes", "--io-timeout", "1s").code == Exit.OK
+    asyncio.run(die())
+    assert "enforcer node retire node-1" in new.set_up(1, "--yes").err and new.untouched()
+    asyncio.run(retire())
+    assert new.set_up(1, "--yes", "--io-timeout", "1s").code == Exit.OK
+    asyncio.run(take())

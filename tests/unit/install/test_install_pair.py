@@ -130,3 +130,11 @@ def test_the_check_warns_if_wdmd_would_take_softdog(tmp_path: Path, files: dict[
         file.write_text(f"{text}\n")
     warning = Services(lambda _: (0, "loaded\n" * 6), tmp_path).check()
     assert said in warning and bool(warning) == bool(said)
+
+
+@pytest.mark.parametrize("typed", ["/dev/dm-0", f"/dev/disk/by-id/{A}"])
+def test_a_multipath_map_gets_the_name_that_none_of_its_paths_has(devices: dict, tmp_path: Path, typed: str) -> None:
+    (links := tmp_path / "dev/disk/by-id").mkdir(parents=True)
+    for link in ("dm-name-mpatha", "dm-uuid-mpath-36a", A):
+        (links / link).symlink_to("../../dm-0")
+    assert disk.lasting_name(typed, devices["dm-0"], tmp_path) == "/dev/disk/by-id/dm-uuid-mpath-36a"

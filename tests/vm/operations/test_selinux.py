@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import errno
 import json
+import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from tools.lab import selinux, ways
-from tools.lab.cluster import WWN, Cluster
+from tools.lab.cluster import CHECKOUT, WWN, Cluster
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.vm import Node, Spawned
 
@@ -159,3 +160,14 @@ def test_the_next_daemon_replaces_a_mount_without_the_label(pair: Confining) -> 
     pair.restart(labelled=True)
     assert pair.tries("mdadm_t", "write")[0] == 0
     assert pair.alarms() == {}
+
+
+def test_the_running_policy_tells_whom_sanlock_may_end(pair: Confining) -> None:
+    program = """
+from enforcer.cli._sanlock_checks import of_signals
+for domain in ("initrc_t", "sanlock_t"):
+    print([*of_signals("system_u:system_r:sanlock_t:s0", f"system_u:system_r:{domain}:s0")])
+"""
+    done = pair.two.run(f"cd {CHECKOUT}; {sys.executable} -", 120, stdin=program.encode(), check=True)
+    daemon, itself = done.out.splitlines()
+    assert "(allow sanlock_t initrc_t (process (signal sigkill)))" in daemon and itself == "[]"
