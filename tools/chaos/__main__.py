@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""``python -m tools.chaos [--san [--reserve] | --proofs] [--seed N] [--steps N] [--busy N]``: a run and its verdict.
+"""``python -m tools.chaos [--san [--reserve] | --proofs | --pair] [--seed N] [--steps N]``: a run and its verdict.
 
 Exit code 0 if every write was the holder's, every cell was reached and no daemon ended unasked, 1 if not, 2 if a
 virtual machine was lost or the host's clock was set meanwhile: then nothing is proven either way.
@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from tools.chaos import proofs, report, session
+from tools.chaos import pair, proofs, report, session
 from tools.chaos.plan import FAULTS, cells, plan
 from tools.chaos.reserve import plan as reserve_plan
 from tools.chaos.reserve import session as reserve_session
@@ -35,6 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--san", action="store_true", help="on the SAN, with faults of its paths")
     kind.add_argument("--proofs", action="store_true", help=f"restores of etcd, and clones ({proofs.STEPS} steps)")
+    kind.add_argument("--pair", action="store_true", help=f"sanlock on the SAN, with stalls ({pair.STEPS} steps)")
     parser.add_argument("--reserve", action="store_true", help="with --san: reservations, and takeovers by them")
     faults = list(reserve_plan.FAULTS)
     only = f"with --reserve: no other faults than these, of {', '.join(faults)}"
@@ -49,10 +50,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not 0 <= options.busy <= _MOST_BUSY:
         parser.error(f"--busy takes a number from 0 to {_MOST_BUSY}")
     seed = random.randrange(1 << 20) if options.seed is None else options.seed
+    other = san_plan if options.san else proofs if options.proofs else pair if options.pair else None
     if options.steps is None:
-        options.steps = san_plan.STEPS if options.san else proofs.STEPS if options.proofs else STEPS
+        options.steps = other.STEPS if other else STEPS
     if options.list:
-        planner = san_plan.plan if options.san else proofs.plan if options.proofs else plan
+        planner = other.plan if other else plan
         steps = (
             reserve_plan.plan(seed, options.steps, options.only) if options.reserve else planner(seed, options.steps)
         )
@@ -70,6 +72,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             problems = reserve_session.run(seed, options.steps, options.kernel, say, options.only, options.busy)
         elif options.san:
             problems = san_session.run(seed, options.steps, options.kernel, say, options.busy)
+        elif options.pair:
+            problems = pair.run(pair.plan(seed, options.steps), options.kernel, say, options.busy)
         elif options.proofs:
             problems = proofs.run(seed, options.steps, options.kernel, say, options.busy)
         else:

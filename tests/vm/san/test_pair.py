@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Two nodes and no third machine: leases through sanlock on a small shared disk, and reservations on the SAN."""
+"""Two nodes and no third machine: leases through sanlock on a small LUN of the array, and reservations."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tools.chaos import pair as chaos
 from tools.lab import moves, pace
+from tools.lab.san.fabric import ISCSI, PORTALS
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
 from tools.lab.story import Story
@@ -34,7 +36,8 @@ def test_a_pair_refuses_a_live_holders_lun_and_takes_that_of_a_paused_one(pair: 
         print((done := pair.set_up(node, host_id)).out, flush=True)
         assert done.ok, done
         assert "use_watchdog=1" in node.run("sanlock client status -D", check=True).out
-    assert all(pair.lease_disk.writes_of(node) for node in pair.nodes)
+        assert "/dev/disk/by-id/dm-uuid-mpath-" in node.run("sanlock client gets", check=True).out
+    assert all(pair.array.writes(pair.lease_lun, node) for node in pair.nodes)
 
     one.run(f"mkfs.ext4 -qF -E nodiscard {device}", 120, check=True)
     pair.wait_free(one, device)
@@ -70,3 +73,59 @@ def test_ten_moves_in_a_row_need_no_second_try(pair: Pair) -> None:
         assert (done := pair.set_up(node, host_id)).ok, done
     moves.move(Story(pair, print), lambda _: Initiator.device(pair.lun), 10)
     assert not [record for node in pair.nodes for record in pair.records(node) if record.get("effect") == "refuse"]
+
+
+def test_a_join_by_the_wwn_waits_for_the_map_and_one_on_a_single_path_is_a_finding(pair: Pair) -> None:
+    node = pair.nodes[0]
+    initiator = pair.initiators[node]
+    link = f"/dev/disk/by-id/{pair.lease_lun.lun}"
+    assert (done := pair.set_up(node, 1)).ok, done
+    node.run(f"""sed -i 's|^device *=.*|device = "{link}"|' /etc/enforcer/enforcer.toml""", check=True)  # as of 0.4.0
+    node.run("/run/bin/systemctl restart enforcer-keeper enforcerd", check=True)
+    pace.until(60, lambda: "by another device name" in _detail(pair, node), lambda: _detail(pair, node), every_s=1)
+
+    def boot_with_a_slow_multipathd() -> None:
+        node.run("kill -STOP $(cat /run/enforcer/keeper.lock)", check=True)
+        pair.stop_daemon(node)
+        node.run("sanlock client rem_lockspace -s $(sanlock client gets | cut -d' ' -f2)", check=True)
+        node.run(f"multipath -f {initiator.device(pair.lease_lun)}", check=True)
+        initiator.logout(ISCSI)
+        pair.start_daemon(node)
+        pace.until(90, lambda: pair.ask(node, "status"), "enforcerd does not start", every_s=1)
+        node.run("kill -CONT $(cat /run/enforcer/keeper.lock); kill -STOP $(cat /run/multipathd.pid)", check=True)
+        initiator.login(ISCSI, 1)
+        pace.until(60, lambda: "for the multipath map" in _detail(pair, node), lambda: _detail(pair, node), every_s=1)
+
+    def create_the_map() -> None:
+        node.run("kill -CONT $(cat /run/multipathd.pid)", check=True)
+        initiator.login(ISCSI, 2, 3)
+        initiator.wait_for(pair.lease_lun)
+
+    def has_the_finding() -> bool:
+        pair.ready(node)
+        return "store-single-path" in {each["code"] for each in pair.ask(node, "status")["findings"]}
+
+    boot_with_a_slow_multipathd()
+    create_the_map()
+    assert not has_the_finding()
+    assert "/dev/sd" not in node.run("readlink /proc/$(cat /run/sanlock/sanlock.pid)/fd/*", check=True).out
+
+    boot_with_a_slow_multipathd()
+    assert has_the_finding()
+    create_the_map()
+    assert has_the_finding()
+    print(node.run(pair.cli("status"), 120).out)
+
+
+def _detail(pair: Pair, node) -> str:
+    return pair.ask(node, "status").get("store", {}).get("detail", "")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(0)  # each step has its own limits
+def test_a_pair_survives_twenty_stalls_of_its_array_and_the_loss_of_each_path(request: pytest.FixtureRequest) -> None:
+    seconds = (10, 60, 60, 10, 5, 5, 8, 12, 14, 16, 18, 20, 22, 24, 26, 28, 32, 36, 45, 15)
+    faults = [{"fault": chaos.STALLS[at % 2], "seconds": each} for at, each in enumerate(seconds)]
+    faults += [{"fault": "lose-path", "portal": portal} for portal in PORTALS[ISCSI]]
+    steps = [chaos.Step(number, **each) for number, each in enumerate([*faults, {"fault": "pause-holder"}], 1)]
+    assert not chaos.run(steps, request.config.getoption("--kernel"), lambda line: print(line, flush=True))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Two Debian 13 machines beside the array, ready for the package and ``enforcer setup --pair``.
 
-Each has systemd, a watchdog, sanlock, and one path to a LUN with an empty ext4. As in ``pair.py``, the disk for the
+Each has systemd, a watchdog, sanlock, and one path to a LUN with an empty ext4. The disk for the
 leases is not on the array. Nothing here is saved for later runs.
 """
 

@@ -6,11 +6,9 @@ The guests have no systemd, so a script stands in for systemctl. It starts the r
 
 from __future__ import annotations
 
-from tools.lab.cluster import NAME, WWN
-from tools.lab.disk import SharedDisk
 from tools.lab.san.array import Volume
 from tools.lab.san.cluster import San
-from tools.lab.san.fabric import ISCSI
+from tools.lab.san.fabric import ISCSI, SUBNET
 from tools.lab.san.initiator import Initiator
 from tools.lab.vm import Node, Result
 
@@ -24,6 +22,10 @@ id    = "san"
 on    = ["mount", "swap", "write-open", "dm-load", "loop"]
 match = {{ device = ["{Volume("lun", ISCSI, 0).lun}"] }}
 """
+# sanlock reads 1 MiB for each renewal. In small frames, emulation takes seconds for that.
+_LARGE_FRAMES = (
+    f"for card in $(ip -o -4 addr show to {SUBNET}.0/24 | cut -d' ' -f2); do ip link set $card mtu 60000; done"
+)
 SYSTEMCTL = """#!/bin/bash
 verb=$1
 for unit in "$@"; do
@@ -42,30 +44,31 @@ done
 
 
 class Pair(San):
-    """Each node has a watchdog, and enforces alone with the sqlite store. ``lease_disk`` is blank."""
+    """Each node has a watchdog, and enforces alone with the sqlite store. ``lease_lun`` is blank."""
 
     def __init__(self, kernel: str = "6.12", *, save: bool = True) -> None:
         super().__init__(kernel, store="sqlite", policy=POLICY, save=save)
         self.initiators = {node: Initiator(node, quick=True) for node in self.nodes}
 
-    def _disks(self) -> list[SharedDisk]:
-        """The leases are not on the array: sanlock reads 3 MiB for each change, and emulated iSCSI needs seconds."""
-        self.lease_disk = SharedDisk("leases", 68 << 20, wwn=WWN, serial="LEASES")
-        return [self.lease_disk]
+    def _first_volumes(self) -> None:
+        super()._first_volumes()
+        self.lease_lun = self.array.create("leases", ISCSI, 68, lun=1)
 
     def _log_in(self, node: Node) -> None:
         initiator = self.initiators[node]
         initiator.begin()
+        initiator.configure("overrides {\n no_path_retry queue\n}\n")
+        for machine in (node, self.array.machine):
+            machine.run(_LARGE_FRAMES, check=True)
         initiator.login(ISCSI)
-        initiator.wait_for(self.lun)
+        for volume in (self.lun, self.lease_lun):
+            initiator.wait_for(volume)
 
-    def set_up(self, node: Node, host_id: int) -> Result:
+    def set_up(self, node: Node, host_id: int, options: str = "") -> Result:
         """Run the command as an administrator does after installing sanlock."""
         node.put("/run/bin/systemctl", SYSTEMCTL, 0o755)
         node.run("modprobe softdog && mkdir -p /dev/shm", check=True)
-        device = node.device(self.lease_disk)
-        # The disk was there before udev ran. sanlock opens it through the group.
-        node.run(f"chgrp disk {device} && chmod 660 {device}", check=True)
-        node.run(f"mkdir -p /dev/disk/by-id && ln -sf {device} /dev/disk/by-id/{NAME}", check=True)
-        command = self.cli(f"setup --pair {device} --host-id {host_id} --reserve {self.lun.lun} --yes")
+        device = f"/dev/disk/by-id/{self.lease_lun.lun}"
+        self.restarts.expect(node, "enforcerd")
+        command = self.cli(f"setup --pair {device} --host-id {host_id} --reserve {self.lun.lun} --yes {options}")
         return node.run(f"export PATH=/run/bin:$PATH; {command}", 300)
