@@ -13,6 +13,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
+from enforcer.cli._doubt import doubt
 from enforcer.cli.narrow import NarrowTable
 from enforcer.cli.render import cell, fencing, keys, nameless, pools
 
@@ -34,7 +35,7 @@ def drawn(data: Mapping[str, object]) -> list[RenderableType]:
     for layers in mappings(data, "layers"):
         name = f"{text(layers, 'name')} ({text(layers, 'dev')})"
         found.append(cell(f"{name} = {', '.join(texts(layers, 'resources')) or 'nothing that can be leased'}", "bold"))
-        told = (*_name(devices.get(text(layers, "dev"), {})), *rows(layers))
+        told = (*_name(devices.get(text(layers, "dev"), {})), *rows(layers, in_doubt=bool(doubt(data))))
         cells = [(cell(f"  {layer}"), cell(names), cell(says, limit=SENTENCE)) for layer, names, says in told]
         found += [NarrowTable(("  layer", "names", "says"), cells, sentences=True), Text("")]
     for table in (*pools(data), *keys(data)):
@@ -54,12 +55,14 @@ def _name(device: Mapping[str, object]) -> Iterator[Row]:
         yield "name", _FREE, why
 
 
-def rows(layers: Mapping[str, object]) -> Iterator[Row]:
-    """Every layer of one device, in the order from the cluster down to the disk."""
+def rows(layers: Mapping[str, object], *, in_doubt: bool = False) -> Iterator[Row]:
+    """List the layers of one device, from the cluster down to the disk. With ``in_doubt``, none says "free"."""
     store = mapping(layers, "store")
     leases = mappings(store, "leases")
     if text(store, "trouble"):
         yield text(store, "kind"), "?", f"did not answer: {text(store, 'trouble', SENTENCE)}"
+    elif not leases and in_doubt:
+        yield f"store ({text(store, 'kind')})", "?", "lists no lease"
     elif not leases:
         yield f"store ({text(store, 'kind')})", _FREE, "free"
     for lease in leases:
@@ -78,7 +81,7 @@ def rows(layers: Mapping[str, object]) -> Iterator[Row]:
     yield _cluster(mapping(layers, "cluster"))
     held = [f"token {number(h, 'token')}, {text(h, 'hold')}" for h in mappings(layers, "enforcerd")]
     yield "enforcerd", "this node" if held else _FREE, "; ".join(held) or "holds nothing of it"
-    yield _kernel(mapping(layers, "kernel"))
+    yield _kernel(mapping(layers, "kernel"), in_doubt=in_doubt)
     yield _proc(mapping(layers, "proc"))
     yield from _disk(mapping(layers, "disk"))
 
@@ -92,8 +95,10 @@ def _cluster(cluster: Mapping[str, object]) -> Row:
     return text(cluster, "kind"), where or _FREE, f"{says}, quorum {text(cluster, 'quorum')}"
 
 
-def _kernel(kernel: Mapping[str, object]) -> Row:
+def _kernel(kernel: Mapping[str, object], *, in_doubt: bool) -> Row:
     state, left = text(kernel, "state"), kernel.get("deadline_in_s")
+    if in_doubt and state == "free":
+        state = "no lease here"
     says = f"{state}, token {number(kernel, 'token')}" if number(kernel, "token") else state
     if state == "live" and isinstance(left, int | float):
         says += f", deadline {f'in {left:.0f} s' if left > 0 else f'passed {-left:.0f} s ago'}"

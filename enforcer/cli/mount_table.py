@@ -25,7 +25,8 @@ def drawn(data: Facts) -> list[RenderableType]:
     """The table, then what has to be known of some nodes."""
     nodes = mappings(data, "nodes")
     rows = [[*map(cell, _row(text(node, "node"), mount))] for node in nodes for mount in mappings(node, "mounts")]
-    found: list[RenderableType] = [NarrowTable(_HEADER, rows) if rows else Text("nothing is mounted", style="dim")]
+    nothing = "nothing is mounted on this node" if text(data, "trouble") else "nothing is mounted"
+    found: list[RenderableType] = [NarrowTable(_HEADER, rows) if rows else Text(nothing, style="dim")]
     for node in nodes:
         name = text(node, "node")
         if node.get("live") is not True and mappings(node, "mounts"):

@@ -13,7 +13,7 @@ from rich.text import Text
 from enforcer.audit.loose import mapping, mappings, number, text, texts
 from enforcer.audit.sentence import local
 from enforcer.audit.view import parse_time
-from enforcer.cli import advice, finding_lines
+from enforcer.cli import _doubt, advice, finding_lines
 from enforcer.cli.narrow import NarrowTable
 from enforcer.cli.words import Explanation, waiting_caller
 from enforcer.model.escape import PATH_LIMIT, for_terminal
@@ -149,6 +149,8 @@ def who_tables(data: Mapping[str, object]) -> list[RenderableType]:
     leases = mappings(data, "leases")
     if leases:
         drawn.append(_leases(leases))
+    elif _doubt.doubt(data):
+        drawn.append(Text("the leases are not known", style="yellow"))
     else:
         drawn.append(Text("no leases", style="dim"))
     for table in pools(data):

@@ -219,6 +219,8 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
         return Sqlite(Cluster("sqlite", tmp_path / "leases.db"))
     if request.param == "external":
         return External(Cluster("external", tmp_path))
+    if request.param == "external-2":
+        return External(Cluster("external", tmp_path), schema=2)
     if request.param == "sanlock":
         disk = Disk(request.getfixturevalue("sanlock_hosts"), tmp_path)
         return Sanlock(Cluster("sanlock", tmp_path, disk=disk), monkeypatch)

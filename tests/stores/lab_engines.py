@@ -234,8 +234,9 @@ class External(Engine):
     module = external_store
     gives_back_late = True
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, schema: int = 1) -> None:
         super().__init__(cluster)
+        self._schema = schema
         self._shared = Path(cluster.where)
         self._peers: dict[str, subprocess.Popen[bytes]] = {}
         self._relays: list[Relay] = []
@@ -248,7 +249,7 @@ class External(Engine):
             path = self._shared / f"{name}.relay"
             await self._relays[-1].open(path)
         holder = Holder(name, f"boot-of-{name}", "s1")
-        node = Node(holder, external(holder, self._shared, path=str(path)))
+        node = Node(holder, external(holder, self._shared, self._schema, path=str(path)))
         await node.store.open()
         self.cluster.nodes.append(node)
         return node
@@ -412,4 +413,4 @@ ENGINES: dict[str, type[Engine]] = {
     "sanlock": Sanlock,
     "kubernetes": Kubernetes,
 }
-WITH_ABSENCES: dict[str, type[Engine]] = {**ENGINES, "etcd-members": EtcdMembers}
+WITH_ABSENCES: dict[str, type[Engine]] = {**ENGINES, "etcd-members": EtcdMembers, "external-2": External}

@@ -13,6 +13,7 @@ import sys
 from argparse import Namespace
 
 from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli._doubt import doubt
 from enforcer.cli.arguments import _CONFIRM, _FENCE, VERBS
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
@@ -69,14 +70,16 @@ def _run(options: Namespace, output: Output) -> int:
 
 def _hint(client: Client, options: Namespace) -> str:
     try:
-        leases = mappings(client.ask("who"), "leases")
+        who = client.ask("who")
     except EnforcerError:
         return "enforcer who shows the boot id with each stranded lease"
     boots = {
         text(mapping(lease, "holder"), "boot_id")
-        for lease in leases
+        for lease in mappings(who, "leases")
         if text(mapping(lease, "holder"), "node") == options.node and text(lease, "liveness") != "live"
     }
+    if not boots and (why := doubt(who)):
+        return f"the leases are not known, because {why}"
     if not boots:
         return f"{for_terminal(options.node)} holds no lease that waits for a fencing (enforcer who)"
     name = for_terminal(options.node)

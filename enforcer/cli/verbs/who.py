@@ -11,6 +11,7 @@ from argparse import Namespace
 from collections.abc import Mapping
 
 from enforcer.audit.loose import mapping, mappings, number, text, texts
+from enforcer.cli._doubt import doubt
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
@@ -40,6 +41,7 @@ def run(options: Namespace, output: Output) -> int:
             return Exit.OK
         data |= {"group": group} if group else {}
         if not group and not data["leases"] and not data["devices"] and not data["nodes"]:
+            _raise_if_in_doubt(data, options.name)
             raise EnforcerError(
                 f"nothing is known of {for_terminal(options.name)}",
                 hint="enforcer who, without a name, shows everything",
@@ -53,6 +55,8 @@ def run(options: Namespace, output: Output) -> int:
             more.append(f"{left_out} not looked at: name one of them")
         said = dict.fromkeys((*texts(data, "disagreements"), *more))
         data = {**data, "layers": list(mappings(told, "layers")), "disagreements": list(said)}
+    if options.name and (why := doubt(data)):
+        data |= {"doubt": why, "disagreements": [*texts(data, "disagreements"), why]}
     chosen = {str(pool.resource) for lease in mappings(data, "leases") for pool in pools_of(lease)}
     data |= {"pools": found} if (found := [pool for pool in pools if pool["resource"] in chosen]) else {}
     data |= {"reservations": _reservations(options, data)} if tells_keys else {}
@@ -63,6 +67,12 @@ def run(options: Namespace, output: Output) -> int:
 
     narrow.draw(output, layer_table.drawn(data) if data.get("layers") else render.who_tables(data))
     return Exit.OK
+
+
+def _raise_if_in_doubt(data: Mapping[str, object], name: str) -> None:
+    """Without the store, a name that is not found may still be in use on another node."""
+    if why := doubt(data):
+        raise EnforcerError(f"cannot look up {for_terminal(name)}: {why}", hint="enforcer status")
 
 
 def _reservations(options: Namespace, data: Mapping[str, object]) -> list[Mapping[str, object]]:
@@ -93,6 +103,7 @@ def _cluster(options: Namespace, output: Output) -> int:
     if options.name:
         data = mount_table.select(data, options.name)
         if not data["nodes"]:
+            _raise_if_in_doubt(data, options.name)
             raise EnforcerError(
                 f"no node has {for_terminal(options.name)} mounted",
                 hint="enforcer who --cluster, without a name, shows everything",
@@ -128,6 +139,7 @@ def select(data: Mapping[str, object], name: str) -> dict[str, object]:
     ]
     names = {text(device, "name") for device in devices}
     found: dict[str, object] = {"leases": leases, "devices": devices, "nodes": nodes}
+    found |= {key: data[key] for key in ("trouble", "doubt") if data.get(key)}
     if "disagreements_about" not in data:
         return found | {"disagreements": _disagreements_of_old_daemon(data, names, luns)}
     about = [

@@ -16,6 +16,7 @@ from enforcer.audit.reading import Reading
 from enforcer.audit.unread import SAID
 from enforcer.audit.view import Record
 from enforcer.cli import finding_lines
+from enforcer.cli._doubt import doubt
 from enforcer.cli.client import Client
 from enforcer.cli.words import waiting_caller
 from enforcer.health import answers
@@ -51,6 +52,7 @@ class Now:
     warnings: list[str] = field(default_factory=list)
     unread: list[str] = field(default_factory=list)  # what may hide a later refusal
     findings: list[str] = field(default_factory=list)  # they tell all that ``warnings`` do
+    doubt: str = ""  # why ``rows`` may lack leases
 
 
 class Looks:
@@ -80,6 +82,7 @@ class Looks:
         waiting, refusals = [*_waiting(status)], [*self._refusals]
         now = Now(text(status, "node"), _state(status), nodes, _rows(who), waiting, refusals, warnings, unread)
         now.findings = [*map(finding_lines.line, found), *troubles] if found else []
+        now.doubt = doubt(who)
         return now
 
 

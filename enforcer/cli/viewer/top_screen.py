@@ -137,7 +137,8 @@ def _above(now: Now) -> list[Words]:
         *(*(now.findings or now.warnings), *now.unread)[:_LISTED],
         *([f"gone: {', '.join(gone)}"] if gone else []),
     ]
-    first = f"{now.node}: {now.state}; {leases}, {alive}" if now.node else now.state
+    counts = "the leases are not known" if now.doubt else f"{leases}, {alive}"
+    first = f"{now.node}: {now.state}; {counts}" if now.node else now.state
     return [Words(first, "heading"), *(Words(f"!! {each}", "bad") for each in warnings), Words("")]
 
 

@@ -17,6 +17,7 @@ from enforcer.model.lease import HeldLease, Holder, NodeRecord
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
+from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.portions import in_portions
 
 Unasked = Callable[[], Awaitable[list[tuple[str, str]]]]  # LUNs that one node guards and another does not, in words
@@ -48,7 +49,10 @@ class Who:
         view: ClusterView,
         conflicts: Conflicts,
         unasked: Unasked | None = None,
+        *,
+        state: StoreState | None = None,
     ) -> None:
+        self._state = state or StoreState()
         self._unasked = unasked
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
 
@@ -60,13 +64,19 @@ class Who:
             stored, nodes = await now.leases(), await now.nodes()
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = await self._disagreements(stored, nodes)
+            doubt = self._doubt()
         except EnforcerError as error:
             stored, nodes, trouble = (), (), str(error)
-            said = [Disagreement(f"the store did not answer: {error}")]
+            said, doubt = [], f"the store did not answer: {error}"
+        devices = [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))]
+        if doubt:
+            said.append(Disagreement(doubt))
+            # In the kernel's table, "free" only means that this node knows of no lease.
+            devices = [each | {"state": "unknown"} if each["state"] == "free" else each for each in devices]
         return {
             "leases": [report.lease(h) async for h in in_portions(stored)],
             "nodes": [report.node(n) async for n in in_portions(nodes)],
-            "devices": [own.shown(known) async for _, known in in_portions(sorted(own.devices.known.items()))],
+            "devices": devices,
             "disagreements": [each.message for each in said],
             "disagreements_about": [each._asdict() for each in said],
             "conflicts": [
@@ -76,9 +86,19 @@ class Who:
             "node": self._me.node,
             "boot_id": self._me.boot_id,
             "trouble": trouble,
+            **({"doubt": doubt} if doubt else {}),
             "tells_keys": True,  # by the verb ``reservations``, which an older daemon lacks
             "cluster": await _cluster(self._view),
         }
+
+    def _doubt(self) -> str:
+        """Say why no disk counts as free although the store can be read, or return ""."""
+        state = self._state
+        if state.stopped:
+            return f"the store may have lost leases: {state.trouble}"
+        if state.trouble and not state.adopted:
+            return f"enforcerd has not caught up with the store: {state.trouble}"
+        return ""
 
     async def _disagreements(self, stored: Sequence[HeldLease], nodes: Sequence[NodeRecord]) -> list[Disagreement]:
         own = self._own

@@ -25,7 +25,7 @@ def wired(base: Base, core: Core, conflicts: Conflicts, unasked: Unasked | None 
     with closing(Looking(base.me.node, base.disks)) as looking:
         yield Feature(
             reading={
-                "who": Who(base.me, own, base.store, core.view, conflicts, unasked).answer,
+                "who": Who(base.me, own, base.store, core.view, conflicts, unasked, state=base.store_state).answer,
                 "layers": LayersVerb(own, base.store, core.view, conflicts, looking).answer,
                 "reservations": KeysVerb(core.devices, core.reservations, base.store, looking).answer,
             },

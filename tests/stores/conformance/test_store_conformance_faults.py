@@ -9,8 +9,10 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+import lab_screens
 import pytest
 from lab_cluster import Node, until
 from lab_engines import ENGINES, WITH_ABSENCES, Absence, Engine
@@ -21,6 +23,7 @@ from enforcer.model import request_clock
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Granted, Liveness, Standing
 from enforcer.model.resource import ResourceId
+from enforcer.workflow.leasing.store_state import StoreState
 
 ABSENCES = [
     pytest.param(name, how, id=f"{name}-{how}") for name, kind in WITH_ABSENCES.items() for how in kind.absences
@@ -81,7 +84,7 @@ async def soon(what: str, true: Callable[[], Awaitable[bool]]) -> None:
 
 @pytest.mark.parametrize(("engine", "how"), ABSENCES, indirect=["engine"])
 def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
-    engine: Engine, how: Absence, monkeypatch: pytest.MonkeyPatch
+    engine: Engine, how: Absence, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     async def scenario(e: Engine) -> None:
         one, two = await e.boot("node-1"), await e.boot("node-2")
@@ -116,7 +119,9 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
             e.hurry(patch)
             began = time.monotonic()
             giving = asyncio.create_task(one.give(going.token, "going"))
-            alone = await shown(two)
+            # A store that can still be read has only kept a new daemon from its first round.
+            state = StoreState() if e.shows_leases_alone is False else StoreState("it takes no writes")
+            alone, told = await asyncio.gather(shown(two), lab_screens.answers(two, tmp_path, state))
             with pytest.raises(StoreUnavailable):
                 await giving
             assert time.monotonic() - began < e.budget_s + SLACK_S
@@ -124,6 +129,7 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
                 assert (alone is not None) is e.shows_leases_alone, alone
             assert alone is None or alone["a"] == ("node-1", held.token)
         await e.back()
+        lab_screens.assert_nothing_looks_free(told, tmp_path)
         for node in (one, two):
             await gets(node, f"again-on-{node.holder.node}", within_s=JOIN_S)
         now = await shown(two)
@@ -140,6 +146,20 @@ def test_while_the_server_is_away_nothing_is_free_and_after_it_nothing_is_lost(
             new = await gets(two if name in ("going", "e", *unsure) else one, name)
             assert new.token > max(held.token, going.token)
             assert new.fresh
+
+    play(engine, scenario)
+
+
+@pytest.mark.parametrize("engine", ["sqlite"], indirect=True)
+def test_a_disk_without_a_lease_is_shown_as_free_unless_the_store_is_stopped(engine: Engine, tmp_path: Path) -> None:
+    """A stopped store on Kubernetes can still be read, but it has lost leases."""
+
+    async def scenario(e: Engine) -> None:
+        node = await e.boot("node-2")
+        told = await lab_screens.answers(node, tmp_path, StoreState(adopted=True))
+        assert all(" free " in lab_screens.typed(told, command).replace(",", " ") for command in ("who", "who sdb"))
+        stopped = StoreState("the lease store went back in time", adopted=True, stopped=True)
+        lab_screens.assert_nothing_looks_free(await lab_screens.answers(node, tmp_path, stopped), tmp_path)
 
     play(engine, scenario)
 

@@ -99,3 +99,13 @@ def test_who_says_where_a_name_came_from_and_what_to_do_without_one(
         daemon.replies["layers"] = {"layers": [{**LAYERS, "dev": device}]}
         main(["who", device, "--socket", str(daemon.path)])
         assert any(line.split()[0] == "name" and says in line for line in printed(capsys).splitlines() if line.strip())
+
+
+def test_a_store_that_fails_between_two_questions_agrees_with_nothing(
+    daemon: Daemon, capsys: pytest.CaptureFixture[str]
+) -> None:
+    silent = {"store": {"kind": "etcd", "trouble": "no quorum"}, "kernel": {"state": "free"}, "disagreements": []}
+    daemon.replies = {"who": {**WHO, "disagreements": []}, "layers": {"layers": [LAYERS | silent]}}
+    assert main(["who", "sdb1", "--socket", str(daemon.path)]) == 0
+    said = printed(capsys)
+    assert "free" not in said and said.endswith("! the store did not answer: no quorum\n")
