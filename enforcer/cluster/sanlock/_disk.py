@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 from typing import TypeVar
 
 from enforcer.cluster.attendance import Attendance
@@ -20,17 +23,30 @@ from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
 from enforcer.model.clock import boot_ns
 
 _T = TypeVar("_T")
+_LATE_TIMEOUTS = 3  # two between renewals, and one for a try that has timed out
 
 
 class Disk:
     """One access at a time, in a thread that may hang."""
 
     def __init__(self, area: Area, space: Space) -> None:
-        self.attendance = Attendance(STILL_TIMEOUTS * space.io_timeout_s)
+        self._watch_s = STILL_TIMEOUTS * space.io_timeout_s
+        self._renews_since_s = -math.inf
+        self.attendance = Attendance(self._watch_s)
         self._area = area
         self._slow_ns = space.io_timeout_s * 1_000_000_000
         self._standstill = Standstill(space.host_id, space.io_timeout_s)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
+
+    @property
+    def has_watched(self) -> bool:
+        return self.attendance.watched and time.monotonic() >= self._renews_since_s + self._watch_s
+
+    def note_renewals(self, io_timeout_s: int, times_s: list[int]) -> None:
+        """Count a late renewal of this host. A host that only reads has no other sign that writes have stalled."""
+        for before_s, then_s in pairwise([*times_s, int(time.monotonic())]):
+            if then_s - before_s > _LATE_TIMEOUTS * io_timeout_s:
+                self._renews_since_s = then_s + 1
 
     def close(self) -> None:
         self._thread.shutdown(wait=False)

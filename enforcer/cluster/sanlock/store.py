@@ -127,7 +127,7 @@ class SanlockStore:
 
     def has_watched(self) -> bool:
         """See Attended."""
-        return self._disk.attendance.watched
+        return self._disk.has_watched
 
     async def open(self) -> None:
         """Raises BadConfiguration for a host id or a name that another live node has, or an area that is none.
@@ -450,10 +450,14 @@ class SanlockStore:
         states: Mapping[tuple[int, int], HostState] = {}
         try:
             states = await self._daemon.hosts(self._space, budget_s=HOSTS_S)
+            if still:
+                self._disk.note_renewals(*await self._daemon.renewals(self._space, budget_s=HOSTS_S))
         except StoreUnavailable as error:
             log.debug("nobody counts as dead: %s", error)
         present = {name: e.holder for name, e in records.nodes.items() if not gone(e, image.deltas, states)}
-        if not self.trouble:
+        if self.trouble:  # a stall that has put this host out of the lock space may have put out the others too
+            self._disk.attendance.missed()
+        else:
             present[self.holder.node] = self.holder
         witness = Witness(present, records.fenced.keys(), watched=self.has_watched())
         sizes = (len(image.body), image.geometry.body_bytes)

@@ -120,6 +120,22 @@ def test_after_any_slow_or_failed_access_a_silent_holder_gets_its_time_anew_and_
 
 
 @pytest.mark.soak
+def test_a_late_renewal_counts_also_if_every_read_is_quick(pair):
+    async def scenario(one, two):
+        assert await gets(one, "held")
+        pair.hosts.host(1).kill()
+        await until(lambda: may_evict(two))
+        met = pair.once(lambda access: access.data and access.at < LOCK_AT, lambda: time.sleep(1.2 * IO_TIMEOUT_S))
+        assert await asyncio.to_thread(met.wait, 30)
+        began = time.monotonic()
+        await asyncio.sleep(2.5 * IO_TIMEOUT_S)
+        await until(lambda: may_evict(two))
+        assert time.monotonic() - began >= 6 * IO_TIMEOUT_S
+
+    pair.play(scenario)
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize("stall_s", [4.5, 7, 14])
 def test_a_stall_of_both_hosts_in_a_write_evicts_nobody_and_ends_no_daemon(pair, stall_s):
     async def scenario(one, two):
