@@ -189,7 +189,8 @@ CODES: dict[str, Code] = {
     "store-single-path": _warning(
         Verdict.BUT,
         "the session depends on one path to the store's disk",
-        "move this node's work away, set device in [store] to the map's /dev/disk/by-id/dm-uuid-* link, and reboot",
+        "move this node's work away, set device in [store] to the map's /dev/disk/by-id/dm-uuid-* link, "
+        "then: enforcer store confirm && systemctl reboot",
     ),
     "files-differ": _warning(Verdict.BUT, "the files differ from what is in force", "systemctl reload enforcerd"),
     "ttl-pending": _warning(

@@ -58,7 +58,7 @@ class Joining:
             self._tell(self._failure or "joins")
             result = await self._daemon.join_and_wait(space, budget_s=2 * space.dead_after_s)
         if result in (0, -errno.EEXIST):
-            self._failure = ""
+            self._failure, self._map_due_s = "", math.inf
             self._tell("")
             if clock() >= self._paths_due_s:
                 self.single_path = self._paths.opened_by(await self._daemon.pid(budget_s=call_s), space.device)
