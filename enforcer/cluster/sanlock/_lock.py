@@ -16,7 +16,7 @@ from enforcer.cluster.sanlock.client import BUSY, SanlockDaemon, SanlockHold, Sp
 from enforcer.model.errors import StoreUnavailable
 
 _T = TypeVar("_T")
-_FIRST_PAUSE_S, _MOST_PAUSE_S = 0.02, 0.16  # between bids for the lease; one step takes about 15 ms
+FIRST_PAUSE_S, MOST_PAUSE_S = 0.02, 0.16  # between bids for the lease; one step takes about 15 ms
 ASK_AGAIN_S = 0.5  # for a lease whose holder may have died
 STATUS = "sanlock client status; systemctl status sanlock"
 _HUNG_TIMEOUTS = 4  # sanlock kills the holder 8 after its last renewal, which may be 3 older than a stall
@@ -35,7 +35,7 @@ class Lock:
     async def take(self, end_s: float) -> SanlockHold:
         """Take the lease. Who sees on the disk that it is held does not ask: each bid slows the others down."""
         clock = asyncio.get_running_loop().time
-        asked_s, seen, pause_s = 0.0, None, _FIRST_PAUSE_S
+        asked_s, seen, pause_s = 0.0, None, FIRST_PAUSE_S
         while clock() < end_s:
             leader = await self._disk.run(self._area.repaired_leader)
             if clock() >= end_s:
@@ -48,7 +48,7 @@ class Lock:
                 asked_s = clock()
             seen = leader
             await asyncio.sleep(random.uniform(0, pause_s))
-            pause_s = min(pause_s * 2, _MOST_PAUSE_S)
+            pause_s = min(pause_s * 2, MOST_PAUSE_S)
         raise late("another node, or one that died this moment, holds sanlock's lease on the records")
 
     async def under(self, hold: SanlockHold, job: Callable[[], _T]) -> _T:
