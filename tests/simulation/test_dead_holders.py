@@ -95,3 +95,16 @@ def test_a_holder_that_has_booted_again_is_switched_off_only_if_it_gets_no_sessi
                 assert until(lambda: works(site, "open", 1), 6, every_s=1), "the wait has counted as a failed fencing"
 
     check(story, agents="on-demand")
+
+
+def test_the_retirement_of_an_evicted_node_names_the_command_that_ends_its_reservation():
+    def story(site):
+        one, two = site.nodes
+        hold(site, "open")
+        one.power_off()
+        assert until(lambda: works(site, "open", 1), 3 * TTL_S, every_s=2)
+        assert f"fence confirm {one.name} --boot-id {one.boot.id}" in ask(two, "node-retire", node=one.name)["note"]
+        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+        assert until(lambda: not site.judges.left_over("res", "roster"), 60)
+
+    check(story, takeover="reserve")

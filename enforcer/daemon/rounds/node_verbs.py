@@ -7,13 +7,16 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 
+from enforcer.cluster.claims import fence_command
 from enforcer.cluster.retiring import Retires
+from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import LeaseStore, look
 from enforcer.daemon.control import Answer
 from enforcer.model.disk_facts import read, uses_in
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.findings import some
 from enforcer.model.lease import HeldLease, Holder, Liveness
+from enforcer.model.roster import Role
 from enforcer.model.volumes import WISHES
 from enforcer.workflow.leasing.fencing import GONE
 from enforcer.workflow.portions import in_portions
@@ -100,7 +103,14 @@ class NodeVerbs:
         if not isinstance(self._store, Retires):
             raise EnforcerError(f"the store {self._store.name} cannot forget a node")
         entries = [entry for x in await self._store.nodes() if x.holder.node == node for entry in x.luns]
+        rosters = await self._store.rosters().all() if isinstance(self._store, HasRosters) else {}
+        writers = {
+            x.boot for members in rosters.values() for x in members if x.node == node and x.role is not Role.IDLE
+        }
         left = await self._store.retire(node)
+        if writers:
+            commands = "; ".join(fence_command(Holder(*boot, "")) for boot in sorted(writers))
+            left = f"LUNs stay reserved against {node}, and refuse its initiator name. Once it is off: {commands}"
         if used := sorted(str(use.resource) for use in uses_in(entries)):
             freed = f"{node} used {some(used)} without a lease. Other nodes are no longer refused that."
             left = f"{freed} {left}" if left else freed
