@@ -32,6 +32,12 @@ def check(root: Path, *, has_sbd: bool) -> set[str]:
         user = users[min(present)]
         hint = _REMEDIES.get(user, f"stop {user}, or {_SECOND}")
         raise PrerequisiteMissing(f"{user} uses /dev/{min(present)}, so no watchdog is left for sanlock", hint=hint)
+    free = sorted(present - users.keys())
+    named = re.findall(r"^[^#\n]*(?:-w|--watchdog)[ =]*/dev/(\w+)", _options(root, "wdmd"), re.MULTILINE)
+    first = _numbered(named[-1]) if named else min(present)
+    if users.get(first) == "sbd":  # wdmd starts first, and without its watchdog SBD keeps the cluster from starting
+        hint = f"add -w /dev/{free[0]} to the options in /etc/default/wdmd or /etc/sysconfig/wdmd, and reboot"
+        raise PrerequisiteMissing(f"wdmd would take /dev/{first} away from sbd", hint=hint)
     return set(users)
 
 
@@ -47,9 +53,13 @@ def _openers(root: Path) -> dict[str, str]:
 
 
 def _of_sbd(root: Path) -> str:
-    text = "\n".join(text_of(root / "etc" / folder / "sbd") for folder in ("default", "sysconfig"))
+    text = _options(root, "sbd")
     named = re.findall(r"""^\s*(?:export\s+)?SBD_WATCHDOG_DEV\s*=\s*["']?/dev/(\w+)""", text, re.MULTILINE)
     return _numbered(named[-1] if named else "watchdog")
+
+
+def _options(root: Path, program: str) -> str:
+    return "\n".join(text_of(root / "etc" / folder / program) for folder in ("default", "sysconfig"))
 
 
 def _numbered(name: str) -> str:

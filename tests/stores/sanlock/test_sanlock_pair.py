@@ -226,6 +226,9 @@ def test_a_watchdog_that_another_program_has_is_refused_unless_there_is_a_second
     if user != "wdmd":
         assert f"{user} uses /dev/watchdog0" in one.set_up(1, "--yes").err and one.untouched()
         (one.root / "dev/watchdog1").touch()
+    if user == "sbd":
+        assert "add -w /dev/watchdog1" in one.set_up(1, "--yes").err and one.untouched()
+        (one.root / "etc/default/wdmd").write_text('wdmd_opts="-w /dev/watchdog1"\n')
     assert one.set_up(1, "--yes").code == Exit.OK
 
 
