@@ -21,7 +21,7 @@ def of_node(services: Services, run_dir: Path) -> Iterator[_Warning]:
     yield from of_version(services.runner)
     if services.sanlock_name():
         slow = "it may draw a new name at each start, and then joins over a minute later after a crash"
-        yield slow, "run enforcer setup --pair again, or upgrade sanlock"
+        yield slow, "on a pair, run enforcer setup --pair again; else set our_host_name in /etc/sanlock/sanlock.conf"
     if selinux.loaded():
         with contextlib.suppress(OSError, ValueError, StoreUnavailable):  # one of the two does not run
             pids = asyncio.run(SanlockDaemon().pid(budget_s=_ASK_S)), int((run_dir / "enforcerd.lock").read_text())

@@ -39,11 +39,18 @@ def drop_in(unit: str) -> list[str]:
     ]
 
 
+def is_named(root: Path) -> bool:
+    """Tell whether an administrator has given sanlock a name."""
+    files = ("etc/sanlock/sanlock.conf", "etc/default/sanlock")
+    return any(
+        re.search(r"""^\s*(our_host_name\s*=|sanlock_opts=.*[\s"']-e)""", text_of(root / x), re.M) for x in files
+    )
+
+
 def option(root: Path) -> str:
-    """Give sanlock's option for its name; "" if the machine has no identity, or sanlock.conf has a name."""
+    """Give sanlock's option for its name; "" if the machine has no identity, or sanlock has a name."""
     identity = hardware_identity(root)
-    is_named = re.search(r"^\s*our_host_name\s*=", text_of(root / "etc/sanlock/sanlock.conf"), re.MULTILINE)
-    return f"-e {identity}" if 0 < len(identity) < _NAME_BYTES and not is_named else ""
+    return f"-e {identity}" if 0 < len(identity) < _NAME_BYTES and not is_named(root) else ""
 
 
 def remove() -> None:

@@ -105,7 +105,7 @@ class Services:
 
     def sanlock_name(self) -> Edit | None:
         """Make the drop-in by which an old sanlock keeps its name over a crash, if it needs one."""
-        if not old_sanlock(self._runner):
+        if not old_sanlock(self._runner) or _sanlock_name.is_named(self._root):
             return None
         lines = _sanlock_name.drop_in(self._runner(("systemctl", "cat", "sanlock"))[1])
         return Edit(self._root / _sanlock_name.DROP_IN, "\n".join([*lines, ""]), tuple(lines)) if lines else None

@@ -18,7 +18,9 @@ from lab_day import Said, enforcer, fits
 from lab_sanlock import Disk, SanlockHosts, create
 
 from enforcer import settings
-from enforcer.cli import pair
+from enforcer.cli import _sanlock_checks, pair
+from enforcer.cli.client import Client
+from enforcer.cli.pair import _has_joined
 from enforcer.cluster.sanlock import initialise
 from enforcer.cluster.sanlock.area import Area
 from enforcer.install import _sanlock_name, units
@@ -213,6 +215,23 @@ def test_an_old_sanlock_is_warned_of_and_gets_its_name_at_each_start(one: Node) 
     assert "Warning: sanlock 3.8.5" in one.set_up(1, "--yes").out
     one.answers["cat"] += (one.root / _sanlock_name.DROP_IN).read_text()
     assert _sanlock_name.DROP_IN not in one.set_up(1, "--yes").out and one.ran.count("restart sanlock") == 2
+
+
+def test_doctor_warns_of_an_old_sanlock_and_of_its_name_until_it_has_one(one: Node) -> None:
+    one.answers["cat"] = "[Service]\nExecStart=/usr/sbin/sanlock daemon\n"
+    version, name = _sanlock_checks.of_node(Services(one.run, one.root), one.root)
+    assert "3.8.5" in version[0] and "our_host_name" in name[1]
+    (one.root / "etc/sanlock").mkdir()
+    (one.root / "etc/sanlock/sanlock.conf").write_text("our_host_name = node-1\n")
+    assert [*_sanlock_checks.of_node(Services(one.run, one.root), one.root)] == [version]
+    assert not [*_sanlock_checks.of_version(lambda _: (0, "3.9.5"))]
+
+
+def test_a_failed_join_ends_the_wait_with_its_reason(one: Node, monkeypatch) -> None:
+    monkeypatch.setattr(pair, "_has_joined", _has_joined)
+    monkeypatch.setattr(Client, "ask", lambda *_: {"store": {"detail": "cannot join as host id 1: no wdmd"}})
+    said = one.set_up(1, "--yes")
+    assert said.code == 1 and "no wdmd" in said.err
 
 
 @pytest.mark.parametrize("user", ["systemd", "sbd", "wdmd"])
