@@ -29,6 +29,7 @@ TRIES: Final = 3  # a unit attention is told once to each initiator, whatever it
 _SG_IO = 0x2285  # include/scsi/sg.h
 _TO_DEVICE, _FROM_DEVICE = -2, -3  # SG_DXFER_TO_DEV, SG_DXFER_FROM_DEV
 _ILLEGAL_REQUEST, _UNIT_ATTENTION = 5, 6
+_TASK_ABORTED = 0x40
 NO_SCSI = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP})
 
 
@@ -92,7 +93,18 @@ def data_in(disk: OpenDisk, cdb: bytes, length: int, timeout_ms: int) -> tuple[i
 
 
 def command(disk: OpenDisk, cdb: bytes, data: bytes, timeout_ms: int, *, sends: bool) -> tuple[int, int, bytes]:
-    """The same for any command. It ``sends`` the data, or reads as many bytes."""
+    """Send any command. It ``sends`` the data, or reads as many bytes.
+
+    A read is repeated if another node's reset has aborted it. The kernel does that only for its own commands.
+    """
+    for _ in range(TRIES):
+        status, sense, answer = _once(disk, cdb, data, timeout_ms, sends=sends)
+        if sends or status != _TASK_ABORTED:
+            break
+    return status, sense, answer
+
+
+def _once(disk: OpenDisk, cdb: bytes, data: bytes, timeout_ms: int, *, sends: bool) -> tuple[int, int, bytes]:
     length, block = len(data), (ctypes.c_ubyte * len(cdb)).from_buffer_copy(cdb)
     answer, sense = (ctypes.c_ubyte * length).from_buffer_copy(data), (ctypes.c_ubyte * 64)()
     header = SgIo(ord("S"), _TO_DEVICE if sends else _FROM_DEVICE, len(cdb), 64, 0, length)
