@@ -119,9 +119,13 @@ def opened_base(
     with recording(settings, me, pinned=start.pinned, judged=judged, journal=start.journal) as recorder:
         disks = start.disks or DiskAccess(start.root / "dev", root=start.root)
         named = settings.lost.reservation if settings.store.renews else ()
-        volatile = settings.lost.reservation_volatile
         reserved = ReservedLuns(
-            named, Path(paths.run_dir), me.boot_id, volatile=volatile, state_dir=Path(paths.state_dir)
+            named,
+            Path(paths.run_dir),
+            me.boot_id,
+            volatile=settings.lost.reservation_volatile,
+            state_dir=Path(paths.state_dir),
+            eviction=settings.lost.reservation_eviction,
         )
         whole = settings.lvm.whole_groups if settings.store.knows_extents else ("*",)
         yield Base(

@@ -6,6 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from enforcer.lost._eviction import Eviction
 from enforcer.model.guarantee import Tiers, clock_may_stop
 
 
@@ -68,6 +69,14 @@ class Lost:
             "help": "Whether LUNs are reserved even if their storage forgets that when it loses power",
             "key": "",
             "kind": "boolean",
+        },
+    )
+    reservation_eviction: Eviction = field(
+        default=Eviction.AUTO,
+        metadata={
+            "help": "Command that ends an evicted node's pending writes on SCSI: auto, abort or reset",
+            "key": "",
+            "kind": "eviction",
         },
     )
 

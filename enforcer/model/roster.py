@@ -39,7 +39,7 @@ class Member:
     key: int
     role: Role
     initiators: tuple[str, ...] = ()  # by which the storage knows it: iSCSI names, NVMe host identifiers
-    aborts: int = 0  # how many may have been sent for its key since it was barred
+    aborts: int = 0  # how many preemptions, with or without an abort, may have been sent since it was barred
     host: str = ""  # of an evicted member, where that is not the node's name: its marks on the disk bear it
 
     @property

@@ -47,6 +47,7 @@ CHANGES: Mapping[str, Change] = {
     **_rows(Step.RESTART, (DAEMON,), "daemon", "group on_conflict protect"),
     **_rows(Step.RESTART, (DAEMON,), "disks", "*"),
     **_rows(Step.RESTART, (DAEMON,), "fencing", "on_demand reservation_tools *"),
+    **_rows(Step.RESTART, (DAEMON,), "lost", "reservation_eviction"),
     **_rows(Step.RESTART, (DAEMON,), "lvm", "programs whole_groups"),
     **_rows(Step.RESTART, (DAEMON,), "paths", "log_dir policy_dirs"),
     **_rows(Step.RESTART, (KEEPER,), "keeper", "restart"),

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 
+from enforcer.lost._eviction import Eviction
 from enforcer.lost.options import Pauses
 from enforcer.policy.fields import Fields
 from enforcer.settings.sections import OnConflict, Setting, StoreKind, ViewKind
@@ -104,6 +105,10 @@ def _read_budget(table: Fields, setting: Setting) -> float:
     return table.duration(setting.key, 0.0, most=3600.0)
 
 
+def _read_eviction(table: Fields, setting: Setting) -> Eviction:
+    return table.choice(setting.key, Eviction, Eviction.AUTO)
+
+
 def _read_pauses(table: Fields, setting: Setting) -> Pauses:
     return table.choice(setting.key, Pauses, Pauses.AUTO)
 
@@ -144,6 +149,7 @@ READERS: dict[str, Callable[[Fields, Setting], object]] = {
     "boolean": _read_boolean,
     "duration": _read_duration,
     "budget": _read_budget,
+    "eviction": _read_eviction,
     "pauses": _read_pauses,
     "store": _read_store,
     "conflict": _read_conflict,

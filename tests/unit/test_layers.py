@@ -107,6 +107,7 @@ SMALL = {
         "enforcer.model.deadlines",
         "enforcer.model.findings",
         "enforcer.model.left_out",
+        "enforcer.lost._eviction",
         "enforcer.lost.options",
     }
 }  # the keeper loads it

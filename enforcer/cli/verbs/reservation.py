@@ -25,6 +25,10 @@ a node that was evicted and still runs can write beside its successor. enforcerd
 _UNSHOWN = """\
 The test has not shown that the storage refuses a write. If it does not, two nodes can write after a takeover.
 Before you rely on it, try that with a spare LUN: see "Reservations" in disks.md of the manual."""
+_EVICTIONS = {"abort": "PREEMPT AND ABORT", "reset": "PREEMPT and a reset of the LUN"}
+_ONLY_ALONE = """\
+This node can evict only a holder that uses the LUN alone. Any other must be fenced.
+To lift that limit, let this machine log in to the storage array itself."""
 
 
 def run(options: Namespace, output: Output) -> int:
@@ -79,12 +83,17 @@ def _show(data: Mapping[str, object], output: Output) -> None:
         rows.append((cell(text(check, "name")), cell(*mark), cell(text(check, "says", 1024), limit=1024)))
     narrow.draw(output, [narrow.NarrowTable(("check", "result", "finding"), rows, sentences=True)])
     output.line()
-    lun = text(data, "lun")
+    lun, eviction = text(data, "lun"), text(data, "eviction")
+    if eviction in _EVICTIONS:  # an older daemon does not tell
+        output.line(f"This node evicts by {_EVICTIONS[eviction]}: {text(data, 'eviction_reason', 1024)}.")
     if data.get("fit") is not True:
         output.line(f"No reservation can be promised on {lun}.")
         return
     output.line(f"{lun} has passed on this node, with the type {text(data, 'type')}.")
-    output.line("No write, reset or loss of power was tried: for those, only the storage's own word stands.")
+    untried = "write" if eviction == "reset" else "write, reset"
+    output.line(f"No {untried} or loss of power was tried: for those, only the storage's own word stands.")
+    if data.get("evicts_beside_others") is False:
+        output.line(_ONLY_ALONE)
     if data.get("refuses") is not True:
         output.line(_UNSHOWN)
     if data.get("shared") is not True:

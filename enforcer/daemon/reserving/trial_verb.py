@@ -57,6 +57,9 @@ class TrialVerb:
             "shared": found.shared,
             "persists": found.persists,
             "refuses": found.refuses,
+            "eviction": found.eviction,
+            "eviction_reason": found.eviction_reason,
+            "evicts_beside_others": found.evicts_beside_others,
             "checks": [asdict(check) for check in found.checks],
             "setting": setting if found.fit else "",
         }

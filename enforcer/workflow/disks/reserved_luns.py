@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from enforcer.lost._eviction import Eviction
 from enforcer.policy import spellings
 from enforcer.storage.key_notes import KeyNotes
 
@@ -35,10 +36,12 @@ class ReservedLuns:
         *,
         volatile: bool = False,
         state_dir: Path | None = None,
+        eviction: Eviction = Eviction.AUTO,
     ) -> None:
         """``volatile``: a storage may be reserved although it forgets that when it loses power."""
         self.keys = KeyNotes(place, state_dir)
         self.place, self.volatile = place, volatile
+        self.eviction = eviction
         self._patterns, _ = spellings.masks(tuple(patterns))  # people copy a WWN from lsblk here, too
         self._file, self._boot_id = place / FILE, boot_id
         self._over: set[str] | None = None

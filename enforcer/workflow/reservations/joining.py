@@ -43,6 +43,8 @@ class Goal:
     nvme: bool = False
     in_use: bool = False
     on_paths: frozenset[int] = frozenset()  # the keys that this node's paths had when the run began
+    lio: bool = False  # an abort may miss writes, or hang the storage: see ``_method.py``
+    passed_through: bool = False  # a reset proves nothing
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +80,12 @@ class Step:
     convert: bool = False  # preempt its own key, which changes the type
     reset: frozenset[int] = frozenset()  # the LUN, for the members with these keys
     kind: Kind = Kind.WE
+    plain: frozenset[int] = frozenset()  # the keys in ``preempt`` that get no abort
+    drain: bool = False  # reset the LUN at the end, for keys that no barred member has
 
 
 def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Progress:
-    """The progress after a step under ``key``. ``aborted``: the preemptions that were answered with success.
+    """The progress after a step under ``key``. ``aborted``: the aborts that were answered with success.
 
     A step that registers or reserves voids all earlier proofs: the storage may have forgotten, and taken new writes.
     """
@@ -156,7 +160,11 @@ def advance(roster: Roster, report: Report, goal: Goal, progress: Progress) -> t
     )
     if step.register and goal.in_use:
         return roster, Step(End.REFUSED, IN_USE)
+    step = _for_lio(step, report, goal, due) if goal.lio else step
+    if refusal := _against_unprovable(roster, goal, step):
+        return roster, refusal
     if step.register or step.reserve or step.preempt:
+        # A plain preemption counts too: it spoils the proof of another node's abort just as well.
         for member in due:  # without a reservation, it could write by paths that no abort of its key reaches
             sent = (member.key in step.preempt) + 2 * step.reserve
             after = after.entering(replace(member, aborts=member.aborts + sent))
@@ -298,6 +306,27 @@ def _to_preempt(roster: Roster, report: Report, goal: Goal, progress: Progress, 
     return tuple(sorted(keys, key=lambda key: (key == report.holder, key)))
 
 
+def _for_lio(step: Step, report: Report, goal: Goal, due: list[Member]) -> Step:
+    """Replace the aborts of a step by a reset. Behind a hypervisor, keep the one abort that waits for writes.
+
+    That is the abort of the holder's key. Under WEAR, the storage shows who that is only if there is no other key.
+    """
+    keys = frozenset(step.preempt)
+    if goal.passed_through:
+        return replace(step, plain=keys - (report.keys if len(report.keys) == 1 else {report.holder}))
+    # A boot that was fenced is no member, and may have left a write inside. With members due, _proving resets.
+    return replace(step, plain=keys, drain=bool(keys) and not due)
+
+
+def _against_unprovable(roster: Roster, goal: Goal, step: Step) -> Step | None:
+    """Find a holder that the step would shut out, although nothing could free its leases afterwards."""
+    for member in roster.members if goal.passed_through else ():
+        if member.role is Role.WRITER and member.key in step.plain and roster.leases_of(member.boot):
+            why = f"LIO behind a hypervisor cannot show that the writes of {member.node} have ended"
+            return Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*member.boot, ''))}")
+    return None
+
+
 def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due: list[Member]) -> tuple[Roster, Step]:
     """Record the evictions that are proven, and free their leases.
 
@@ -315,7 +344,7 @@ def _proving(roster: Roster, report: Report, goal: Goal, progress: Progress, due
             unproven.append(member)
     if not unproven:
         return roster, Step(End.DONE)
-    if not goal.nvme:
+    if not (goal.nvme or goal.passed_through):
         return roster, Step(reset=frozenset(member.key for member in unproven))
     why = f"no abort has shown that the writes of {unproven[0].node} have ended"
     return roster, Step(End.REFUSED, f"{why}; once it is off: {fence_command(Holder(*unproven[0].boot, ''))}")

@@ -181,7 +181,7 @@ class Reservations:
     async def evict(self, denied: Denied, wanted: Collection[ResourceId], budget_s: float) -> Denied | None:
         """Evict the holders that a refusal names, if all of them can be. None if their leases are free now.
 
-        An eviction goes on after its caller has given up, because the answer to an abort is its proof.
+        An eviction goes on after its caller has given up, because the answer to an abort or a reset is its proof.
         """
         blocking = denied.blocking
         if not blocking or any(held.liveness is not Liveness.PREEMPTIBLE for held in blocking):

@@ -11,21 +11,24 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import TypeVar
 
+from enforcer.lost._eviction import Eviction
 from enforcer.model.request_clock import left_s, wait_s
 from enforcer.model.reservation import Abilities, Kind, Report
 from enforcer.model.resource import Device, DevNum
 from enforcer.model.side_by_side import first_answer, most_answers
-from enforcer.storage import ports
+from enforcer.storage import _targets, ports
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.ports import Port
 from enforcer.workflow.disks.catalogue import KnownDevices
 from enforcer.workflow.disks.lun_commands import Commands
+from enforcer.workflow.reservations._method import Method, choose
 
 T = TypeVar("T")
 LOOK_S = 4.0  # for a path's answer. Then the next path is asked beside it, or the others do without it
 _OTHERS_S = LOOK_S + 1.0  # for the other paths, after one has known no reservations
 MOVE_S = 8.0  # for the storage to change the holder, where no caller waits
 ABORT_S = 40.0  # for an abort or a reset, which wait for writes. The driver gives up before.
+_POLL_S = 0.2
 UNANSWERED = "it has not answered an earlier command"
 
 
@@ -64,6 +67,12 @@ class LunPorts:
         if shared:
             return Kind.WEAR
         return Kind.WE if self.nvme or (len(self.paths()) == 1 and not self.maps()) else Kind.WERO
+
+    def method(self, setting: Eviction) -> Method:
+        """Choose how to evict a node by these paths."""
+        if self.nvme:
+            return Method("NVMe has no other way")
+        return choose(setting, self.lun, self._disks.root, [path.name for path in self.paths()])
 
     @property
     def unanswered(self) -> bool:
@@ -148,6 +157,26 @@ class LunPorts:
         if self._moving is None:
             raise _no_path()
         return await self.by(self._moving, command, wait_s(within_s))
+
+    async def reset(self, among: Collection[DevNum]) -> None:
+        """Reset the LUN by one of these paths. The kernel refuses that while the adapter resets another LUN."""
+        for _ in range(ports.TRIES - 1):
+            with contextlib.suppress(BlockingIOError):
+                return await self.move(lambda port: port.reset(), among, ABORT_S)
+            await asyncio.sleep(_POLL_S)
+        return await self.move(lambda port: port.reset(), among, ABORT_S)
+
+    async def await_quiet(self, among: Collection[DevNum]) -> set[DevNum]:
+        """Wait until some of these paths have no pending command, and return those."""
+        clock = asyncio.get_running_loop().time
+        end = clock() + wait_s(ABORT_S) / 2  # the command that follows needs time too
+        while True:
+            paths = (path for path in self.paths() if path.dev in among)
+            if quiet := {path.dev for path in paths if not _targets.has_pending_commands(self._disks.root, path.name)}:
+                return quiet
+            if clock() >= end:
+                raise OSError(errno.EBUSY, UNANSWERED)
+            await asyncio.sleep(_POLL_S)
 
     async def unregister(self, keys: Collection[int], kind: Kind, spare: int) -> None:
         """Remove these keys of this node, by one path: see ``ports.unregister``."""

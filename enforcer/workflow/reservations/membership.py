@@ -12,6 +12,7 @@ from functools import partial
 from typing import TypeVar
 
 from enforcer.cluster.rosters import Rosters
+from enforcer.lost._eviction import Eviction
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.request_clock import during, own_limits
 from enforcer.model.reservation import Kind, Report
@@ -23,6 +24,7 @@ from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations import joining, leaving
+from enforcer.workflow.reservations._method import Method
 from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, why
 
@@ -61,6 +63,10 @@ class Membership:
     @property
     def deposed(self) -> bool:
         return self.entry is not None and self.entry.deposed
+
+    def method(self) -> Method:
+        """Choose how this node evicts another from the LUN."""
+        return self.ports.method(self._luns.eviction)
 
     def newcomer(self, *, kept: bool = False) -> Member:
         """An idle entry with a new key."""
@@ -113,6 +119,8 @@ class Membership:
         progress, self.joining = Progress(), bool(goal.leases)
         # All callers wait for one eviction, so a lost answer must not use up its time. A slow store gets the rest.
         may_retry = bool(goal.victims)
+        method = self.method()
+        goal = _by(method, goal)
         try:
             await self.note_and_wait()
             for attempt in range(TRIES + joining.PATIENCE):
@@ -134,7 +142,7 @@ class Membership:
                     continue  # another node has reserved since that report, so nothing has vanished
                 if step.end is not None:
                     return step
-                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report))
+                progress = await self._do(step, progress, goal.on_paths | self.own_keys(report), method)
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
         finally:
@@ -158,7 +166,7 @@ class Membership:
         try:
             report = await self.ports.report()
             goal = replace(goal, on_paths=await self.ports.keys_on_paths(report.keys), in_use=self.in_use())
-            return joining.advance(await self.read(), report, goal, Progress())[1].why
+            return joining.advance(await self.read(), report, _by(self.method(), goal), Progress())[1].why
         except (OSError, EnforcerError) as error:
             return why(error)
 
@@ -191,50 +199,58 @@ class Membership:
         await self._luns.keys.flush()
         return roster, report
 
-    async def _do(self, step: Step, progress: Progress, replacing: Collection[int]) -> Progress:
-        """``replacing``: the keys that a registration may replace. Raises OSError, StoreUnavailable."""
+    async def _do(self, step: Step, progress: Progress, replacing: Collection[int], method: Method) -> Progress:
+        """Send a step. ``replacing``: the keys that a registration may replace. Raises OSError, StoreUnavailable."""
         key, kind, aborted = self.entry.key if self.entry is not None else 0, step.kind, []
         if step.wait:
             await asyncio.sleep(WAIT_S)
-        if step.register:
-            try:
+        try:
+            if step.register:
                 self.registered = await self.ports.register(key, replacing=replacing)
-                await self._try_once(key, kind)
-            except OSError:
-                if step.preempt:
-                    await self.change(lambda roster: (joining.unbarred(roster, step), None))
-                raise
-        # After a restart, the paths of a writer's map are all registered, and only those.
-        paths = self.registered or {dev for each in self.ports.maps() for dev in each.below}
-        paths = paths or {path.dev for path in self.ports.paths()}
+                await self._try_once(key, kind, abort=method.eviction is Eviction.ABORT)
+            # After a restart, the paths of a writer's map are all registered, and only those.
+            paths = self.registered or {dev for each in self.ports.maps() for dev in each.below}
+            paths = paths or {path.dev for path in self.ports.paths()}
+            if method.lio and not step.plain.issuperset(step.preempt):
+                paths = await self.ports.await_quiet(paths)
+        except OSError:
+            if step.preempt:
+                await self.change(lambda roster: (joining.unbarred(roster, step), None))
+            raise
         if step.reserve:
             await self.ports.move(lambda port: port.reserve(key, kind), paths)
         for victim in step.preempt:
-            if await self.ports.move(partial(_abort, key, victim, kind), paths, ABORT_S):
+            abort = victim not in step.plain
+            if await self.ports.move(partial(_preempt, key, victim, kind, abort=abort), paths, ABORT_S) and abort:
                 aborted.append(victim)
         if step.convert:
             await self.ports.move(lambda port: port.preempt(key, key, kind, abort=False), paths)
-        if step.reset:
-            await self.ports.move(lambda port: port.reset(), paths, ABORT_S)
+        if step.reset or step.drain:
+            await self.ports.reset(paths)
         return joining.done(progress, step, key, aborted)
 
-    async def _try_once(self, key: int, kind: Kind) -> None:
+    async def _try_once(self, key: int, kind: Kind, *, abort: bool) -> None:
         """Find out what the storage shows only to a registered node. Raises OSError."""
         if self._tried:
             return
         if not self._luns.volatile and not (await self.ports.abilities(anew=True)).persists:
             self.unable = VOLATILE
         else:
-            try:  # nobody has this key
-                await self.ports.move(partial(_abort, key, key_of_node(self.me[0]), kind), self.registered)
+            try:  # nobody has this key, so nothing is aborted
+                probe = partial(_preempt, key, key_of_node(self.me[0]), kind, abort=abort)
+                await self.ports.move(probe, self.registered)
             except OSError as error:
                 if error.errno != errno.ENOTSUP:
                     raise
-                self.unable = NO_ABORT
+                self.unable = NO_ABORT if abort else "it does not know PREEMPT"
         if self.unable:
             raise OSError(errno.ENOTSUP, self.unable)
         self._tried = True
 
 
-def _abort(key: int, victim: int, kind: Kind, port: Port) -> bool:
-    return port.preempt(key, victim, kind, abort=True)
+def _by(method: Method, goal: Goal) -> Goal:
+    return replace(goal, lio=method.lio, passed_through=method.passed_through)
+
+
+def _preempt(key: int, victim: int, kind: Kind, port: Port, *, abort: bool) -> bool:
+    return port.preempt(key, victim, kind, abort=abort)

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from enforcer.lost._eviction import Eviction
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import Lease
 from enforcer.model.reservation import Kind, Report
@@ -45,6 +46,9 @@ class Findings:
     persists: bool = False
     shared: bool = False  # it is fit for partitions, volumes and cluster filesystems too
     refuses: bool = False  # it has refused a path without a key
+    eviction: str = Eviction.ABORT.value
+    eviction_reason: str = ""
+    evicts_beside_others: bool = True  # also while this node or a third one uses a part of the LUN
 
 
 class _Failed(Exception):
@@ -59,7 +63,14 @@ class Trial:
         self._member = member = reservations.member(lease.resource.lun)
         self._ports, self._paths = member.ports, member.ports.paths()
         self._me, self._second_key = member.newcomer(), member.newcomer().key
-        self._found = Findings(member.ports.kind(shared=False))
+        self._method = method = member.method()
+        self._aborts = method.eviction is Eviction.ABORT
+        self._found = Findings(
+            member.ports.kind(shared=False),
+            eviction=method.eviction.value,
+            eviction_reason=method.why,
+            evicts_beside_others=not (method.lio and method.passed_through),
+        )
         self._preempted: Device | None = None  # a path that has no key, while the reservation stands
         self._unsure: list[Device] = []  # paths that may have one of the two keys
 
@@ -100,6 +111,8 @@ class Trial:
         if self._preempted is not None:  # it takes two paths that the storage registers apart
             with contextlib.suppress(_Failed):
                 await self._check("refusal", partial(self._refusal, self._preempted))
+        if not self._aborts:
+            await self._check("reset", self._reset)
         await self._check("release", self._release)
         found.fit = True
         await self._check("shared", self._shared)
@@ -160,17 +173,25 @@ class Trial:
     async def _abort(self, kind: Kind) -> str:
         """The holding path takes another key, and stands for another node. Without one, the holder changes the type."""
         key, victim, holding = self._me.key, self._second_key, self._paths[-1]
+        command = "PREEMPT AND ABORT" if self._aborts else "PREEMPT"
         if len(self._paths) > 1 and not self._ports.nvme:
             _demand(await self._ports.rekey(holding.dev, key, victim), f"{holding.name} cannot change its key")
             for path in self._paths[:-1]:  # some arrays have one registration for all paths of an adapter
                 if await self._ports.rekey(path.dev, key, key):
                     await self._preempt(path, victim, kind)
                     self._preempted = holding
-                    return f"PREEMPT AND ABORT by {path.name} has removed the key of {holding.name}"
+                    return f"{command} by {path.name} has removed the key of {holding.name}"
             await self._ports.rekey(holding.dev, victim, key)  # the storage registers hosts, and not paths
         if kind is not Kind.WEAR:
             await self._preempt(self._paths[0], key, Kind.WERO if kind is Kind.WE else Kind.WE)
-        return "PREEMPT AND ABORT has changed the type; one registrant cannot try it on another's key"
+        return f"{command} has changed the type; one registrant cannot try it on another's key"
+
+    async def _reset(self) -> str:
+        before = await self._ports.report()
+        await self._enter()
+        await self._ports.reset([path.dev for path in self._paths])
+        await self._expect(before)
+        return "it answers a reset of the LUN, and keeps its reservation"
 
     async def _refusal(self, path: Device) -> str:
         self._found.refuses = await self._ports.by(path.dev, lambda port: port.refuses(), MOVE_S)
@@ -180,7 +201,10 @@ class Trial:
 
     async def _preempt(self, by: Device, victim: int, kind: Kind) -> None:
         _demand(kind in (await self._ports.abilities()).kinds, f"this test needs the type {kind.name}, which it lacks")
-        await self._ports.move(lambda port: port.preempt(self._me.key, victim, kind, abort=True), [by.dev], ABORT_S)
+        key, abort = self._me.key, self._aborts
+        if abort and self._method.lio:
+            await self._ports.await_quiet([by.dev])
+        await self._ports.move(lambda port: port.preempt(key, victim, kind, abort=abort), [by.dev], ABORT_S)
         await self._expect(self._held(kind))
 
     async def _release(self) -> str:

@@ -51,6 +51,15 @@ def test_a_trial_ends_with_the_setting_and_warns_only_of_what_the_array_lacks(da
     assert "risk" in said and "only for use as a whole" in said
 
 
+def test_the_trial_says_how_this_node_evicts(daemon, enforcer):
+    daemon.replies["reservation-test"] = PASSED | {"setting": SETTING, "eviction": "reset", "eviction_reason": "LIO"}
+    assert "evicts by PREEMPT and a reset of the LUN: LIO." in enforcer("reservation", "test", "sdzz")[1]
+    daemon.replies["reservation-test"] |= {"eviction": "abort", "evicts_beside_others": False}
+    said = enforcer("reservation", "test", "sdzz")[1]
+    assert "evicts by PREEMPT AND ABORT" in said and "uses the LUN alone" in said
+    fits(json.loads(enforcer("reservation", "test", "sdzz", "--json")[1]), "reservation-test")
+
+
 def test_a_failed_trial_gives_1_and_no_setting(daemon, enforcer):
     daemon.replies["reservation-test"] = PASSED | {"fit": False, "setting": ""}
     code, said = enforcer("reservation", "test", "sdzz")

@@ -56,6 +56,7 @@ OTHER: dict[str, object] = {
     "lost.hypervisor_pauses": "yes",
     "lost.reservation": ["wwn-*"],
     "lost.reservation_volatile": True,
+    "lost.reservation_eviction": "reset",
     "lost.watchdog": "{where}/watchdog",
     "lost.watchdog_timeout": "4s",
     "lvm.programs": ["/opt/lvm"],

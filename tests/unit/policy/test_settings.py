@@ -48,7 +48,7 @@ def test_everything(tmp_path: Path) -> None:
         '[findings]\naccept = ["alone"]\n'
         '[keeper]\nrestart = ["x", "y"]\nprogress_timeout = "2s"\n'
         '[lost]\ncut = "1s"\nhypervisor_pauses = "no"\nwatchdog = "/dev/watchdog1"\nwatchdog_timeout = "20s"\n'
-        'reservation = ["wwn-*"]\nreservation_volatile = true\n'
+        'reservation = ["wwn-*"]\nreservation_volatile = true\nreservation_eviction = "reset"\n'
         '[fencing]\non_demand = true\nreservation_tools = ["/opt/pr"]\n[fencing.node-2]\nagent = "fence_ipmilan"\n'
     )
     settings = load(file)
