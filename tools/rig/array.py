@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """One LUN with persistent reservations, and the paths to it: SG_IO and pr.h for SCSI, passthrough for NVMe.
 
-It behaves as LIO and nvmet did in the lab. A test can make a command hang, fail, or lose its answer.
+It behaves as LIO and nvmet did in the lab, but has the faults of LIO's abort only with ``lio``.
+A test can make a command hang, fail, or lose its answer.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ class Array:
     ignored: set[str] = field(default_factory=set)  # commands that it answers with success, and does not carry out
     never_persists: bool = False
     enforces: bool = True
+    lio: bool = False  # an abort of the holder's key waits for everybody's commands, and any other abort for none
+    hung: bool = False  # such an abort has met a command of its own login
     # what has happened
     commands: list[tuple[str, str]] = field(default_factory=list)  # registrant, command
     written: list[object] = field(default_factory=list)
@@ -102,6 +105,8 @@ class Array:
                 self.keys[who] = new
             elif self.keys.pop(who, 0) and (not self.keys if self.type == WEAR else who == self.holder):
                 self.type, self.holder = 0, ""
+            elif self.lio and who == self.holder:
+                self.holder = next(iter(self.keys))
             return True
 
     def reserve(self, who: str, key: int, kind: int) -> bool:
@@ -123,16 +128,29 @@ class Array:
             if command in self.ignored:
                 return True
             self.generation += 1
+            marked = self.holder in gone
             if self.type != WEAR and self.holder in gone:
                 self.type, self.holder = kind, who
             self.keys = {each: theirs for each, theirs in self.keys.items() if each == who or each not in gone}
+            if self.lio and marked:
+                self.holder = who
             if abort and command not in self.loses:
-                self.land(*gone)
+                if not self.lio:
+                    self.land(*gone)
+                elif marked:
+                    self.hung |= any(sender == who for sender, _ in self.inside)
+                    self._drain()
             return True
 
     def reset(self, who: str) -> None:
         with self.serving(who, "reset"):
-            self.land()
+            if "reset" not in self.loses | self.ignored:
+                self._drain()
+
+    def _drain(self) -> None:
+        if self.hung:
+            raise OSError(errno.EIO, "the connection broke")
+        self.land()
 
 
 @dataclass
@@ -163,6 +181,7 @@ class ScsiPath(Link):
     """One login. ``who`` is the initiator's name, with ",i,0x" and a session behind it if there are several."""
 
     attentions: int = 0  # unit attentions that wait
+    aborted: int = 0  # so many of its next commands meet another node's reset
 
     def ioctl(self, request: int, argument: Any) -> int:
         if request >> 8 & 0xFF not in (0x22, ord("p")):
@@ -175,6 +194,9 @@ class ScsiPath(Link):
                 self.array.reset(self.who)
             except Unknown:
                 raise OSError(errno.EIO, "Input/output error") from None
+            return 0
+        if self.aborted:
+            self.aborted, argument.status = self.aborted - 1, 0x40
             return 0
         cdb, sense = ctypes.string_at(argument.cmdp, argument.cmd_len), 6 if self.attentions else 0
         self.attentions -= bool(sense)

@@ -85,7 +85,7 @@ def _takeovers_by_reservation(site: Site) -> None:
     )
 
 
-@story(Setup("volumes", "reserve", nodes=3, ttl_s=_TTL_S))
+@story(Setup("volumes", "reserve", nodes=3, ttl_s=_TTL_S, lio=True))
 def _eviction_beside_a_third_node(site: Site) -> None:
     _hold(site, Drill("away", "guest", "guest", beside=2))
 

@@ -343,7 +343,7 @@ class _Run:
         site, drill = self._site, self._drill
         if drill.upset == "lost-abort":
             for lun in site.luns:
-                lun.array.loses.add("abort")
+                lun.array.loses.add("reset" if lun.array.lio else "abort")
             yield
             for lun in site.luns:
                 lun.array.loses.clear()

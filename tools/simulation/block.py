@@ -118,7 +118,9 @@ class BlockLayer:
         taken = {*self.devices, *(file.device.dev for file in self.files)}
         slot = next(slot for slot in itertools.count() if DevNum(8, 16 * slot) not in taken)
         disk = Device(f"sd{chr(ord('a') + slot)}", DevNum(8, 16 * slot), lun, login=login)
-        self.machine.lun(disk.name, disk.dev, lun.name, size=SECTORS)
+        directory = self.machine.lun(disk.name, disk.dev, lun.name, size=SECTORS)
+        if lun.array.lio:
+            self.machine.write(directory / "device/vendor", "LIO-ORG \n")
         return self.add(disk)
 
     def restore(self, disk: Device) -> Device:

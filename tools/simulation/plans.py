@@ -48,6 +48,7 @@ def make(seed: int, **fixed: Any) -> Plan:
         ttl_s=dice.choice((12, 12, 12, 12, 30)),
         wait_s=dice.choice((0, 0, 0, 0, 3)),
         install_s=dice.choice((0, 1)),
+        lio=bool(seed % 2),
     )
     agents = dice.choice(("", "by-hand", "on-demand"))
     setup = replace(setup, **fixed)

@@ -24,6 +24,8 @@ class Site:
         self.counts = Counter[str]()
         self.guests: dict[File, Thread] = {}  # that run, by their disks
         self.luns = make_luns(setup.stack, setup.volumes)
+        for lun in self.luns:
+            lun.array.lio = setup.lio
         self.etcd = Etcd(self._changed)
         self.network = Network(self.etcd)
         self.judges = Judges(setup, self.luns, self.etcd)

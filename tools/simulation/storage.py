@@ -29,6 +29,7 @@ class Setup:
     install_s: float = 0.0
     volumes: int = 2  # of the stack "volumes"
     agents: str = ""  # each node has a fence agent, which runs "by-hand" or "on-demand"
+    lio: bool = False  # the storage array is LIO
 
 
 class Lun:

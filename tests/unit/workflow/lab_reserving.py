@@ -18,6 +18,7 @@ from lab_rosters import LabRosters
 from lab_waiting import LONG_S, pass_s, until
 
 from enforcer.cluster.claims import Witness, judge, refusal
+from enforcer.lost._eviction import Eviction
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.lease import Claim, Denied, Guarantee, Holder, Lease
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
@@ -137,7 +138,7 @@ class Machine:
         self.returns()
         self.start(**settings)
 
-    def start(self, named: str = "wwn-*", *, volatile: bool = False) -> None:
+    def start(self, named: str = "wwn-*", *, volatile: bool = False, eviction: str = "auto") -> None:
         """Start the daemon, or another one."""
         world = self.world
         self.devices: Any = SimpleNamespace(
@@ -155,7 +156,12 @@ class Machine:
         rosters = LabRosters(self.me, world.members, world.records, world.witness, self._reach)
         self.store: Any = SimpleNamespace(rosters=lambda: rosters)
         self.luns = ReservedLuns(
-            (named,) if named else (), self.run_dir, self.me.boot_id, volatile=volatile, state_dir=self.state_dir
+            (named,) if named else (),
+            self.run_dir,
+            self.me.boot_id,
+            volatile=volatile,
+            state_dir=self.state_dir,
+            eviction=Eviction(eviction),
         )
         self.reservations = Reservations(
             self.devices,

@@ -122,7 +122,8 @@ def _advanced(store: Store, run: Run, me: Member, in_use: bool, scenario: Scenar
     kind, victims = scenario.kind(run.resource), frozenset(map(boot, run.victims))
     leases = frozenset(() if victims else {(RESOURCES[run.resource], TOKEN)})
     goal = Goal(me, kind, leases, bool(leases) and kind is not Kind.WEAR, victims, nvme=scenario.nvme, in_use=in_use)
-    goal = replace(goal, on_paths=run.on_paths or frozenset())
+    lio = scenario.lio and NAMES.index(me.node) not in scenario.unaware
+    goal = replace(goal, on_paths=run.on_paths or frozenset(), lio=lio, passed_through=scenario.passed_through)
     after, step = joining.advance(roster(store, NAMES.index(me.node)), run.report, goal, run.progress)
     return written(store, after), step
 
@@ -154,9 +155,9 @@ def _commands(step: Step, key: int, ports: tuple[int, ...], replacing: frozenset
     return (
         *(Command("register", port, key, replacing=replacing) for port in ports if step.register),
         *([Command("reserve", -1, key, 0, step.kind)] if step.reserve else ()),
-        *(Command("abort", -1, key, victim, step.kind) for victim in step.preempt),
+        *(Command("preempt" if each in step.plain else "abort", -1, key, each, step.kind) for each in step.preempt),
         *([Command("preempt", -1, key, key, step.kind)] if step.convert else ()),
-        *([Command("reset", -1, key)] if step.reset else ()),
+        *([Command("reset", -1, key)] if step.reset or step.drain else ()),
     )
 
 
@@ -180,10 +181,21 @@ def _send(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         return
     if good and command.what == "reserve" and world.nodes[n].run.outdated:
         world = world._replace(raced=True)
-    if drained and "abort-does-not-wait" not in scenario.breaks:
+    if drained and _waits(world, command, scenario):
         inside = (Write(w.port, w.awaited_by | {n}) if w.port in drained else w for w in world.inside)
         world = world._replace(inside=frozenset(inside))
     yield told(command), answered(world._replace(array=array), n, scenario, good=good)
+
+
+def _waits(world: World, command: Command, scenario: Scenario) -> bool:
+    """Tell whether an abort or a reset waits for the writes that it should end."""
+    if "abort-does-not-wait" in scenario.breaks:
+        return False
+    if command.what == "reset":
+        return not scenario.passed_through
+    # LIO aborts by the key of the node that has reserved. Of several under WEAR, that may be any.
+    alone = report(scenario.start.array).keys == {command.victim}
+    return not scenario.lio or alone or report(world.array).holder == command.victim
 
 
 def told(command: Command) -> str:

@@ -18,11 +18,13 @@ def plan(by: str, *nodes: str, failures: str = "", guests: bool = False) -> Scen
 
     has: it has this mounted. keeps: it never unmounts. away: its session has ended.
     old: its second path has an older key, and is in its table. dead: the same, but the path is withheld.
+    unaware: it does not recognise LIO. ``by`` may end in "+lio", and in "+passed" behind a hypervisor.
     ``guests``: the first two nodes have the same paths.
     """
     told = [[word.partition(":")[::2] for word in node.split()] for node in nodes]
     wants = tuple(tuple(_named(value) for word, value in words if word == "wants") for words in told)
-    scenario = Scenario("", by, wants, World((Node(),) * len(nodes), tuple(sorted(failures.split()))))
+    way, *traits = by.split("+")
+    scenario = Scenario("", way, wants, World((Node(),) * len(nodes), tuple(sorted(failures.split()))))
     world = scenario.start._replace(array=Array(guests=guests))
     for n, words in enumerate(map(dict, told)):
         world = world.having(n, Node(int(words.get("tries", "wants" in words))))
@@ -36,6 +38,8 @@ def plan(by: str, *nodes: str, failures: str = "", guests: bool = False) -> Scen
             world = world.having(n, node)._replace(array=world.array.keyed(key(n, 2), 2 * n + 1))
     keeping = frozenset(n for n, node in enumerate(nodes) if "keeps" in node.split())
     name = f"{by}{' of guests' * guests}: {' | '.join(filter(None, (*nodes, failures)))}"
+    unaware = frozenset(n for n, node in enumerate(nodes) if "unaware" in node.split())
+    scenario = replace(scenario, lio="lio" in traits, passed_through="passed" in traits, unaware=unaware)
     return replace(scenario, keeping=keeping, name=name, start=world)
 
 
@@ -68,6 +72,9 @@ QUICK = (
     *_each("map", f"{_PAUSED} old", "wants:lun tries:2", failures="fault"),
     *_each("map", f"{_PAUSED} dead", "wants:lun tries:2 keeps", failures="fault"),
     *_each("map", f"{_PAUSED_ON_P1} dead", "wants:p1 tries:2 keeps", failures="fault"),
+    *_each("disk+lio", _PAUSED_ON_P1, "has:p2 wants:p1 tries:2 keeps", failures="fault"),
+    *_each("disk+lio disk+passed disk+lio+passed", _PAUSED, "wants:lun tries:2 keeps", failures="fault"),
+    *_each("disk+lio+passed", _PAUSED_ON_P1, "wants:p1 keeps"),
 )
 #: In these, a holder that writes must never be evicted.
 SPARING = (
@@ -96,10 +103,15 @@ DEEP = (
     *_each("nvme", _PAUSED, "wants:lun keeps", "wants:lun keeps", failures="fault"),
     *_each("disk nvme", _PAUSED_ON_P1, "wants:p1 keeps", "wants:p2 keeps", failures="fault"),
     *_each("disk nvme", _PAUSED_ON_P1, "wants:p1 keeps", "wants:p2 keeps", failures="forget"),
+    *_each("map+lio", f"{_PAUSED} old", "wants:lun tries:2", failures="fault"),
+    *_each("map+lio", f"{_PAUSED_ON_P1} dead", "has:p2 wants:p1 tries:2 keeps", failures="fault"),
+    *_each("disk+lio", _PAUSED, "wants:lun tries:2", failures="fault forget"),
+    *_each("disk+lio", _PAUSED, "wants:lun keeps", "wants:lun keeps unaware"),
 )
 BREAKS = {
     "reservation-unchecked": "the array takes every write, whoever has the reservation",
     "abort-does-not-wait": "an abort or a reset is answered while a write still lies inside the array",
+    "lio-unrecognised": "the array is LIO, and a node that shares the LUN takes its abort for proof",
     "multipathd-registers": "multipathd has a reservation_key, and registers a path of the table again",
     "array-forgets": "the array forgets after the successor has read it for the last time",
     "forgetting-races": "the array forgets, and a third node reserves while the second records its eviction",
@@ -111,4 +123,6 @@ def broken(name: str) -> Scenario:
     scenario = plan("map", _PAUSED, "wants:lun keeps", failures="forget" if name == "array-forgets" else "")
     if name == "forgetting-races":
         scenario = plan("nvme", _PAUSED_ON_P1, "wants:p1 keeps", "wants:p2 keeps", failures="forget")
+    if name == "lio-unrecognised":
+        scenario = plan("disk+lio", _PAUSED_ON_P1, "has:p2 wants:p1 keeps unaware")
     return replace(scenario, breaks=frozenset({name}))

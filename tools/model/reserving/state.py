@@ -130,6 +130,9 @@ class Scenario:
     start: World
     keeping: frozenset[int] = frozenset()  # nodes that never unmount
     breaks: frozenset[str] = frozenset()
+    lio: bool = False
+    passed_through: bool = False  # a hypervisor answers each reset by itself
+    unaware: frozenset[int] = frozenset()  # nodes that treat LIO as any other array, as 0.4.0 does
 
     @property
     def nvme(self) -> bool:
