@@ -42,6 +42,12 @@ def restart(san, node):
     san.ready(node, daemon=san.start_daemon(node))
 
 
+def one_path(san, node):
+    """Leave the node one path in its map of the LUN."""
+    san.initiators[node].logout(ISCSI, 2, 3)
+    san.initiators[node].wait_for(san.lun, (1,))
+
+
 def one_plain_disk(san, node):
     """Leave the node one path to the LUN, and no map. Returns its name."""
     initiator = san.initiators[node]

@@ -146,8 +146,13 @@ def nothing_left(san, volume, node):
 
 def can_stop(san, node):
     """Give a node the daemon that :func:`stop_at` needs."""
-    node.put("/run/stopping.py", STOPPING)
-    start = f"cd {CHECKOUT}; PYTHONPATH=. exec {sys.executable} /run/stopping.py >>/run/enforcerd.log 2>&1 </dev/null"
+    other_daemon(san, node, STOPPING)
+
+
+def other_daemon(san, node, program):
+    """Start a Python program in the place of a node's daemon."""
+    node.put("/run/changed.py", program)
+    start = f"cd {CHECKOUT}; PYTHONPATH=. exec {sys.executable} /run/changed.py >>/run/enforcerd.log 2>&1 </dev/null"
     node.put("/run/start-enforcerd", start, 0o755)
     restart(san, node)
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import pytest
-from lab_paths import QUEUE_FOR_EVER, portals, refusal, works
+from lab_paths import QUEUE_FOR_EVER, one_path, portals, refusal, works
 from lab_reserved import (
     alarms,
     end,
@@ -80,9 +80,12 @@ def test_writes_that_were_queued_without_a_path_fail_after_a_takeover(reserved):
     assert writers(san, volume) == [one.name, two.name]
 
 
-@pytest.mark.parametrize("name", ["lun", "namespace"])
-def test_nothing_is_permitted_while_a_write_of_the_old_holder_lies_inside_the_array(reserved, name):
+@pytest.mark.parametrize(("name", "paths"), [("lun", "all"), ("lun", "one"), ("namespace", "all")])
+def test_nothing_is_permitted_while_a_write_of_the_old_holder_lies_inside_the_array(reserved, name, paths):
+    """The taker's look at the disk is held too. With one path, an abort would meet that read, and hang LIO."""
     san, (one, two), volume = reserved, reserved.nodes, getattr(reserved, name)
+    if paths == "one":
+        one_path(san, two)
     device = san.initiators[one].device(volume)
     running = writer(one, device, insist=True)
     san.array.hold(volume)

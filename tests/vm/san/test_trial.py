@@ -48,6 +48,7 @@ def test_a_trial_tells_what_the_array_can_do_and_leaves_nothing_behind(reserved)
     for volume, kind, lacks in ((san.lun, "WERO", ["refusal"]), (san.namespace, "WE", ["persistence"])):
         told, failed = tried(san, one, volume)
         assert (told["type"], told["shared"], failed) == (kind, True, lacks)
+        assert told["eviction"] == ("reset" if volume is san.lun else "abort")
         volatile = {"reservation_volatile": True} if "persistence" in lacks else {}
         assert tomllib.loads(told["setting"]) == {"lost": {"reservation": [volume.lun], **volatile}}
         nothing_left(san, volume, one)
