@@ -42,11 +42,11 @@ class Disk:
     def has_watched(self) -> bool:
         return self.attendance.watched and time.monotonic() >= self._renews_since_s + self._watch_s
 
-    def note_renewals(self, io_timeout_s: int, times_s: list[int]) -> None:
+    def note_renewals(self, io_timeout_s: int, renewals: list[tuple[int, float]]) -> None:
         """Count a late renewal of this host. A host that only reads has no other sign that writes have stalled."""
-        for before_s, then_s in pairwise([*times_s, int(time.monotonic())]):
-            if then_s - before_s > _LATE_TIMEOUTS * io_timeout_s:
-                self._renews_since_s = then_s + 1
+        for (before_s, _), (then_s, write_s) in pairwise([*renewals, (int(time.monotonic()), 0.0)]):
+            if then_s - before_s > _LATE_TIMEOUTS * io_timeout_s or write_s > io_timeout_s:
+                self._renews_since_s = then_s + write_s + 1  # sanlock rounds its times down
 
     def close(self) -> None:
         self._thread.shutdown(wait=False)

@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import re
 import socket
 import struct
 from collections.abc import AsyncIterator
@@ -37,7 +38,7 @@ _SPACE = struct.Struct("<48sQI4x")  # struct sanlk_lockspace, before its disk
 _RESOURCE = struct.Struct("<48s48sQQ4I")  # struct sanlk_resource, before its disks
 _OPTIONS = struct.Struct("<48sII")  # struct sanlk_options
 _HOST = struct.Struct("<3Q2I")  # struct sanlk_host
-_STATE = struct.Struct("<16xQ48xI4x")  # struct sanlk_state: its data64, and the length of the text after it
+_RENEWAL = re.compile(rb"timestamp=(\d+) read_ms=\S+ write_ms=(-?\d+)")  # print_state_renewal in src/cmd.c
 _ALIGN_1M, _SECTOR_512, _SECTOR_4K = 0x10, 0x100, 0x200  # SANLK_LSF_*, SANLK_RES_*
 _OWNER_NOWAIT = 0x8  # SANLK_ACQUIRE_OWNER_NOWAIT
 _ASYNC = 0x1  # SANLK_ADD_ASYNC, SANLK_REM_ASYNC
@@ -192,20 +193,15 @@ class SanlockDaemon:
             found = _HOST.iter_unpack(await reader.readexactly(length))
             return {(number, generation): HostState(flags & 0xF) for number, generation, _, _, flags in found}
 
-    async def renewals(self, space: Space, *, budget_s: float) -> tuple[int, list[int]]:
-        """Tell the io_timeout, and the times of this host's last renewals in seconds of the monotonic clock.
+    async def renewals(self, space: Space, *, budget_s: float) -> tuple[int, list[tuple[int, float]]]:
+        """Tell the io_timeout, and of this host's last renewals the monotonic time and the seconds of the write.
 
         sanlock counts time-outs there too, but keeps old counts when its ring wraps (``save_renewal_history``).
         """
         async with self._connection(budget_s) as (reader, writer):
             writer.write(_message(_Call.RENEWAL, space.packed()))
             _, io_timeout_s, _ = await _answer(reader)
-            data, at, times = await reader.read(), 0, []
-            while at + _STATE.size <= len(data):
-                time_s, length = _STATE.unpack_from(data, at)
-                times.append(time_s)
-                at += _STATE.size + length
-            return io_timeout_s, times
+            return io_timeout_s, [(int(at), int(ms) / 1000) for at, ms in _RENEWAL.findall(await reader.read())]
 
     async def format(self, space: Space, resource: str, offset: int, *, budget_s: float) -> None:
         """Write an empty lock space at 0 and one free lease at ``offset``. Whatever was there is gone."""
