@@ -2,7 +2,8 @@
 """The store's accesses to its disk, and what they show of the other hosts.
 
 A stall that delays this host may have kept the others from renewing too. So after any slow or failed access, they get
-the whole time of a standstill anew.
+the whole time of a standstill anew. Single requests are timed, as sanlock does: else a disk that is merely slow would
+put off every takeover.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ _LATE_TIMEOUTS = 3  # two between renewals, and one for a try that has timed out
 class Disk:
     """One access at a time, in a thread that may hang."""
 
-    def __init__(self, area: Area, space: Space) -> None:
+    def __init__(self, space: Space) -> None:
         self._watch_s = STILL_TIMEOUTS * space.io_timeout_s
         self._renews_since_s = -math.inf
         self.attendance = Attendance(self._watch_s)
-        self._area = area
+        self.area = Area(space.device, space.name, self.watched)
         self._slow_ns = space.io_timeout_s * 1_000_000_000
         self._standstill = Standstill(space.host_id, space.io_timeout_s)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="lease-disk")
@@ -52,30 +53,24 @@ class Disk:
         self._thread.shutdown(wait=False)
 
     async def run(self, job: Callable[[], _T]) -> _T:
-        def watched_job() -> _T:
-            with self.watched():
-                return job()
-
-        return await asyncio.get_running_loop().run_in_executor(self._thread, watched_job)
+        return await asyncio.get_running_loop().run_in_executor(self._thread, job)
 
     def read(self) -> tuple[Image, frozenset[int]]:
         """Read the area, and tell which hosts have stopped renewing. Only a job of :meth:`run` calls it."""
         began_ns = boot_ns()
-        image = self._area.read()
+        image = self.area.read()
         self.attendance.read()
         return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
 
     @contextlib.contextmanager
-    def watched(self) -> Iterator[None]:
-        """Count an access, also one that sanlock makes for us. A caller that gives up early shows nothing."""
+    def watched(self, timeouts: int = 1) -> Iterator[None]:
+        """Count an access as a stall if it fails, or takes more than so many io_timeouts."""
         began_ns = boot_ns()
         try:
             yield
-        except Exception as error:
-            cause = error.__context__
-            if isinstance(cause, OSError) and cause.errno:
-                self.attendance.missed()
+        except OSError:
+            self.attendance.missed()
             raise
         finally:
-            if boot_ns() - began_ns > self._slow_ns:
+            if boot_ns() - began_ns > timeouts * self._slow_ns:
                 self.attendance.missed()

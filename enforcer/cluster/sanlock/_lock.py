@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from enforcer.cluster.sanlock._disk import Disk
 from enforcer.cluster.sanlock._joining import Joining
-from enforcer.cluster.sanlock.area import LOCK, LOCK_AT, Area
+from enforcer.cluster.sanlock.area import LOCK, LOCK_AT
 from enforcer.cluster.sanlock.client import BUSY, SanlockDaemon, SanlockHold, Space, meaning
 from enforcer.model.errors import StoreUnavailable
 
@@ -25,10 +25,9 @@ _HUNG_TIMEOUTS = 4  # sanlock kills the holder 8 after its last renewal, which m
 class Lock:
     """Both methods raise StoreUnavailable."""
 
-    def __init__(self, daemon: SanlockDaemon, space: Space, area: Area, disk: Disk, joining: Joining) -> None:
+    def __init__(self, daemon: SanlockDaemon, space: Space, disk: Disk, joining: Joining) -> None:
         self._daemon = daemon
         self._space = space
-        self._area = area
         self._disk = disk
         self._joining = joining
 
@@ -37,7 +36,7 @@ class Lock:
         clock = asyncio.get_running_loop().time
         asked_s, seen, pause_s = 0.0, None, FIRST_PAUSE_S
         while clock() < end_s:
-            leader = await self._disk.run(self._area.repaired_leader)
+            leader = await self._disk.run(self._disk.area.repaired_leader)
             if clock() >= end_s:
                 break
             if not leader.held or (leader == seen and clock() - asked_s > ASK_AGAIN_S):
@@ -68,7 +67,7 @@ class Lock:
         return result
 
     async def _bid(self, budget_s: float) -> SanlockHold | None:
-        with self._disk.watched():
+        with self._disk.watched(2):  # it has several requests, and sanlock reports one that times out
             got = await self._daemon.hold(self._space, LOCK, LOCK_AT, budget_s=budget_s)
         if isinstance(got, SanlockHold):
             return got

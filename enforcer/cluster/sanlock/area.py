@@ -38,8 +38,8 @@ import os
 import stat
 import struct
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from shlex import quote
@@ -124,7 +124,11 @@ class Image:
 class Area:
     """The area on ``device``. Every call blocks for as long as the disk does, and raises StoreUnavailable."""
 
-    def __init__(self, device: str, space: str) -> None:
+    def __init__(
+        self, device: str, space: str, watched: Callable[[], AbstractContextManager[None]] = nullcontext
+    ) -> None:
+        """``watched``: surrounds each single request to the disk."""
+        self._watched = watched
         self.device, self.space = device, space
         self._damaged_copies: set[tuple[int, int]] = set()  # of the newest records at the last read: host id, copy
 
@@ -137,12 +141,12 @@ class Area:
         """Read the lease, and repair it if a late write has set it so far back that sanlock 3.8 gives it to nobody."""
         sector = self.sector_bytes()
         with self._opened(os.O_RDONLY) as fd:
-            lease = _pread(fd, LOCK_AT, -(-(_sectors.FIRST_BALLOT + HOSTS) * sector // BLOCK) * BLOCK)
+            lease = self._get(fd, LOCK_AT, -(-(_sectors.FIRST_BALLOT + HOSTS) * sector // BLOCK) * BLOCK)
             found = self._leader_in(lease)
             repaired = _sectors.caught_up_leader(lease, sector)
             if repaired is None or self._leader(fd) != found:  # the sectors of one read are not of one moment
                 return found
-        with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
+        with self._opened(os.O_RDWR | os.O_DSYNC) as fd, self._watched():
             _write_exactly(fd, LOCK_AT, repaired)  # the next sectors are other hosts'
         return self._leader_in(repaired)
 
@@ -180,8 +184,8 @@ class Area:
             worse_first = sorted(COPIES, key=lambda copy: good.get((lease.host_id, copy), -1))
             for copy in worse_first:
                 slot = (_SLOT_MAGIC, lease.host_id, copy, geometry.first_token, sequence, len(body))
-                _pwrite(fd, geometry.body_at(lease.host_id, copy), body)
-                _pwrite(fd, geometry.header_at(lease.host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
+                self._put(fd, geometry.body_at(lease.host_id, copy), body)
+                self._put(fd, geometry.header_at(lease.host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
             self._still(fd, lease)
             if max(self._headers(fd)[1].values()) != sequence:
                 raise self._trouble("was written by another host at the same time", "restart sanlock on every node")
@@ -190,17 +194,17 @@ class Area:
         """The head and an empty slot for every host id. The head comes last: half an area is none."""
         geometry = Geometry(hosts, body_bytes, first_token, self.space)
         with self._opened(os.O_RDWR | os.O_DSYNC) as fd:
-            _pwrite(fd, HEAD_AT, b"")
-            leases = _pread(fd, 0, HEAD_AT)
+            self._put(fd, HEAD_AT, b"")
+            leases = self._get(fd, 0, HEAD_AT)
             if (for_all := _sectors.in_old_version(leases, self.sector_bytes())) != leases:
-                _pwrite(fd, 0, for_all)
+                self._put(fd, 0, for_all)
             for host_id in range(1, hosts + 1):
                 for copy in COPIES:
                     slot = (_SLOT_MAGIC, host_id, copy, first_token, first_token, len(body))
-                    _pwrite(fd, geometry.body_at(host_id, copy), body)
-                    _pwrite(fd, geometry.header_at(host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
+                    self._put(fd, geometry.body_at(host_id, copy), body)
+                    self._put(fd, geometry.header_at(host_id, copy), _sealed(_SLOT.pack(*slot, _digest(body))))
             head = (_HEAD_MAGIC, VERSION, hosts, body_bytes, first_token, self.space.encode())
-            _pwrite(fd, HEAD_AT, _sealed(_HEAD.pack(*head)))
+            self._put(fd, HEAD_AT, _sealed(_HEAD.pack(*head)))
 
     def sector_bytes(self) -> int:
         """512 or 4096; a file has 512."""
@@ -216,23 +220,31 @@ class Area:
             end = Geometry(HOSTS, BODY_BYTES, 0, "").end
             if size < end:
                 return f"is too short: {size} bytes, and {end} are needed", False
-            if _genuine(_pread(fd, HEAD_AT, BLOCK), _HEAD.size):
+            if _genuine(self._get(fd, HEAD_AT, BLOCK), _HEAD.size):
                 geometry = self._geometry(fd)
                 here = [str(number) for number, delta in self._deltas(fd, geometry.hosts).items() if delta.timestamp]
                 return f"is in use by host {', '.join(here)}" if here else "", True
             for at in (*range(0, end, MIB), (size - MIB) // BLOCK * BLOCK):
-                if _pread(fd, at, MIB).strip(b"\0"):
+                if self._get(fd, at, MIB).strip(b"\0"):
                     return f"is not blank: there is something in the MiB at byte {at}", False
         return "", False
 
     # -- pieces ----------------------------------------------------------------------------------------------------
+
+    def _get(self, fd: int, at: int, size: int) -> bytes:
+        with self._watched():
+            return _pread(fd, at, size)
+
+    def _put(self, fd: int, at: int, data: bytes) -> None:
+        with self._watched():
+            _pwrite(fd, at, data)
 
     def _still(self, fd: int, lease: Leader) -> None:
         if self._leader(fd) != lease:
             raise self._trouble("was written too late: sanlock has given the lease away", "systemctl status sanlock")
 
     def _leader(self, fd: int) -> Leader:
-        return self._leader_in(_pread(fd, LOCK_AT, BLOCK))
+        return self._leader_in(self._get(fd, LOCK_AT, BLOCK))
 
     def _leader_in(self, data: bytes) -> Leader:
         record = _RECORD.unpack_from(data)
@@ -244,10 +256,10 @@ class Area:
         return Leader(lver, owner, generation, stamp != 0)
 
     def _deltas(self, fd: int, hosts: int) -> Mapping[int, Delta]:
-        (sector,) = struct.unpack_from("<I", _pread(fd, 0, BLOCK), 12)
+        (sector,) = struct.unpack_from("<I", self._get(fd, 0, BLOCK), 12)
         if sector not in (512, BLOCK):
             raise self._trouble("holds no lock space of sanlock", f"enforcer sanlock init {quote(self.device)}")
-        data = _pread(fd, 0, -(-hosts * sector // BLOCK) * BLOCK)
+        data = self._get(fd, 0, -(-hosts * sector // BLOCK) * BLOCK)
         found = {}
         for number in range(1, hosts + 1):
             at = (number - 1) * sector
@@ -259,7 +271,7 @@ class Area:
         return found
 
     def _geometry(self, fd: int) -> Geometry:
-        data = _pread(fd, HEAD_AT, BLOCK)
+        data = self._get(fd, HEAD_AT, BLOCK)
         magic, version, hosts, body_bytes, first_token, space = _HEAD.unpack_from(data)
         if not _genuine(data, _HEAD.size) or magic != _HEAD_MAGIC or version != VERSION:
             hint = f"enforcer sanlock init {quote(self.device)}, once, on one node"
@@ -272,7 +284,7 @@ class Area:
     def _headers(self, fd: int) -> tuple[Geometry, dict[tuple[int, int], int]]:
         """(host id, copy) -> sequence of every good header; there is one at least for each host."""
         geometry = self._geometry(fd)
-        data = _pread(fd, HEAD_AT, BLOCK * (1 + len(COPIES) * geometry.hosts))
+        data = self._get(fd, HEAD_AT, BLOCK * (1 + len(COPIES) * geometry.hosts))
         found: dict[tuple[int, int], int] = {}
         for host_id in range(1, geometry.hosts + 1):
             for copy in COPIES:
@@ -291,9 +303,9 @@ class Area:
         places = [place for place, sequence in found.items() if sequence == highest]
         places = places if highest > geometry.first_token else places[: len(COPIES)]
         for host_id, copy in places:
-            *_, length, digest = _SLOT.unpack_from(_pread(fd, geometry.header_at(host_id, copy), BLOCK))
+            *_, length, digest = _SLOT.unpack_from(self._get(fd, geometry.header_at(host_id, copy), BLOCK))
             if length <= geometry.body_bytes:
-                body = _pread(fd, geometry.body_at(host_id, copy), -(-length // BLOCK) * BLOCK)[:length]
+                body = self._get(fd, geometry.body_at(host_id, copy), -(-length // BLOCK) * BLOCK)[:length]
                 if _digest(body) == digest:
                     good[host_id, copy] = body
         self._damaged_copies = set(places) - good.keys()
@@ -311,7 +323,8 @@ class Area:
     @contextmanager
     def _opened(self, flags: int) -> Iterator[int]:
         try:
-            fd = os.open(self.device, flags | os.O_DIRECT | os.O_CLOEXEC)
+            with self._watched():
+                fd = os.open(self.device, flags | os.O_DIRECT | os.O_CLOEXEC)
             try:
                 yield fd
             finally:

@@ -55,7 +55,7 @@ from enforcer.cluster.sanlock._disk import Disk
 from enforcer.cluster.sanlock._joining import POLL_S, Joining
 from enforcer.cluster.sanlock._lock import ASK_AGAIN_S, FIRST_PAUSE_S, MOST_PAUSE_S, STATUS, Lock, late
 from enforcer.cluster.sanlock._paths import Paths
-from enforcer.cluster.sanlock.area import Area, Image, WrongLeader
+from enforcer.cluster.sanlock.area import Image, WrongLeader
 from enforcer.cluster.sanlock.client import SOCKET, HostState, SanlockDaemon, Space
 from enforcer.cluster.sanlock.records import Records
 from enforcer.cluster.sanlock.rosters import SanlockRosters
@@ -101,11 +101,11 @@ class SanlockStore:
         self.gone_after_s = float(space.dead_after_s)
         self.holder = holder
         self._space, self._guarantee = space, guarantee
-        self._area = Area(space.device, space.name)
         self._daemon = SanlockDaemon(socket)
-        self._disk = Disk(self._area, space)
+        self._disk = Disk(space)
+        self._area = self._disk.area
         self._joining = Joining(self._daemon, space, Paths(root), self._has_leases)
-        self._lock = Lock(self._daemon, space, self._area, self._disk, self._joining)
+        self._lock = Lock(self._daemon, space, self._disk, self._joining)
         self._tokens = HighestTokens(state_dir / "sanlock-tokens.json", space.name)
         self._told: dict[ResourceId, int] = {}  # tokens that this process handed out
         self._sure = SureTokens()
