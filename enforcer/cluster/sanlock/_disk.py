@@ -22,6 +22,7 @@ from enforcer.cluster.sanlock.area import Area, Image
 from enforcer.cluster.sanlock.client import Space
 from enforcer.cluster.sanlock.standstill import STILL_TIMEOUTS, Standstill
 from enforcer.model.clock import boot_ns
+from enforcer.model.errors import StoreUnavailable
 
 _T = TypeVar("_T")
 _LATE_TIMEOUTS = 3  # two between renewals, and one for a try that has timed out
@@ -61,6 +62,19 @@ class Disk:
         image = self.area.read()
         self.attendance.read()
         return image, self._standstill.saw(image.deltas, began_ns, boot_ns())
+
+    def read_if_quiet(self) -> tuple[Image, frozenset[int]] | None:
+        """Read without the lease. None if a host may have written meanwhile, which can look like damage too."""
+        before = self.area.leader()
+        if before.held:
+            return None
+        try:
+            found = self.read()
+        except StoreUnavailable:
+            if self.area.leader() == before:
+                raise
+            return None
+        return found if self.area.leader() == before else None
 
     @contextlib.contextmanager
     def watched(self, timeouts: int = 1) -> Iterator[None]:

@@ -377,13 +377,10 @@ class SanlockStore:
         async with self._turn:
             if asyncio.get_running_loop().time() >= end:  # after a stall, the callers that have gone come first
                 raise late("an earlier access to the disk took too long")
-            for _ in range(5):
-                before, (image, still), after = await self._disk.run(
-                    lambda: (self._area.leader(), self._disk.read(), self._area.leader())
-                )
-                if before == after and not after.held:
-                    return await self._moment(image, still)
-                await asyncio.sleep(random.uniform(0, 0.02))
+            for attempt in range(5):
+                if found := await self._disk.run(self._disk.read_if_quiet):
+                    return await self._moment(*found)
+                await asyncio.sleep(random.uniform(0, FIRST_PAUSE_S * 2**attempt))
         return None
 
     async def _change(self, work: Callable[[Moment], tuple[T, Records]], budget_s: float) -> T:

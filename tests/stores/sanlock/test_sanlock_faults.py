@@ -194,6 +194,21 @@ def test_a_torn_repair_leaves_the_good_copy_and_a_retrying_standby_writes_nothin
     pair.play(scenario)
 
 
+@pytest.mark.soak
+def test_a_read_that_two_writes_overtake_reports_no_damage(pair):
+    async def scenario(one, two):
+        def overtake(access):
+            if access.host == 2 and access.at >= BODIES_AT and luns:
+                asyncio.run_coroutine_threadsafe(take(one, luns.pop()), loop).result()
+
+        loop, luns = asyncio.get_running_loop(), ["b", "c"]
+        assert await gets(one, "d")
+        pair.disk.before = overtake
+        assert len(await two.leases()) == 3
+
+    pair.play(scenario)
+
+
 class RandomFaults:
     KINDS = ("stall", "late", "late", "failed", "torn", "unanswered")
 
