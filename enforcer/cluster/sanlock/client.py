@@ -201,7 +201,8 @@ class SanlockDaemon:
         async with self._connection(budget_s) as (reader, writer):
             writer.write(_message(_Call.RENEWAL, space.packed()))
             _, io_timeout_s, _ = await _answer(reader)
-            return io_timeout_s, [(int(at), int(ms) / 1000) for at, ms in _RENEWAL.findall(await reader.read())]
+            history = await reader.read() if io_timeout_s else b""  # without one, it resets the connection
+            return io_timeout_s, [(int(at), int(ms) / 1000) for at, ms in _RENEWAL.findall(history)]
 
     async def format(self, space: Space, resource: str, offset: int, *, budget_s: float) -> None:
         """Write an empty lock space at 0 and one free lease at ``offset``. Whatever was there is gone."""

@@ -444,10 +444,12 @@ class SanlockStore:
         records = sanlock_records.load(image.body, self._last_read)
         self._last_read = records
         states: Mapping[tuple[int, int], HostState] = {}
+        stopped = frozenset[int]()
         try:
-            states = await self._daemon.hosts(self._space, budget_s=HOSTS_S)
             if still:
-                self._disk.note_renewals(*await self._daemon.renewals(self._space, budget_s=HOSTS_S))
+                self._disk.note_renewals(*await self._daemon.renewals(self._space, budget_s=2 * HOSTS_S))
+                stopped = still
+            states = await self._daemon.hosts(self._space, budget_s=HOSTS_S)
         except StoreUnavailable as error:
             log.debug("nobody counts as dead: %s", error)
         present = {name: e.holder for name, e in records.nodes.items() if not gone(e, image.deltas, states)}
@@ -457,7 +459,7 @@ class SanlockStore:
             present[self.holder.node] = self.holder
         witness = Witness(present, records.fenced.keys(), watched=self.has_watched())
         sizes = (len(image.body), image.geometry.body_bytes)
-        return Moment(records, witness, token, still, self.holder.boot_id, image.deltas, *sizes)
+        return Moment(records, witness, token, stopped, self.holder.boot_id, image.deltas, *sizes)
 
     async def _within(self, work: Callable[[float], Coroutine[Any, Any, T]], budget_s: float) -> T:
         """Answer in time; what has begun goes on behind it, because a disk cannot be told to stop."""
