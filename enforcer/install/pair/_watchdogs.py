@@ -18,7 +18,7 @@ _REMEDIES = {
 }
 
 
-def check(root: Path, *, has_sbd: bool) -> set[str]:
+def check(root: Path, *, has_sbd: bool, wdmd_unit: str) -> set[str]:
     """Name the watchdogs that other programs have. Raises PrerequisiteMissing if none is left.
 
     ``has_sbd``: its unit is enabled. It starts with the cluster, which may be stopped for the set-up.
@@ -33,10 +33,13 @@ def check(root: Path, *, has_sbd: bool) -> set[str]:
         hint = _REMEDIES.get(user, f"stop {user}, or {_SECOND}")
         raise PrerequisiteMissing(f"{user} uses /dev/{min(present)}, so no watchdog is left for sanlock", hint=hint)
     free = sorted(present - users.keys())
-    named = re.findall(r"^[^#\n]*(?:-w|--watchdog)[ =]*/dev/(\w+)", _options(root, "wdmd"), re.MULTILINE)
+    files = re.findall(r"^EnvironmentFile=-?/(\S+)", wdmd_unit, re.MULTILINE)
+    options = "\n".join([*(text_of(root / file) for file in files), wdmd_unit])
+    named = re.findall(r"^[^#\n]*(?:-w|--watchdog)[ =]*/dev/(\w+)", options, re.MULTILINE)
     first = _numbered(named[-1]) if named else min(present)
     if users.get(first) == "sbd":  # wdmd starts first, and without its watchdog SBD keeps the cluster from starting
-        hint = f"add -w /dev/{free[0]} to the options in /etc/default/wdmd or /etc/sysconfig/wdmd, and reboot"
+        where = f"the options in /{files[-1]}" if files else "ExecStart with systemctl edit --full wdmd"
+        hint = f"add -w /dev/{free[0]} to {where}, and reboot"
         raise PrerequisiteMissing(f"wdmd would take /dev/{first} away from sbd", hint=hint)
     return set(users)
 
@@ -53,13 +56,9 @@ def _openers(root: Path) -> dict[str, str]:
 
 
 def _of_sbd(root: Path) -> str:
-    text = _options(root, "sbd")
+    text = "\n".join(text_of(root / "etc" / folder / "sbd") for folder in ("default", "sysconfig"))
     named = re.findall(r"""^\s*(?:export\s+)?SBD_WATCHDOG_DEV\s*=\s*["']?/dev/(\w+)""", text, re.MULTILINE)
     return _numbered(named[-1] if named else "watchdog")
-
-
-def _options(root: Path, program: str) -> str:
-    return "\n".join(text_of(root / "etc" / folder / program) for folder in ("default", "sysconfig"))
 
 
 def _numbered(name: str) -> str:

@@ -76,7 +76,7 @@ class Services:
                 hint = f"systemctl unmask {name}" if state == "masked" else install
                 raise PrerequisiteMissing(f"the unit {name} is {state}", hint=hint)
         has_sbd = self._runner(("systemctl", "is-enabled", "sbd")) == (0, "enabled")
-        taken = _watchdogs.check(self._root, has_sbd=has_sbd)
+        taken = _watchdogs.check(self._root, has_sbd=has_sbd, wdmd_unit=self._runner(("systemctl", "cat", "wdmd"))[1])
         if self._root == Path("/") and units.has_systemd() and (bound := units.requiring("enforcerd")):
             raise EnforcerError(f"a restart of enforcerd would restart {bound[0]} too", hint=units.NOT_REQUIRES)
         return self._softdog_warning(taken)

@@ -248,6 +248,8 @@ def test_a_watchdog_that_another_program_has_is_refused_unless_there_is_a_second
     if user == "sbd":
         assert "add -w /dev/watchdog1" in one.set_up(1, "--yes").err and one.untouched()
         (one.root / "etc/default/wdmd").write_text('wdmd_opts="-w /dev/watchdog1"\n')
+        assert "systemctl edit" in one.set_up(1, "--yes").err, "this unit does not read that file"
+        one.answers["cat"] = "EnvironmentFile=-/etc/default/wdmd\n"
     assert one.set_up(1, "--yes").code == Exit.OK
 
 
