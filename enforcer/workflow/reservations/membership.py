@@ -55,6 +55,7 @@ class Membership:
         self.evicted: tuple[Member, ...] = ()  # the other boots that may still try to write
         self.joining = False  # it is about to become a writer
         self._tried = False
+        self._owes_reset = False  # for a key that was removed, and that the roster does not know
 
     @property
     def role(self) -> Role | None:
@@ -140,6 +141,8 @@ class Membership:
                     continue
                 if step.end is End.UNFIT and not report.type and (await self.ports.report()).type:
                     continue  # another node has reserved since that report, so nothing has vanished
+                if step.end is End.DONE and self._owes_reset:
+                    await self._reset([path.dev for path in self.ports.paths()])
                 if step.end is not None:
                     return step
                 progress = await self._do(step, progress, goal.on_paths | self.own_keys(report), method)
@@ -219,6 +222,7 @@ class Membership:
             raise
         if step.reserve:
             await self.ports.move(lambda port: port.reserve(key, kind), paths)
+        self._owes_reset |= step.drain
         for victim in step.preempt:
             abort = victim not in step.plain
             if await self.ports.move(partial(_preempt, key, victim, kind, abort=abort), paths, ABORT_S) and abort:
@@ -226,8 +230,16 @@ class Membership:
         if step.convert:
             await self.ports.move(lambda port: port.preempt(key, key, kind, abort=False), paths)
         if step.reset or step.drain:
-            await self.ports.reset(paths)
+            await self._reset(paths)
         return joining.done(progress, step, key, aborted)
+
+    async def _reset(self, paths: Collection[DevNum]) -> None:
+        try:
+            await self.ports.reset(paths)
+        except OSError as error:
+            advice = "try again; if it never works, see reservation_eviction in enforcer.toml(5)"
+            raise OSError(error.errno, f"the reset of the LUN has failed: {why(error)}; {advice}") from error
+        self._owes_reset = False
 
     async def _try_once(self, key: int, kind: Kind, *, abort: bool) -> None:
         """Find out what the storage shows only to a registered node. Raises OSError."""

@@ -203,3 +203,14 @@ async def test_a_trial_names_and_tries_the_command_that_applies(world, wire, evi
     found = await Trial(node.reservations, world.hold(node.me, LUN, Guarantee.NONE)).run()
     assert (found.fit, found.eviction, found.evicts_beside_others) == (works, eviction, wire == ISCSI)
     assert {"abort", "reset"} & {*world.array.changes()} == {eviction} and not world.array.keys
+
+
+@story
+async def test_a_failed_reset_for_a_fenced_node_is_repeated_although_its_key_has_gone(world):
+    holder, taker = nodes(world)
+    assert await holder.mount() == ""
+    stalls(holder)
+    world.fenced.add(boot_of(holder.me))
+    world.array.loses.add("reset")
+    assert "the reset of the LUN has failed" in await taker.mount()
+    assert await taker.mount() == "" and world.array.written == ["old"]
