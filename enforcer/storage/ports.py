@@ -135,12 +135,12 @@ class ScsiPort:
 
     def _change(self, action: int, kind: int, key: int, other: int, *, persist: bool = False) -> bool:
         data = struct.pack(">QQ4xB3x", key, other, persist)
-        return (
-            self._command(struct.pack(">BBB2xIx", _RESERVE_OUT, action, kind, len(data)), data, sends=True) is not None
-        )
+        cdb = struct.pack(">BBB2xIx", _RESERVE_OUT, action, kind, len(data))
+        repeatable = action in (_REGISTER, _REGISTER_AND_IGNORE) and key in (0, other)
+        return self._command(cdb, data, sends=True, repeatable=repeatable) is not None
 
-    def _command(self, cdb: bytes, data: bytes, *, sends: bool) -> bytes | None:
-        """None for a conflict."""
+    def _command(self, cdb: bytes, data: bytes, *, sends: bool, repeatable: bool = False) -> bytes | None:
+        """Send a command; None for a conflict. ``repeatable``: again, if another node's reset has aborted it."""
         for _ in range(TRIES):
             try:
                 status, sense, answer = medium.command(self._disk, cdb, data, COMMAND_MS, sends=sends)
@@ -150,7 +150,7 @@ class ScsiPort:
                 return None if status else answer
             if sense == _ILLEGAL_REQUEST:
                 raise unsupported("it refuses a reservation command") if sends else unsupported()
-            if sense != _UNIT_ATTENTION:
+            if sense != _UNIT_ATTENTION and not (repeatable and status == medium.TASK_ABORTED):
                 break
         raise OSError(errno.EIO, f"the storage answered with status {status:#x}")
 

@@ -29,7 +29,7 @@ TRIES: Final = 3  # a unit attention is told once to each initiator, whatever it
 _SG_IO = 0x2285  # include/scsi/sg.h
 _TO_DEVICE, _FROM_DEVICE = -2, -3  # SG_DXFER_TO_DEV, SG_DXFER_FROM_DEV
 _ILLEGAL_REQUEST, _UNIT_ATTENTION = 5, 6
-_TASK_ABORTED = 0x40
+TASK_ABORTED = 0x40
 NO_SCSI = frozenset({errno.ENOTTY, errno.EINVAL, errno.EOPNOTSUPP})
 
 
@@ -99,7 +99,7 @@ def command(disk: OpenDisk, cdb: bytes, data: bytes, timeout_ms: int, *, sends: 
     """
     for _ in range(TRIES):
         status, sense, answer = _once(disk, cdb, data, timeout_ms, sends=sends)
-        if sends or status != _TASK_ABORTED:
+        if sends or status != TASK_ABORTED:
             break
     return status, sense, answer
 

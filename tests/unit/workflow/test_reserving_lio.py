@@ -12,6 +12,7 @@ from lab_waiting import pass_s, until
 from enforcer.lost._eviction import Eviction
 from enforcer.model.lease import Guarantee
 from enforcer.model.roster import boot_of
+from enforcer.storage.ports import ScsiPort
 from enforcer.workflow.reservations._method import choose
 from enforcer.workflow.reservations.lun_ports import ABORT_S
 from enforcer.workflow.reservations.trial import Trial
@@ -214,3 +215,11 @@ async def test_a_failed_reset_for_a_fenced_node_is_repeated_although_its_key_has
     world.array.loses.add("reset")
     assert "the reset of the LUN has failed" in await taker.mount()
     assert await taker.mount() == "" and world.array.written == ["old"]
+
+
+@story
+async def test_a_registration_that_a_reset_has_aborted_is_repeated(world):
+    (node,) = nodes(world, 1)
+    node.links[0].aborted = 1
+    ScsiPort(node.links[0]).register(7, persist=False, replacing=())
+    assert [*world.array.keys.values()] == [7]
