@@ -18,8 +18,7 @@ from tools.lab.san.fabric import ISCSI
 from tools.lab.vm import Node, Spawned
 
 BOTH_WRITE_S = 1.0  # a deposed node that goes on has so long to write beside its successor
-# An abort has reached the array by then, and a grant that does not wait for it has been made. LIO answers no ping while
-# an abort waits. The quick initiators end their session after 4 s of that, and LIO never takes their next login.
+# An eviction has reached the array by then, and a grant that does not wait for it has been made.
 HELD_S = 2.0
 _BUSY = 8  # processes
 _RESET_NVME = "for each in /sys/class/nvme/*; do echo 1 >$each/reset_controller & done; wait"
