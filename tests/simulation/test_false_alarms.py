@@ -195,3 +195,16 @@ def test_a_mount_by_a_stranger_is_told():
 
     (told,) = warnings_of(story)
     assert "sda was changed outside the cluster since node-0 unmounted it" in told
+
+
+def test_one_lost_read_of_a_paused_daemon_is_no_outage_of_the_store():
+    def story(site):
+        node = site.nodes[0]
+        daemon = node.boot.running["daemon"]
+        with away(node):
+            assert until(lambda: node.conditions.lost_s("daemon", 0.1), 6, every_s=0.01)
+            daemon.stopped_until_s = world.now + 5
+        sleep(14)
+        assert ask(node, "status")["store"]["reachable"]
+
+    check(story, ttl_s=30)

@@ -205,6 +205,10 @@ class EtcdClient:
         call = _Call(request, retry, per_try_s or self._per_try_s, end, self._term)
         with contextlib.closing(call.tries):
             answer = await self._in_turn(call)
+            now = asyncio.get_running_loop().time()
+            if answer is None and retry and self._slow_s and now > end + call.per_try_s:
+                call.end = now + call.per_try_s  # this process was paused, so the store has not had its tries
+                answer = await self._in_turn(call)
             if answer is not None:
                 return answer
             asking = asyncio.ensure_future(self._why(call, look_s))
