@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import time
 from collections.abc import Mapping
 
@@ -187,10 +188,18 @@ class Judges:
         there = {each.removeprefix(messages.THERE) for each in causes if each.startswith(messages.THERE)}
         named = (each for each in self.boots if text.startswith(f"{each.node} "))
         caused = self._had(kernel, *causes) or self._anywhere(*anywhere) or any(self._had(x, *there) for x in named)
-        if not caused or messages.is_untrue(text, kernel, self.boots):
+        if not (caused or self._is_still_unreserved(kernel, text)) or messages.is_untrue(text, kernel, self.boots):
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")
+
+    def _is_still_unreserved(self, kernel: Kernel, text: str) -> bool:
+        """Tell whether a warning names a lease without a reservation that etcd has now. Its grant was judged then."""
+        said = re.match(r"(\S+): no reservation is used: (?:it was in use here|(\S+) uses it without)", text)
+        if said is None:
+            return False
+        leases = self._etcd.records(f"res/{said[1]}/").items()
+        return any(key.endswith(f"/{said[2] or kernel.node}") and x["guarantee"] == "none" for key, x in leases)
 
     def _anywhere(self, *causes: str) -> bool:
         return any(self._had(kernel, *causes) for kernel in self.boots)
