@@ -66,15 +66,13 @@ class Disk:
     def read_if_quiet(self) -> tuple[Image, frozenset[int]] | None:
         """Read without the lease. None if a host may have written meanwhile, which can look like damage too."""
         before = self.area.leader()
-        if before.held:
-            return None
         try:
-            found = self.read()
+            found = self.read()  # also under a held lease: its holder may be dead, and the watch must go on
         except StoreUnavailable:
-            if self.area.leader() == before:
+            if not before.held and self.area.leader() == before:
                 raise
             return None
-        return found if self.area.leader() == before else None
+        return found if not before.held and self.area.leader() == before else None
 
     @contextlib.contextmanager
     def watched(self, timeouts: int = 1) -> Iterator[None]:

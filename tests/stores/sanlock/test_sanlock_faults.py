@@ -16,8 +16,8 @@ from lab_cluster import until
 from lab_sanlock import IO_TIMEOUT_S, SanlockHosts
 
 from enforcer.cluster.sanlock import initialise
-from enforcer.cluster.sanlock.area import BODIES_AT, LOCK_AT, Area
-from enforcer.cluster.sanlock.client import Space
+from enforcer.cluster.sanlock.area import BODIES_AT, LOCK, LOCK_AT, Area
+from enforcer.cluster.sanlock.client import SanlockDaemon, Space
 from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 from enforcer.model.lease import Claim, Granted, Guarantee, Holder, Liveness
@@ -205,6 +205,23 @@ def test_a_read_that_two_writes_overtake_reports_no_damage(pair):
         assert await gets(one, "d")
         pair.disk.before = overtake
         assert len(await two.leases()) == 3
+
+    pair.play(scenario)
+
+
+@pytest.mark.soak
+def test_the_watch_goes_on_while_a_dead_host_has_the_lease_on_the_records(pair):
+    async def scenario(one, two):
+        async def has_watched():
+            await take(two, "held", 1)
+            return two.has_watched()
+
+        assert await gets(one, "held") and not await gets(two, "held") and await two.leases()
+        host = pair.hosts.host(1)
+        hold = await SanlockDaemon(host.socket).hold(Space("c", pair.disk.device(1), 1), LOCK, LOCK_AT, budget_s=30)
+        host.kill()
+        hold.drop()
+        await until(has_watched)
 
     pair.play(scenario)
 
