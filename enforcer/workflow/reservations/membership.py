@@ -143,6 +143,7 @@ class Membership:
                     continue  # another node has reserved since that report, so nothing has vanished
                 if step.end is End.DONE and self._owes_reset:
                     await self._reset([path.dev for path in self.ports.paths()])
+                    continue
                 if step.end is not None:
                     return step
                 progress = await self._do(step, progress, goal.on_paths | self.own_keys(report), method)
