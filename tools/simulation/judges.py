@@ -30,6 +30,7 @@ class Judges:
         self._etcd = etcd
         self._lapsed: set[str] = set()  # see messages.LAPSE
         self._sessions: set[str] = set()
+        self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
         self._promises = Promises(etcd, setup.ttl_s)
         self.switched_off: set[str] = set()  # the boots that a fence agent has ended
 
@@ -87,6 +88,9 @@ class Judges:
         members = (member for roster in self._etcd.records("roster/").values() for member in roster["members"])
         holders = {each["boot_id"] for each in (*leases.values(), *members)}
         self._lapsed |= holders - self._sessions
+        warned = {kernel.boot_id for kernel in self.kernels if self._had(kernel, "unreserved")}
+        if warned or self._unreserved:
+            self._unreserved = {x for x in self._unreserved_leases(leases) if x in self._unreserved or x[2] in warned}
         for kernel in self.kernels:
             boot = kernel.boot_id
             if boot not in self._sessions & before:
@@ -194,12 +198,22 @@ class Judges:
             kernel.conditions.note("unreserved")
 
     def _is_still_unreserved(self, kernel: Kernel, text: str) -> bool:
-        """Tell whether a warning names a lease without a reservation that etcd has now. Its grant was judged then."""
+        """Tell whether a warning repeats one that was judged, about a lease that has lasted ever since."""
         said = re.match(r"(\S+): no reservation is used: (?:it was in use here|(\S+) uses it without)", text)
-        if said is None:
-            return False
-        leases = self._etcd.records(f"res/{said[1]}/").items()
-        return any(key.endswith(f"/{said[2] or kernel.node}") and x["guarantee"] == "none" for key, x in leases)
+        return said is not None and any(
+            (lun, node) == (said[1], said[2] or kernel.node) for lun, node, _ in self._unreserved
+        )
+
+    def _unreserved_leases(self, leases: Mapping[str, Json]) -> set[tuple[str, str, str]]:
+        """List LUN, node and boot of the writers' leases that promise nothing, and whose boot is not proven over."""
+        sessions, fenced = self._etcd.records("node/"), self._etcd.records("fenced/")
+        found = set()
+        for key, lease in leases.items():
+            node, boot = key.rpartition("/")[2], lease["boot_id"]
+            is_over = f"{node}/{boot}" in fenced or sessions.get(node, lease)["boot_id"] != boot
+            if lease["guarantee"] == "none" and lease["mode"] != "PR" and not is_over:
+                found.add((key.partition("/")[0], node, boot))
+        return found
 
     def _anywhere(self, *causes: str) -> bool:
         return any(self._had(kernel, *causes) for kernel in self.boots)
