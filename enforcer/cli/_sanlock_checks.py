@@ -8,7 +8,6 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from enforcer.cluster.sanlock.client import SanlockDaemon
 from enforcer.install.pair.services import Runner, Services, old_sanlock
 from enforcer.linux import selinux
 from enforcer.model.errors import StoreUnavailable
@@ -23,6 +22,8 @@ def of_node(services: Services, run_dir: Path) -> Iterator[_Warning]:
         slow = "it may draw a new name at each start, and then joins over a minute later after a crash"
         yield slow, "on a pair, run enforcer setup --pair again; else set our_host_name in /etc/sanlock/sanlock.conf"
     if selinux.loaded():
+        from enforcer.cluster.sanlock.client import SanlockDaemon
+
         with contextlib.suppress(OSError, ValueError, StoreUnavailable):  # one of the two does not run
             pids = asyncio.run(SanlockDaemon().pid(budget_s=_ASK_S)), int((run_dir / "enforcerd.lock").read_text())
             yield from of_signals(*map(selinux.context_of, pids))

@@ -21,7 +21,6 @@ from enforcer.audit.loose import mapping, text
 from enforcer.cli import _sanlock_checks, confirm_cluster, find_device, this_node
 from enforcer.cli.client import Client
 from enforcer.cli.output import Output
-from enforcer.cluster.sanlock._joining import CANNOT_JOIN
 from enforcer.install.pair import disk, settings_file
 from enforcer.install.pair.services import START_OURS, Command, Services
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
@@ -208,6 +207,8 @@ def _uninterrupted(output: Output) -> Iterator[None]:
 
 
 def _has_joined(client: Client) -> bool:
+    from enforcer.cluster.sanlock._joining import CANNOT_JOIN
+
     try:
         status = client.ask("status")
     except EnforcerError:
