@@ -19,7 +19,7 @@ POLL_S = 1.0  # between looks whether this host is still in the lock space
 CANNOT_JOIN = "cannot join"
 _MAP_S = 30.0  # for multipathd to create the map
 _PATHS_S = 30.0  # between looks at the device that sanlock has open
-_OTHERWISE = "sanlock is in this lock space by another device name or host id; undo that change in [store], or reboot"
+_OTHERWISE = "sanlock is in this lock space by another device or host id; undo that change in [store], or reboot"
 _PASSING = (-errno.EINPROGRESS, -errno.EAGAIN)
 
 

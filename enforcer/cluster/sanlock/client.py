@@ -118,6 +118,10 @@ class Space:
         return 8 * self.io_timeout_s + WATCHDOG_FIRE_S
 
 
+def _place(space: Space) -> tuple[int, str]:
+    return space.host_id, os.path.realpath(space.device)
+
+
 def _disk(path: str, offset: int) -> bytes:
     return _DISK.pack(os.fsencode(path), offset)
 
@@ -143,8 +147,15 @@ class SanlockDaemon:
         return -errno.EINPROGRESS if begun == 0 else begun
 
     async def membership(self, space: Space, *, budget_s: float) -> int:
-        """0: joined, -EINPROGRESS: it joins or leaves, -ENOENT: none of these."""
-        return await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
+        """Ask for this host's state. 0: joined, -EINPROGRESS: it joins or leaves, -ENOENT: none of these.
+
+        sanlock compares the names of devices, and the settings may have got another link to the disk since the join.
+        """
+        result = await self._call(_Call.INQ_LOCKSPACE, space.packed(), budget_s=budget_s)
+        for joined in await self.spaces(budget_s=budget_s) if result == -errno.ENOENT else ():
+            if joined.name == space.name and _place(joined) == _place(space):
+                return await self._call(_Call.INQ_LOCKSPACE, joined.packed(), budget_s=budget_s)
+        return result
 
     async def join_and_wait(self, space: Space, *, budget_s: float) -> int:
         """Join, and return 0 or sanlock's reason, which it tells only to who waits. It goes on if the caller ends."""

@@ -103,6 +103,18 @@ def test_a_join_waits_a_limited_time_for_the_multipath_map_but_a_holder_does_not
     asyncio.run(scenario())
 
 
+def test_a_daemon_with_another_link_to_the_disk_goes_on_in_the_running_session(disk):
+    async def scenario():
+        await (await disk.open(ME)).close()
+        store = SanlockStore(ME, Space(disk.name, str(link), 1, 1), disk.place, socket=disk.hosts.host(1).socket)
+        await store.open()
+        await comes(lambda: not store.trouble)
+        assert isinstance(await take(store), Granted)
+
+    (link := disk.place / "link").symlink_to(disk.device)
+    asyncio.run(scenario())
+
+
 def test_an_old_sanlock_with_the_name_of_its_hardware_joins_after_a_crash_before_it_counts_as_dead(disk):
     async def scenario():
         for boot in ("first", "second"):
