@@ -10,6 +10,7 @@ import pytest
 
 from tools.chaos import pair as chaos
 from tools.lab import moves, pace
+from tools.lab.ends import KEEPER_KILLED
 from tools.lab.san.fabric import ISCSI, PORTALS
 from tools.lab.san.initiator import Initiator
 from tools.lab.san.pair import Pair
@@ -81,18 +82,17 @@ def test_a_join_by_the_wwn_waits_for_the_map_and_one_on_a_single_path_is_a_findi
     link = f"/dev/disk/by-id/{pair.lease_lun.lun}"
     assert (done := pair.set_up(node, 1)).ok, done
     node.run(f"""sed -i 's|^device *=.*|device = "{link}"|' /etc/enforcer/enforcer.toml""", check=True)  # as of 0.4.0
-    node.run("/run/bin/systemctl restart enforcer-keeper enforcerd", check=True)
-    pace.until(60, lambda: "by another device name" in _detail(pair, node), lambda: _detail(pair, node), every_s=1)
+    node.run(KEEPER_KILLED, check=True)  # it would keep the map open
+    node.run(pair.cli("store confirm"), 120, check=True)
 
     def boot_with_a_slow_multipathd() -> None:
-        node.run("kill -STOP $(cat /run/enforcer/keeper.lock)", check=True)
         pair.stop_daemon(node)
         node.run("sanlock client rem_lockspace -s $(sanlock client gets | cut -d' ' -f2)", check=True)
         node.run(f"multipath -f {initiator.device(pair.lease_lun)}", check=True)
         initiator.logout(ISCSI)
         pair.start_daemon(node)
         pace.until(90, lambda: pair.ask(node, "status"), "enforcerd does not start", every_s=1)
-        node.run("kill -CONT $(cat /run/enforcer/keeper.lock); kill -STOP $(cat /run/multipathd.pid)", check=True)
+        node.run("kill -STOP $(cat /run/multipathd.pid)", check=True)
         initiator.login(ISCSI, 1)
         pace.until(60, lambda: "for the multipath map" in _detail(pair, node), lambda: _detail(pair, node), every_s=1)
 
