@@ -203,7 +203,8 @@ class SanlockStore:
         others = (lease for lease in near(self._last_read.leases, claims) if not self._same_boot(lease.holder))
         if self.trouble or mine is None or mine.holder != self.holder or not any(others):
             return None
-        now = await self._quiet_moment(end)
+        is_joined = await self._daemon.joined(self._space, budget_s=end - asyncio.get_running_loop().time())
+        now = await self._quiet_moment(end) if is_joined else None
         if now is None or (self.holder.node, self.holder.boot_id) in now.records.fenced:
             return None
         blocking = judge(claims, self.holder, now.held_near(claims)).blocking
