@@ -33,7 +33,7 @@ _STORES = {  # the lines below [store]; nothing connects to these places
     StoreKind.EXTERNAL: 'socket = "{where}/peer.sock"',
     StoreKind.KUBERNETES: 'endpoints = ["https://127.0.0.1:1"]\nca = "{pem}"\ncert = "{pem}"\nkey = "{pem}"',
 }
-_PLAIN = ("bool", "int", "float", "str")
+_PLAIN = ("bool", "int", "float", "str", "Eviction")
 _ONLY_WITH = {  # collaborators that the other stores do not need
     "LeaseClient.multi_attached": {StoreKind.SQLITE},
     "Neighbours.initiators": {StoreKind.ETCD, StoreKind.SANLOCK},
