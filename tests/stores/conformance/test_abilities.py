@@ -28,12 +28,14 @@ from enforcer.cluster.retiring import Retires
 from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import (
     FindsUses,
+    HasPaths,
     HearsOfUses,
     Joins,
     KeepsCleanReleases,
     TellsAbsences,
     TellsAtOnce,
     TellsNearby,
+    TellsStarts,
     look,
 )
 from enforcer.model.clean_release import CleanRelease
@@ -185,11 +187,23 @@ async def a_new_node_grants_only_after_its_wait(c: Cluster, place: Path) -> None
 async def a_node_has_watched_after_a_ttl(c: Cluster, _place: Path) -> None:
     node = await c.boot("node-1")
     now_ns = 0
-    node.store._snapshots.attendance = Attendance(30, lambda: now_ns)
+    reader = node.store._disk if c.kind == "sanlock" else node.store._snapshots
+    reader.attendance = Attendance(30, lambda: now_ns)
     for seconds, watched in ((0, False), (29, False), (30, True)):
         now_ns = seconds * 10**9
         await node.store.leases()
         assert node.store.has_watched() == watched
+
+
+async def a_node_with_a_session_is_not_starting(c: Cluster, _place: Path) -> None:
+    """tests/simulation/test_dead_holders.py has a node that is."""
+    one, _ = await pair(c)
+    assert await one.store.starting_boot("node-2") == ""
+
+
+async def a_disk_without_multipath_is_no_single_path(c: Cluster, _place: Path) -> None:
+    """test_sanlock_joining.py has a disk that is one."""
+    assert (await c.boot("node-1")).store.single_path == ""
 
 
 async def a_look_keeps_its_moment(c: Cluster, _place: Path) -> None:
@@ -245,6 +259,8 @@ ABILITIES = {
     HasRebuilder: ("Can be [rebuilt", a_rebuild_keeps_only_what_is_reported),
     Joins: ("Holds back the first grant", a_new_node_grants_only_after_its_wait),
     Attended: ("Lets a node that was disconnected evict", a_node_has_watched_after_a_ttl),
+    TellsStarts: ("Shows a new boot", a_node_with_a_session_is_not_starting),
+    HasPaths: ("Reports a session", a_disk_without_multipath_is_no_single_path),
     TellsAtOnce: ("Answers several questions", a_look_keeps_its_moment),
     TellsUses: ("Includes uses", a_look_has_the_uses),
     TellsNearby: ("Tells a quiet node", a_near_look_leaves_out_other_disks),
