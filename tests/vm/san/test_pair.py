@@ -87,6 +87,7 @@ def test_a_join_by_the_wwn_waits_for_the_map_and_one_on_a_single_path_is_a_findi
 
     def boot_with_a_slow_multipathd() -> None:
         pair.stop_daemon(node)
+        node.run("rm -f /run/enforcer/{cluster.toml,terms.json}", check=True)  # the settings of this boot
         node.run("sanlock client rem_lockspace -s $(sanlock client gets | cut -d' ' -f2)", check=True)
         node.run(f"multipath -f {initiator.device(pair.lease_lun)}", check=True)
         initiator.logout(ISCSI)
