@@ -207,18 +207,13 @@ def _uninterrupted(output: Output) -> Iterator[None]:
 
 
 def _has_joined(client: Client) -> bool:
-    from enforcer.cluster.sanlock._joining import CANNOT_JOIN
-
     try:
         status = client.ask("status")
     except EnforcerError:
         return False
     store = mapping(status, "store")
-    detail = text(store, "detail", 1024)
-    if CANNOT_JOIN in detail and "io_timeout" not in detail:  # a slow request passes
-        raise EnforcerError(
-            detail, hint="fix that; this node keeps trying, and enforcer status shows when it has joined"
-        )
+    if why := text(store, "join_failure", 1024):
+        raise EnforcerError(why, hint="fix that; this node keeps trying, and enforcer status shows when it has joined")
     ready = store.get("reachable") is True and mapping(status, "keeper").get("alive") is True
     return ready and text(store, "kind") == StoreKind.SANLOCK
 

@@ -205,6 +205,10 @@ class HasPaths(Protocol):
     def single_path(self) -> str:
         """The path on which the session depends, although multipath claims it; else ""."""
 
+    @property
+    def join_failure(self) -> str:
+        """The reason why this node cannot begin a session on the disk, if waiting will not help; else ""."""
+
 
 @runtime_checkable
 class HearsOfUses(Protocol):

@@ -16,10 +16,11 @@ from enforcer.model.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
 POLL_S = 1.0  # between looks whether this host is still in the lock space
-CANNOT_JOIN = "cannot join"
+_CANNOT_JOIN = "cannot join"
 _MAP_S = 30.0  # for multipathd to create the map
 _PATHS_S = 30.0  # between looks at the device that sanlock has open
 _OTHERWISE = "sanlock is in this lock space by another device or host id; undo that change in [store], or reboot"
+_TIMED_OUT = -202  # SANLK_AIO_TIMEOUT
 _PASSING = (-errno.EINPROGRESS, -errno.EAGAIN)
 
 
@@ -29,6 +30,7 @@ class Joining:
     def __init__(self, daemon: SanlockDaemon, space: Space, paths: Paths, has_leases: Callable[[], bool]) -> None:
         self.trouble = "has not begun to join"  # why this host is not in the lock space; "": it is
         self.single_path = ""  # on which sanlock renews, although multipath claims it
+        self.lasting_failure = ""  # of the last try, unless the disk was only slow
         self._daemon = daemon
         self._space = space
         self._paths = paths
@@ -58,7 +60,7 @@ class Joining:
             self._tell(self._failure or "joins")
             result = await self._daemon.join_and_wait(space, budget_s=2 * space.dead_after_s)
         if result in (0, -errno.EEXIST):
-            self._failure, self._map_due_s = "", math.inf
+            self._failure, self.lasting_failure, self._map_due_s = "", "", math.inf
             self._tell("")
             if clock() >= self._paths_due_s:
                 self.single_path = self._paths.opened_by(await self._daemon.pid(budget_s=call_s), space.device)
@@ -66,7 +68,8 @@ class Joining:
             return
         if result not in _PASSING:
             why = _OTHERWISE if result == -errno.EINVAL else meaning(result)
-            self._failure = f"{CANNOT_JOIN} as host id {space.host_id}: {why}"
+            self._failure = f"{_CANNOT_JOIN} as host id {space.host_id}: {why}"
+            self.lasting_failure = "" if result == _TIMED_OUT else self._failure
         self._tell(self._failure or "joins")
 
     def _awaited(self, now_s: float) -> str:
@@ -82,6 +85,8 @@ class Joining:
 
     def _tell(self, trouble: str) -> None:
         if trouble != self.trouble:
-            level = logging.WARNING if trouble.startswith(CANNOT_JOIN) else logging.INFO
+            level = logging.WARNING if trouble.startswith(_CANNOT_JOIN) else logging.INFO
             log.log(level, "lock space %s: %s", self._space.name, trouble or "joined")
         self.trouble = trouble
+        if trouble != self.lasting_failure:
+            self.lasting_failure = ""

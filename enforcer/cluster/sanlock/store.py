@@ -124,6 +124,11 @@ class SanlockStore:
         """See HasPaths."""
         return self._joining.single_path
 
+    @property
+    def join_failure(self) -> str:
+        """See HasPaths."""
+        return self._joining.lasting_failure
+
     def has_watched(self) -> bool:
         """See Attended."""
         return self._disk.has_watched

@@ -77,7 +77,8 @@ def of_store(
     """Whether it answers, and what is wrong with the leases."""
     sessionless, joining = state.no_session, store.joining if isinstance(store, Joins) else ""
     unusual = {"stopped": state.stopped, "no_session": sessionless, "joining": not state.trouble and joining}
-    unusual["single_path"] = isinstance(store, HasPaths) and store.single_path
+    if isinstance(store, HasPaths):
+        unusual |= {"single_path": store.single_path, "join_failure": store.join_failure}
     return {
         "store": {
             "kind": store.name,

@@ -50,12 +50,12 @@ def test_a_join_without_wdmd_gives_the_reason_and_ends_when_that_is_fixed(disk, 
         host = disk.hosts.host(1)
         store = SanlockStore(ME, disk.space(1), disk.place, socket=host.socket)
         await store.open()
-        await comes(lambda: "cannot join" in store.trouble)
+        await comes(lambda: "cannot join" in store.join_failure)
         assert "wdmd does not run" in (await take(store)).reason
         host.kill()
         host.options = ()
         host.start()
-        await comes(lambda: not store.trouble)
+        await comes(lambda: not store.trouble and not store.join_failure)
         assert isinstance(await take(store), Granted)
 
     asyncio.run(scenario())

@@ -229,7 +229,7 @@ def test_doctor_warns_of_an_old_sanlock_and_of_its_name_until_it_has_one(one: No
 
 def test_a_failed_join_ends_the_wait_with_its_reason(one: Node, monkeypatch) -> None:
     monkeypatch.setattr(pair, "_has_joined", _has_joined)
-    monkeypatch.setattr(Client, "ask", lambda *_: {"store": {"detail": "cannot join as host id 1: no wdmd"}})
+    monkeypatch.setattr(Client, "ask", lambda *_: {"store": {"join_failure": "cannot join as host id 1: no wdmd"}})
     said = one.set_up(1, "--yes")
     assert said.code == 1 and "no wdmd" in said.err
 
