@@ -10,14 +10,11 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import subprocess
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +26,7 @@ from tools.lab.debian import Debian
 from tools.lab.disk import Made, SharedDisk
 from tools.lab.images import CHECKOUT
 from tools.lab.lab import Lab
-from tools.lab.page import Command
+from tools.lab.reader import HOME, Reader, commands
 
 PAGE = "docs/getting-started.md"
 # The page's example values, and the lab's. The names of the nodes, and the disk's name and WWN, are the same in both.
@@ -39,7 +36,6 @@ EXAMPLES = {
     "192.0.2.3:2379": network.etcd_address(2),
     "session-1.scope": "lab-agent.service",  # the unit of the reader's shell
 }
-HOME = "/root"
 MODULES = "/usr/lib/python3/dist-packages/enforcer"
 UNUSED_MODULE = f"{MODULES}/cli/verbs/__pycache__/top"  # no command of the page would compile it
 FSTAB = "/dev/sda1 /san ext4 noauto 0 0\n"
@@ -52,57 +48,6 @@ for number in itertools.count():
         os.fsync(file.fileno())
     time.sleep(0.5)
 """
-TERMINAL = {"TERM": "dumb", "COLUMNS": "120", "LINES": "50", "SHELL": "/bin/bash"}
-
-
-@dataclass(slots=True)
-class Reader:
-    """Follows the page on the nodes."""
-
-    nodes: dict[str, Debian]
-    events: dict[str, str] = field(default_factory=dict)
-    status: dict[str, int] = field(default_factory=dict)  # of each node's last command
-
-    def type_on(self, name: str, text: str) -> tuple[int, str]:
-        """Run a command in a terminal of one node. Returns exit status and output."""
-        line = f"cd {HOME}; set -o pipefail; (exit {self.status.get(name, 0)}); {text}"
-        done = self.nodes[name].run(f"script -qec {shlex.quote(line)} /dev/null", 600, env=TERMINAL)
-        self.status[name] = done.rc
-        return done.rc, done.out.replace("\r\n", "\n") + done.err
-
-    def follow(self, command: Command, may_fail: bool) -> Iterator[str]:
-        """Run a command where its prompt says, and yield what differs from the page."""
-        text = page.substituted(command.text, EXAMPLES | self.events)
-        shown = [page.substituted(line, EXAMPLES) for line in command.shown]
-        names = [command.node] if command.node else list(self.nodes)
-        began = time.monotonic()
-        with ThreadPoolExecutor() as both:
-            results = dict(zip(names, both.map(partial(self.type_on, text=text), names), strict=True))
-        for name, (status, output) in results.items():
-            print(f"{name}# {text}  [{status}, {time.monotonic() - began:.0f} s]\n{output}", end="", flush=True)
-            self.events |= page.events(shown, output)
-            place = f"line {command.line}: `{text}` on {name}"
-            if status and not may_fail:
-                yield f"{place} has the exit status {status}"
-            if diff := page.difference(shown, output):
-                yield f"{place} prints something else\n{diff}"
-
-    def follow_all(self, steps: Sequence[Command]) -> Iterator[str]:
-        """Yield what differs from the page. Only a command whose exit status is shown may fail."""
-        for step, after in zip_longest(steps, steps[1:]):
-            may_fail = after is not None and (after.node, after.text) == (step.node, page.STATUS)
-            yield from self.follow(step, may_fail)
-
-    def sh(self, name: str, command: str) -> str:
-        """Run a command that is not on the page. Raises CommandFailed."""
-        return self.nodes[name].run(command, 600, check=True).out
-
-
-def commands(text: str, name: str) -> list[Command]:
-    """Read a page that asks for no edit."""
-    steps = page.steps(text, name)
-    assert steps and all(isinstance(step, Command) for step in steps)
-    return [step for step in steps if isinstance(step, Command)]
 
 
 def build(sources: Path) -> Path:
@@ -160,7 +105,7 @@ def reader(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
             lab.start()
             files[building.result().name] = building.result().read_bytes()
             list(beside.map(partial(set_up, files=files, compiled=compiling.result()), nodes, nodes.values()))
-        yield Reader(nodes)
+        yield Reader(nodes, EXAMPLES)
     finally:
         lab.stop()
 
