@@ -76,6 +76,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "corosync",
     "dlm-controld",
     "fence-agents-ipmilan",
+    "fuse2fs",
     "gfs2-utils",
     "ipmitool",
     "lvm2",

@@ -40,6 +40,8 @@ _GIVE_UP_S = 20.0  # the daemon waits 15 s for the storage
 #: Filesystems on disks whose superblock has a number of its own. The source of others may be a path that a user has
 #: chosen, and that leads through a file server of his that does not answer.
 WITHOUT_NUMBER = ("btrfs", "bcachefs")
+#: A path that only root can have made. The program behind a FUSE mount names its own source.
+_IN_DEV = re.compile(r"/dev/(?!(?:shm|mqueue|hugepages|fd|stdin|stdout|stderr)/)[^/.][^/]*(?:/[^/.][^/]*)*")
 
 Command = tuple[str, ...]
 
@@ -137,8 +139,9 @@ def commands(data: Mapping[str, object], root: Path = Path("/")) -> Iterator[Com
         if _number(name) in ours:
             yield ("swapoff", name)
     for mount in mountinfo.read(root / "proc/self/mountinfo"):
-        without_number = os.fsdecode(mount.fstype) in WITHOUT_NUMBER
-        if mount.dev in ours or (without_number and _number(os.fsdecode(mount.source)) in ours):
+        fstype, source = os.fsdecode(mount.fstype), os.fsdecode(mount.source)
+        by_fuse = fstype.partition(".")[0] == "fuse" and _IN_DEV.fullmatch(source)  # such as fuse2fs
+        if mount.dev in ours or ((fstype in WITHOUT_NUMBER or by_fuse) and _number(source) in ours):
             yield ("umount", "--no-canonicalize", os.fsdecode(mount.target))
 
 

@@ -136,3 +136,15 @@ def test_no_answer_about_reservations_is_not_nothing(daemon: Daemon, capsys: pyt
     assert go(daemon, "--json") == 0 and json.loads(capsys.readouterr().out)["reservations_left"] is None
     daemon.replies["reservations-give-up"] = {"ok": False, "error": "no such verb", "exit": 2}
     assert go(daemon) == 0 and capsys.readouterr().out == "nothing is held here\n"
+
+
+@pytest.mark.parametrize(
+    ("source", "ends"),
+    [("/dev/sdb1", True), ("/dev/disk/by-id/a.b", True), ("/dev/shm/x", False), ("/dev/../x", False), ("/x", False)],
+)
+def test_it_unmounts_fuse_on_our_disk_and_follows_no_path_of_a_user(tmp_path, monkeypatch, source, ends) -> None:
+    (tmp_path / "proc/self").mkdir(parents=True)
+    (tmp_path / "proc/swaps").write_text("Filename Type Size Used Priority\n")
+    (tmp_path / "proc/self/mountinfo").write_text(f"31 21 0:40 / /srv rw - fuse.ext4 {source} rw\n")
+    monkeypatch.setattr(drain, "_number", lambda _: LIVE["dev"])
+    assert list(drain.commands({"devices": [LIVE]}, tmp_path)) == [("umount", "--no-canonicalize", "/srv")] * ends
