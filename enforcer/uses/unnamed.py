@@ -41,8 +41,12 @@ class Unnamed:
                 continue
             alive = self._alive(dev, directory.name)
             if alive and dev not in self._mounted:
-                where = "is in no mount table (umount -l, or a hidden namespace)"
-                yield f"{directory.name} holds a live {alive} that {where}"
+                said = f"{directory.name} holds a live {alive} that is in no mount table"
+                if found.using:
+                    yield f"{said} (umount -l, or a hidden namespace)"
+                else:  # a freeze keeps the superblock, and no file of the kernel shows it (freeze_super in fs/super.c)
+                    thaw = f"mount /dev/{directory.name} /mnt; fsfreeze -u /mnt; umount /mnt"
+                    yield f"{said}: it was unmounted while frozen, or a hidden namespace has it. To thaw it: {thaw}"
             if (directory / "dm").exists():
                 more = self._opened(dev) - known - holders - bool(alive or dev in self._mounted)
                 if more > 0:

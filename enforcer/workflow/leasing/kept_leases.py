@@ -173,7 +173,7 @@ class LeftoverMounts:
 
 def _clause(keeper: Keeper | None) -> str:
     if keeper is None:
-        return "a mount namespace without a process, or the kernel, still has the filesystem"
+        return "a mount namespace without a process, or the kernel, still has the filesystem, as after fsfreeze"
     how = "a copy of the mount in its mount namespace" if keeper.copy else "a file or directory of it open"
     return f"{keeper.comm} (pid {keeper.pid}) still has {how}"
 

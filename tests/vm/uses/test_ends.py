@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 import pytest
@@ -72,3 +73,19 @@ def test_whoever_only_touches_a_device_neither_takes_it_nor_leaves_a_count(two: 
     two.run(f"chmod a+rw {dev} && setpriv --reuid=1000 --regid=1000 --clear-groups touch -h {dev}", check=True)
     state = cluster.state_of(two, dev)
     assert (state["state"], state["uses"], state["inflight"]) == ("free", 0, 0), state
+
+
+def test_uses_names_the_cure_for_a_filesystem_that_was_unmounted_while_frozen(story, two, cluster) -> None:
+    dev = two.device(cluster.ext4)
+    story.works(two, f"mount {dev} /mnt && fsfreeze -f /mnt && umount /mnt")
+    (said,) = json.loads(two.run(cluster.cli(f"uses --json {dev}"), 120).out)["unnamed"]
+    assert "frozen" in said and cluster.state_of(two, dev)["state"] == "live"
+    story.works(two, said.rpartition(": ")[2])
+    cluster.wait_free(two, dev)
+
+
+def test_a_drain_unmounts_fuse2fs(story, two, cluster) -> None:
+    dev = two.device(cluster.ext4)
+    story.works(two, f"fuse2fs {dev} /mnt && mountpoint /mnt")
+    story.works(two, f"{cluster.cli('drain --wait 30')} && ! mountpoint /mnt", 120)
+    cluster.wait_free(two, dev)
