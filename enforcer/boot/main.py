@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The commands that units run as ``python3 -m enforcer.boot.main``.
 
-They are ``prepare DIRECTORY``, ``check HEX DEVICE``, ``import-pool POOL`` and ``export-pool POOL``.
-``HEX`` is the mount point in hexadecimal digits, which no unit file can misread.
+They are ``prepare DIRECTORY``, ``check HEX DEVICE``, ``import-pool POOL``, ``export-pool POOL`` and
+``pacemaker start|stop``. ``HEX`` is the mount point in hexadecimal digits, which no unit file can misread.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from enforcer.boot import _pacemaker
 from enforcer.boot.check import check
 from enforcer.boot.pools import Importing, Pool, pool_name
 from enforcer.boot.systemd import Systemd
@@ -50,6 +51,12 @@ def _run_for_pool(verb: str, instance: str, client: Client, systemd: Systemd) ->
 def run(arguments: Sequence[str], lines: Sequence[Line], client: Client, systemd: Systemd) -> int:
     """Returns the exit status. Raises EnforcerError, OSError, KeyboardInterrupt."""
     verb, name, *device = arguments
+    if verb == "pacemaker":
+        if name == "start":
+            _pacemaker.before_start(client, systemd, Output())
+        else:
+            _pacemaker.after_stop(systemd)
+        return Exit.OK
     if verb in ("import-pool", "export-pool"):
         return _run_for_pool(verb, name, client, systemd)
     line, output = _find(os.fsdecode(bytes.fromhex(name)) if verb == "check" else name, lines), Output()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The questions and requests to systemd of a mount that waits."""
+"""The questions and requests to systemd of a unit that waits."""
 
 from __future__ import annotations
 
@@ -32,6 +32,16 @@ class Systemd:
         if logins and self._show("home.mount", "Job"):  # logins wait for this one by name
             self._systemctl("start", "--no-block", "--job-mode=ignore-dependencies", "systemd-user-sessions.service")
         return bool(target) and holds_target
+
+    def state_in_job(self, unit: str) -> str:
+        """Tell the state of a unit whose start or stop is due or under way; "" for any other."""
+        lines = self._systemctl("show", "--property", "Job,ActiveState", unit).splitlines()
+        told = dict(line.partition("=")[::2] for line in lines)
+        return told.get("ActiveState", "") if told.get("Job") else ""
+
+    def extend_timeout(self, seconds: int) -> None:
+        """Ask for so much more time for the command that runs."""
+        subprocess.run(["systemd-notify", f"EXTEND_TIMEOUT_USEC={seconds * 1_000_000}"])
 
     def start_fsck(self, device: str) -> subprocess.Popen[bytes]:
         """Start the check as ``systemd-fsck@.service`` does."""

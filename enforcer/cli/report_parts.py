@@ -33,7 +33,7 @@ _DATED = re.compile(r"\d{4}-\S+ |\s")
 _JOURNAL = re.compile(r"(\S+ \S+ (\S+?)(?:\[\d+\])?: )(.*)")
 # The steps, the commands of rules and an external store may write to the journal under the name of the daemon.
 _OUR_LINE = re.compile(r'enforcer(?:d|-keeper|-revoker)?: |Traceback \(| *File "[^"]*", line \d+, in \S+$')
-_OTHER_WRITERS = ("systemd", "enforcer-prepare", "enforcer-zfs-import")
+_OTHER_WRITERS = ("systemd", "enforcer-prepare", "enforcer-zfs-import", "enforcer-before-pacemaker")
 
 
 def publishable(part: str, text: str) -> str:

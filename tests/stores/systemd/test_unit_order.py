@@ -185,3 +185,9 @@ def test_a_start_of_the_daemon_does_not_end_an_emergency_shell(top: Path) -> Non
     for unit in started:
         started += (plan.of(unit, "Wants") | plan.of(unit, "Requires")) - set(started)
     assert "enforcer-unlabel.service" in started and "sysinit.target" not in started
+
+
+def test_only_pacemaker_waits_for_the_store(top: Path) -> None:
+    plan, unit = Plan(top, EARLY), "enforcer-before-pacemaker.service"
+    assert not plan.has_cycle and unit in plan.of(DAEMON, "Wants") and DAEMON in plan.waits_for(unit)
+    assert plan.of(unit, "Before") == {"pacemaker.service", "shutdown.target"}
