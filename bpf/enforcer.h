@@ -55,6 +55,7 @@ enum enf_guard_flag {
 	ENF_GUARD_POOL = 1024,  /* md and ZFS may open it: this node has the lease of its pool, or it needs none */
 	ENF_GUARD_LOCAL = 2048, /* UNGUARDED, and no rule needs to see its mounts; never inherited */
 	ENF_GUARD_UNSTARTED = 4096, /* UNGUARDED as an md array that did not run; it may lie on guarded disks by now */
+	ENF_GUARD_ASKS = 8192, /* LIVE, but no other node sees the lease: a program's open for writing asks all the same */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */
@@ -72,6 +73,7 @@ enum enf_ask_flag {
 	ENF_ASK_OPENED = 16,   /* the type opened devices before it could ask (btrfs before 7.x) */
 	ENF_ASK_REFUSED_BEFORE = 64, /* open, pool: the gate has refused an open of this thread before */
 	ENF_ASK_DENIED = 128, /* set afterwards: a security module has kept the caller from asking */
+	ENF_ASK_LEASED = 256, /* open: it asks only because of ENF_GUARD_ASKS */
 };
 
 enum enf_event_kind {

@@ -267,7 +267,7 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	struct enf_ask *a;
 	__u32 audit;
 	int error, answer, silence;
-	bool cluster, leased;
+	bool cluster, leased, covered;
 	struct enf_task *t;
 
 	if (!c->enforce)
@@ -279,14 +279,15 @@ static __always_inline int judge_open(struct enf_config *c, __u32 dev, bool writ
 	if (!counted && !audit)
 		return -EBUSY; /* no room to count it: a lease might go while it is open */
 	leased = g && live(g, dev) && enf_covers(g->flags, false) && !has_reader(dev);
-	if (g && leased && (g->flags & ENF_GUARD_POOL || dev >> 20 == MD_MAJOR || !is_mdadm()))
+	covered = g && leased && (g->flags & ENF_GUARD_POOL || dev >> 20 == MD_MAJOR || !is_mdadm());
+	if (g && covered && (!(g->flags & ENF_GUARD_ASKS) || !write || is_self()))
 		return 0; /* the lease is ours already, and mdadm also has that of the disk's array */
 	silence = leased ? 0 : unanswered(g); /* the guard still keeps md out */
 	a = new_ask(ENF_OP_FILE_OPEN);
 	if (!a)
-		return audit ? 0 : -EBUSY; /* no room to ask for a guarded device */
+		return audit || covered ? 0 : -EBUSY; /* no room to ask for a guarded device */
 	a->dev = dev;
-	a->flags = (write ? 0 : ENF_ASK_READ_ONLY) | (exclusive ? ENF_ASK_EXCLUSIVE : 0);
+	a->flags = (write ? 0 : ENF_ASK_READ_ONLY) | (exclusive ? ENF_ASK_EXCLUSIVE : 0) | (covered ? ENF_ASK_LEASED : 0);
 	a->flags |= refused_before() ? ENF_ASK_REFUSED_BEFORE : 0;
 	answer = put_ask(a);
 	error = errno_of(a, answer, silence);

@@ -33,6 +33,14 @@ class Stance(StrEnum):
     VOUCHES = "vouches"  # the manager's own agent is at work: a permit needs no store for several nodes
 
 
+class Tool(StrEnum):
+    """A program of the host that changes storage while it is in use."""
+
+    LVM = "LVM"
+    CRYPTSETUP = "cryptsetup"
+    OTHER = "a storage tool"  # such as resize2fs
+
+
 @dataclass(frozen=True, slots=True)
 class Opinion:
     """A view's answer. ``reason`` is one clause, ``holder`` the node that has the resource, if the view knows."""
@@ -43,6 +51,9 @@ class Opinion:
     holder: str = ""
     resource: str = ""  # what the manager calls it
     members: tuple[str, ...] = field(default=(), compare=False, repr=False)  # the names of the cluster's nodes
+    by_volume: bool = False  # the manager does not move the volume group as a whole
+    may_pass: bool = field(default=False, compare=False)  # it objects for an election, a join or a fencing
+    is_for_agent: bool = field(default=False, compare=False)  # a refusal fails the start or stop of a resource
 
     @property
     def objects(self) -> bool:
@@ -61,6 +72,10 @@ class Use:
     running: bool = False
     tid: int = 0  # the task that asks and waits, 0 if none does
     budget_s: float = 0.0  # how long whoever asks can wait, if that is longer than the view waits by itself
+    tool: Tool | None = None  # the program that asks
+    is_disk: bool = False  # a disk, a partition or a multipath map: no stop of a resource removes it
+    reloads: DevNum | None = None  # the map that gets the table
+    leased: bool = False  # an open under a lease of the store for one node. Doubt is no objection to it
 
 
 @dataclass(frozen=True, slots=True)

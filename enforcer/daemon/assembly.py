@@ -125,7 +125,7 @@ async def put_together(
     named = await stack.enter_async_context(named_wiring.wired(base, core, in_the_way, leasing.news))
     lvm = lvm_wiring.wire(base, core)
     kubernetes = kubernetes_wiring.wire(base, core)
-    consent = Consent(view, core.leases)
+    consent = Consent(view, core.leases, base.settings.lvm.programs)
     resolver = Resolver(devices, core.leases, kernel.tables, base.disks, disks.local)
     preparing = await stack.enter_async_context(preparing_wiring.wired(base, core, resolver))
     judging = await stack.enter_async_context(

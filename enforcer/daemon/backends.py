@@ -27,7 +27,7 @@ from enforcer.settings import Settings, StoreKind, ViewKind, membership
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
-from enforcer.workflow.disks.volume_groups import group_of
+from enforcer.workflow.disks.volume_groups import active_groups, group_of
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.requests.consent import locate
 
@@ -150,11 +150,13 @@ def make_view(
         log.warning("%s", sentence)
         notice("quorum", sentence, {"quorate": quorate})
 
+    disks = disks or DiskAccess()
     return PacemakerView(
         partial(locate, resolve=resolve),
         lease_store=settings.store.kind is not StoreKind.SQLITE,
         changed=changed,
-        group_of=partial(group_of, disks or DiskAccess()),
+        group_of=partial(group_of, disks),
+        active_groups=partial(active_groups, disks.root),
         power_agents=settings.cluster.power_agents,
     )
 

@@ -60,6 +60,7 @@ class GuardFlag(IntFlag):
     POOL = 1024
     LOCAL = 2048
     UNSTARTED = 4096
+    ASKS = 8192
 
 
 class ReplyFlag(IntFlag):
@@ -92,6 +93,7 @@ class AskFlag(IntFlag):
     OPTIONS_CUT = 32
     REFUSED_BEFORE = 64
     DENIED = 128
+    LEASED = 256
 
 
 class EventKind(IntEnum):

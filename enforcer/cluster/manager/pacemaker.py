@@ -4,18 +4,22 @@
 Every opinion stands on answers that were asked for after the use was: votes from corosync, then ``crm_mon`` and
 ``cibadmin`` as children with a limit of their own. Uses that come while a look is under way share the next one. What
 has been pushed about quorum is a hint for people; it can only make an answer stricter.
+
+One start of a resource makes several requests. They share the look of the first, while corosync's votes stay the same:
+Pacemaker starts the resource nowhere else before it has stopped it here, or fenced this node.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
 from enforcer.cluster.manager import pacemaker_rules as rules
 from enforcer.cluster.manager.corosync import Corosync, Votes
-from enforcer.cluster.manager.pacemaker_caller import NOBODY, caller
+from enforcer.cluster.manager.pacemaker_caller import NOBODY, STARTS, STOPS, Caller, caller
 from enforcer.cluster.manager.pacemaker_fencing import FenceDevices, read_fence_devices
 from enforcer.cluster.manager.pacemaker_state import (
     ClusterState,
@@ -24,9 +28,10 @@ from enforcer.cluster.manager.pacemaker_state import (
     read_configuration,
     read_state,
 )
-from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Site, Stance, Use
+from enforcer.cluster.view import Fencing, Health, Opinion, Quorum, Site, Stance, Tool, Use
 from enforcer.linux import distribution, run_async
 from enforcer.model import request_clock
+from enforcer.model.clock import boot_ns
 from enforcer.model.errors import StoreUnavailable
 from enforcer.model.plural import counted
 from enforcer.model.resource import DevNum, UseKind
@@ -34,6 +39,7 @@ from enforcer.model.resource import DevNum, UseKind
 log = logging.getLogger(__name__)
 
 ANSWER_S = 4.0  # for one program, or longer if somebody can wait longer
+_KEPT_S = 15.0  # for so long, one look serves the further requests of the same start
 MOST_BYTES = 16 << 20
 PLACES = "/usr/sbin:/usr/bin:/sbin:/bin"
 STATE = ("crm_mon", "--one-shot", "--inactive", "--fence-history=2", "--output-as=xml")
@@ -60,10 +66,14 @@ class PacemakerView:
         changed: Callable[[bool], None] = lambda quorate: None,
         group_of: Callable[[DevNum], Awaitable[str]] = _no_group,
         power_agents: Iterable[str] = (),
+        active_groups: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         """``locate``: what a device path means here now, called in a thread; ``changed``: quorate, as it is pushed;
         ``group_of``: the LVM volume group that a disk belongs to, or "", raises OSError; ``power_agents``: fence agents
-        that switch a node off, beside those that are known."""
+        that switch a node off, beside those that are known; ``active_groups``: those with a volume in the kernel."""
+        self._active_groups = active_groups
+        self._last: Look | None = None
+        self._of_starts: dict[tuple[int, Caller], tuple[float, Look]] = {}  # by agent, with the time of the look
         self._locate, self._lease_store, self._group_of = locate, lease_store, group_of
         self._corosync, self._power_agents = Corosync(changed), tuple(power_agents)
         self._devices_before: FenceDevices | None = None  # when fencings were told the last time
@@ -84,19 +94,65 @@ class PacemakerView:
             return Quorum.UNKNOWN
 
     async def opinion(self, use: Use) -> Opinion:
+        who = await asyncio.to_thread(caller, use.tid) if use.tid else NOBODY
+        return replace(await self._opinion(use, who), is_for_agent=who.action in STARTS | STOPS)
+
+    async def _opinion(self, use: Use, who: Caller) -> Opinion:
+        in_doubt = Stance.NO_OBJECTION if use.leased else Stance.OBJECTS
         try:
-            votes, state, configuration, _ = await self._look(use.budget_s)
-            paths = {path for managed in configuration.managed for path in managed.devices}
-            sites = await asyncio.to_thread(lambda: {path: self._locate(path) for path in paths})
-            who = await asyncio.to_thread(caller, use.tid) if use.tid else NOBODY
-            use = await self._with_group(use, configuration)
+            return await (self._under_lease(use, who) if use.leased else self._of_new_use(use, who))
         except StoreUnavailable as error:
-            return Opinion(Stance.OBJECTS, f"the cluster's state is unknown: {error}", error.hint)
+            known = self._last[2].managed if self._last else ()
+            by_volume = any(
+                f"vg:{x}" in use.aliases for each in known if each.moves_by_volume for x in each.volume_groups
+            )
+            return Opinion(
+                in_doubt, f"the cluster's state is unknown: {error}", error.hint, by_volume=by_volume, may_pass=True
+            )
         except Exception:
             log.exception("Pacemaker's answer could not be judged")
-            return Opinion(Stance.OBJECTS, "the cluster's state is unknown: its answer could not be judged")
-        picture = rules.Picture(votes, state, configuration, sites.get, self._lease_store, who)
-        return replace(rules.decide(picture, use), members=tuple(member.name for member in state.members))
+            return Opinion(in_doubt, "the cluster's state is unknown: its answer could not be judged")
+
+    async def _of_new_use(self, use: Use, who: Caller) -> Opinion:
+        now_s = boot_ns() / 1e9
+        self._of_starts = {key: kept for key, kept in self._of_starts.items() if now_s - kept[0] < _KEPT_S}
+        if (kept := self._of_starts.get((who.pid, who))) and kept[1][0] == await self._corosync.votes():
+            opinion = await self._judge(kept[1], use, who)
+            if not opinion.objects:
+                return opinion
+        look = await self._look(use.budget_s)
+        if who.action in STARTS:
+            self._of_starts[who.pid, who] = now_s, look
+        return await self._judge(look, use, who)
+
+    async def _under_lease(self, use: Use, who: Caller) -> Opinion:
+        """A database may open its disk all the time, so the last look will do to permit a service."""
+        opinion = Opinion(Stance.NO_OBJECTION, "")
+        if who.action in STOPS or use.tool is Tool.LVM:
+            return opinion
+        if self._last is not None:
+            opinion = await self._judge(self._last, use, who)
+        if (
+            self._last is None
+            or opinion.stance is not Stance.NO_OBJECTION
+            or who.by_hand
+            or (use.tool and not who.resource)
+        ):
+            with contextlib.suppress(StoreUnavailable):
+                opinion = await self._judge(await self._look(), use, who)
+        return opinion
+
+    async def _judge(self, look: Look, use: Use, who: Caller) -> Opinion:
+        """Raises StoreUnavailable."""
+        votes, state, configuration, _ = look
+        paths = {path for managed in configuration.managed for path in managed.devices}
+        sites = await asyncio.to_thread(lambda: {path: self._locate(path) for path in paths})
+        use = await self._with_group(use, configuration)
+        of_group = not use.leased and any(alias.startswith("vg:") for alias in use.aliases)
+        active = await asyncio.to_thread(self._active_groups) if of_group else frozenset[str]()
+        picture = rules.Picture(votes, state, configuration, sites.get, self._lease_store, who, active)
+        members = tuple(member.name for member in state.members)
+        return replace(rules.decide(picture, use), members=members)
 
     async def _with_group(self, use: Use, configuration: Configuration) -> Use:
         """LVM writes to the disks of a group before and after its volumes are active. Raises StoreUnavailable."""
@@ -159,7 +215,8 @@ class PacemakerView:
                 votes = await self._corosync.votes()
         try:
             devices = read_fence_devices(configuration, self._power_agents)
-            return votes, read_state(state), read_configuration(configuration), devices
+            self._last = votes, read_state(state), read_configuration(configuration), devices
+            return self._last
         except Unreadable as error:
             raise StoreUnavailable(str(error), hint="crm_mon -1") from None
 

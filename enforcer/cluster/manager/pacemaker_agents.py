@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 CLUSTER_FILESYSTEMS = frozenset({"gfs2", "ocfs2"})
 
 #: They look at disks or reserve them, mostly in a clone on every node. What they name is in use by others, if at all.
 OBSERVERS = frozenset({"HealthSMART", "SysInfo", "mpathpersist", "sg_persist", "storage-mon"})
 
+_CONSUMERS = frozenset({"Filesystem", "crypt", "iSCSILogicalUnit", "nvmet-namespace"})
 _SHARED_MODES = frozenset({"lvmlockd", "clvmd"})  # in all others LVM-activate takes the group for one node
 _VOLUME_GROUPS = ("vgname", "volgrpname")  # of LVM-activate and LVM
 _SOURCES = ("backing_path", "device", "path")  # one device, perhaps by a link outside /dev
@@ -47,7 +48,12 @@ class Used:
     devices: tuple[str, ...]  # paths
     volume_groups: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()  # "group/volume": it uses nothing else of its groups
-    shareable: bool = False  # a cluster filesystem, or a volume group that is activated shared
+    shareable: bool = False  # a cluster filesystem, a volume group that is activated shared, or a mapping of LUKS
+    consumed: tuple[str, ...] = field(
+        default=(), compare=False
+    )  # of ``devices``, those that it mounts, unlocks or exports
+    locked: bool = field(default=False, compare=False)  # a lock manager orders the changes of its groups
+    kernel_opens: bool = field(default=False, compare=False)  # and no program has asked for the lease before
 
 
 def used(agent: str, values: Mapping[str, Collection[str]]) -> Used:
@@ -62,8 +68,22 @@ def used(agent: str, values: Mapping[str, Collection[str]]) -> Used:
     volumes = {f"{group}/{value}" for group in groups for value in values.get("lvname", ()) if value}
     clustered = bool(kinds) and kinds <= CLUSTER_FILESYSTEMS
     shared = set(values.get("activation_mode", ())) == {"shared"}
-    shared = shared and set(values.get("vg_access_mode", ())) <= _SHARED_MODES
-    return Used(tuple(sorted(devices)), tuple(sorted(groups)), tuple(sorted(volumes)), clustered or shared)
+    modes = set(values.get("vg_access_mode", ()))
+    made = {path for value in values.get("crypt_dev", ()) for path in _devices(agent, "crypt_dev", value)}
+    return Used(
+        tuple(sorted(devices)),
+        tuple(sorted(groups)),
+        tuple(sorted(volumes)),
+        shareable=clustered or (shared and modes <= _SHARED_MODES) or agent == "crypt",
+        consumed=tuple(sorted(devices - made)) if agent in _CONSUMERS else (),
+        locked=set() < modes <= _SHARED_MODES,
+        kernel_opens=agent == "nvmet-namespace" or (agent == "iSCSILogicalUnit" and _is_unasked_target(values)),
+    )
+
+
+def _is_unasked_target(values: Mapping[str, Collection[str]]) -> bool:
+    """Before LIO opens a disk, targetcli does, which takes the lease. The tools of these targets do not."""
+    return not {"scst", "lio"}.isdisjoint(values.get("implementation", ()))
 
 
 def link_name(text: str) -> str:

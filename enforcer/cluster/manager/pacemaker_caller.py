@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from enforcer.linux import process
@@ -34,6 +34,7 @@ class Caller:
     resource: str = ""
     action: str = ""  # "start", "monitor"
     by_hand: bool = False  # it belongs to somebody who has logged in
+    pid: int = field(default=0, compare=False)  # of the agent
 
 
 NOBODY = Caller()  # of whom nothing is known
@@ -75,4 +76,4 @@ def _agent(task: Path) -> Caller:
     pairs = (pair.partition(b"=") for pair in (task / "environ").read_bytes().split(b"\0"))
     name = next((value for key, _, value in pairs if key == b"OCF_RESOURCE_INSTANCE"), b"")
     resource = re.sub(r":[0-9]+$", "", os.fsdecode(name))  # an instance of a clone whose instances differ
-    return Caller(resource, os.fsdecode(words[-1])) if resource else NOBODY
+    return Caller(resource, os.fsdecode(words[-1]), pid=int(task.name)) if resource else NOBODY

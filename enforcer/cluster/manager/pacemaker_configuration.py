@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
@@ -21,6 +21,7 @@ from enforcer.cluster.manager.pacemaker_agents import used
 from enforcer.cluster.manager.pacemaker_xml import Unreadable, child, parse, word
 
 _SETS = "instance_attributes"
+_MAPS = ("/dev/mapper/", "/dev/disk/by-id/dm-name-")
 _INFINITY = 1_000_000  # as Pacemaker has it
 
 
@@ -31,8 +32,30 @@ class Managed:
     id: str
     devices: tuple[str, ...]  # paths; of all sets of parameters that may come to count
     volume_groups: tuple[str, ...] = ()
-    shareable: bool = False  # a cluster filesystem, or a volume group that is activated shared
+    shareable: bool = False  # its clones may be active together
     volumes: tuple[str, ...] = ()  # "group/volume", if it uses nothing else of its groups
+    consumed: tuple[str, ...] = field(default=(), compare=False)  # these three are those of ``pacemaker_agents.Used``
+    locked: bool = field(default=False, compare=False)
+    kernel_opens: bool = field(default=False, compare=False)
+    agent: str = field(default="", compare=False)
+    cloned: bool = field(default=False, compare=False)
+
+    @property
+    def is_pool(self) -> bool:
+        """True for an md array or a ZFS pool, whose members the CIB does not name."""
+        return self.agent in ("Raid1", "mdraid", "ZFS")
+
+    def creates(self, path: str) -> bool:
+        """Tell whether the device exists only while this resource is active."""
+        if self.agent in ("Raid1", "mdraid", "crypt"):
+            return path in self.devices and path not in self.consumed
+        maps = (f"{place}{name.replace('-', '--')}-" for name in self.volume_groups for place in _MAPS)
+        return path.startswith((*maps, *(f"/dev/{name}/" for name in self.volume_groups)))
+
+    @property
+    def moves_by_volume(self) -> bool:
+        """True if lvmlockd lets several nodes have volumes of its group at a time."""
+        return self.locked and (self.shareable or bool(self.volumes))
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +116,8 @@ class _Reader:
         own = self._own(primitive)
         agent = next((each.get("type") for each in own if each.get("type")), None) or ""
         found = used(agent, self._values(own, around))
-        identity = word(primitive, "id")
-        return Managed(identity, found.devices, found.volume_groups, found.shareable, found.volumes)
+        cloned = any(each.tag == "clone" for each in around)
+        return Managed(word(primitive, "id"), agent=agent, cloned=cloned, **asdict(found))
 
     def _values(self, own: tuple[Element, ...], around: tuple[Element, ...]) -> dict[str, set[str]]:
         """Every value that a parameter may come to have. One that always counts hides those that come after it."""

@@ -3,7 +3,7 @@
 
 Only the cluster's own agent may use such a device, while it starts, runs or stops its resource. Who asks is known by
 the tree of processes. Where that shows nothing, the role shows that some agent is at work; somebody who has logged in
-is none.
+is none. ``_local_work.py`` has the exceptions.
 
 In maintenance, of the cluster, of this node or of the one resource, Pacemaker keeps its hands off and has no agent to
 insist on. Then its administrator is who acts: the view objects to what it still knows (quorum, fencing, active
@@ -24,6 +24,7 @@ from enforcer.cluster.manager.pacemaker_state import BEGINNING, ENDING, ClusterS
 from enforcer.cluster.view import Opinion, Site, Stance, Use
 from enforcer.model.resource import UseKind
 
+NEEDS_STORE = "work by hand needs etcd or sanlock as the store"
 #: What LVM makes for a volume beside it: data_rimage_0 for data (lib/misc/lvm-string.c of LVM2).
 _PARTS = re.compile(
     "_(?:cdata|cmeta|corig|cvol|imeta|iorig|mimage|mlog|rimage|rmeta|tdata|tmeta|vdata|vorigin|wcorig)(?:_[0-9]+)?"
@@ -40,6 +41,7 @@ class Picture:
     locate: Callable[[str], Site | None]
     lease_store: bool  # a store for several nodes decides beside us
     caller: Caller = NOBODY
+    active_groups: frozenset[str] = frozenset()  # the kernel has a volume of each
 
     @property
     def me(self) -> Member | None:
@@ -89,7 +91,8 @@ def judge(picture: Picture, me: Member, use: Use, found: Sequence[Met]) -> Opini
         return Opinion(Stance.OBJECTS, f"this node is in standby, and {first.id} is managed by the cluster")
     where = "is active here, and" if here is not None else "is managed by the cluster:"
     said = f"{first.id} {where} only the cluster's own agent may use it"
-    return Opinion(Stance.OBJECTS, said, f"to do it by hand: crm_resource -r {first.id} --meta -p is-managed -v false")
+    by_hand = f"to do it by hand: crm_resource -r {first.id} --meta -p is-managed -v false"
+    return Opinion(Stance.OBJECTS, said, by_hand if picture.lease_store else NEEDS_STORE)
 
 
 def stopping(picture: Picture, me: Member, use: Use, found: Sequence[Met]) -> Opinion | None:
@@ -139,12 +142,12 @@ def meeting(picture: Picture, use: Use) -> list[Met]:
     where they run elsewhere.
     """
     found: list[tuple[Running, bool, bool]] = []
-    named = any(_is_volume(use, name) for managed in picture.configuration.managed for name in managed.volumes)
+    named = any(is_volume(use, name) for managed in picture.configuration.managed for name in managed.volumes)
     for managed in picture.configuration.managed:
         sites = [site for path in managed.devices if (site := picture.locate(path)) is not None]
         group = any(f"vg:{name}" in use.aliases for name in managed.volume_groups)
         if group and named and managed.volumes:  # each of these resources has volumes of its own
-            group = any(_is_volume(use, name) for name in managed.volumes)
+            group = any(is_volume(use, name) for name in managed.volumes)
         same = any(site.dev == use.dev for site in sites)
         meets = any(a.meets(b) for site in sites for a in site.resources for b in use.resources)
         wide = group or any(_all_of(use, site) for site in sites)
@@ -154,7 +157,7 @@ def meeting(picture: Picture, use: Use) -> list[Met]:
     return [Met(instance, same if very else wide, same or wide) for instance, same, wide in found]
 
 
-def _is_volume(use: Use, name: str) -> bool:
+def is_volume(use: Use, name: str) -> bool:
     """True if the use is one of this logical volume, or of a part that LVM has made for it."""
     volume = f"lv:{name}"
     return any(a == volume or (a.startswith(volume) and _PARTS.fullmatch(a[len(volume) :])) for a in use.aliases)

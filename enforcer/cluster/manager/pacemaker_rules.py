@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from enforcer.cluster.manager import _local_work
 from enforcer.cluster.manager import pacemaker_resources as resources
 from enforcer.cluster.manager.pacemaker_resources import Picture as Picture  # its older place
 from enforcer.cluster.manager.pacemaker_state import ClusterState, Member
@@ -27,19 +28,32 @@ from enforcer.cluster.view import Opinion, Stance, Use
 
 def decide(picture: Picture, use: Use) -> Opinion:
     """The opinion about one use, by this picture."""
+    found = resources.meeting(picture, use)
+    if use.leased:
+        return _local_work.under_lease(picture, use, found)
+    return replace(_of_new_use(picture, use, found), by_volume=_local_work.moves_by_volume(picture, found))
+
+
+def _of_new_use(picture: Picture, use: Use, found: list[resources.Met]) -> Opinion:
     me = picture.me
     if me is None:
         return _objects("Pacemaker does not know this node")
-    found = resources.meeting(picture, use)
     trouble = membership(picture, me) or unproven(picture)
     stop = resources.stopping(picture, me, use, found)
     if stop is not None:
-        # whatever else is wrong, a stop that fails would only make it worse; what it writes to it has a lease for
-        return stop if trouble is None else replace(stop, stance=Stance.NO_OBJECTION)
+        # A stop that fails only makes it worse. The next start waits for this stop, or for the fencing of this node.
+        is_awaited = picture.state.stonith or (picture.votes.quorate and unproven(picture) is None)
+        is_blind = me.unclean or any(m.unclean and not m.expected_up for m in picture.state.members)  # as after a boot
+        vouches = trouble is None or (is_awaited and not is_blind and not picture.lease_store)
+        return stop if vouches else replace(stop, stance=Stance.NO_OBJECTION)
     if trouble is not None:
-        return trouble
+        is_settled = picture.votes.quorate and picture.state.with_quorum and me.online and not me.pending
+        return replace(trouble, may_pass=bool(trouble.holder) or not is_settled)
     if found:
-        return resources.judge(picture, me, use, found)
+        opinion = resources.judge(picture, me, use, found)
+        if opinion.stance is not Stance.VOUCHES:
+            opinion = _local_work.permit(picture, me, use, found) or opinion
+        return opinion
     return Opinion(Stance.NO_OBJECTION, "Pacemaker does not manage it")
 
 

@@ -18,7 +18,7 @@ from enforcer.daemon.gate import Gate
 from enforcer.daemon.policies import tell_fstypes
 from enforcer.daemon.rounds.neighbours import recall
 from enforcer.kernel import abi
-from enforcer.settings import StoreKind
+from enforcer.settings import StoreKind, ViewKind
 from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
@@ -26,6 +26,7 @@ from enforcer.storage.system import SystemSearch
 from enforcer.workflow.disks.cut_recovery import WayBack
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.local_disks import LocalDisks
+from enforcer.workflow.disks.passive_maps import PassiveMaps
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,10 +53,9 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,
     )
-    if store.kind is StoreKind.KUBERNETES:
-        from enforcer.workflow.disks.passive_maps import PassiveMaps
-
-        identities.passive = PassiveMaps(devices, base.policy, base.disks).holds
+    devices.table.asks = devices.alone and base.settings.cluster.view is not ViewKind.NONE
+    maps = PassiveMaps(devices, base.policy, base.disks)
+    identities.passive = maps.holds if store.kind is StoreKind.KUBERNETES else maps.is_shared_luks
     if not kernel.adopted:
         kernel.tables.configure(enforce=0)
     tell_fstypes(base.policy.now, kernel.tables)

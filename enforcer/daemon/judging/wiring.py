@@ -17,10 +17,12 @@ from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import DevNum
+from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests._early_reads import EarlyReads
+from enforcer.workflow.requests._shared_luks import SharedLuks
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
 from enforcer.workflow.requests.consent import Consent
@@ -83,6 +85,8 @@ def _make_judge(
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
         early=EarlyReads(devices, leases, disks),
+        under_lease=consent.under_lease if devices.table.asks else None,
+        luks=None if devices.alone else SharedLuks(PassiveMaps(devices, policy, disks), consent).judge,
     )
 
     def record(request: Request, verdict: Verdict) -> None:

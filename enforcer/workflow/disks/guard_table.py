@@ -37,6 +37,7 @@ class GuardTable:
         self.reloading: set[DevNum] = set()  # maps whose content may change with no write, so they are not local
         self.on_local: Callable[[DevNum], None] = lambda _: None  # hears of each change in ``local``
         self._others: dict[str, Resources] = {}  # LUN -> what other nodes hold of it
+        self.asks = False  # the cluster manager judges each open for writing, also under a lease
         self._double: dict[ResourceId, str] = {}  # in use on two nodes -> the sentence that says so
 
     def learn(
@@ -142,6 +143,7 @@ class GuardTable:
             entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
             entry.flags |= _waiver(known.device, grips) if self._deadline else 0
             entry.flags |= GuardFlag.POOL if self.pools.admits(known.device) else 0
+            entry.flags |= GuardFlag.ASKS if self.asks else 0
         return entry
 
     def covering(self, device: Device) -> list[Grip]:

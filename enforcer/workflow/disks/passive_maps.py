@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Recognises the maps that storage drivers of Kubernetes put on a disk, and that write nothing by themselves.
+"""Recognises the maps on a disk that write nothing by themselves: of Kubernetes' drivers, and of LUKS below GFS2.
 
 Such a *passive* map has only linear and crypt targets, has the resources of its disk, and is guarded as strictly. So
 each use of it is judged by its own number, and it can be a carrier, as a multipath map is.
@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from enforcer.model.resource import DevNum
+from enforcer.cluster.filesystems.dlm import CLUSTER_NAME
+from enforcer.model.resource import Device, DevNum
 from enforcer.policy.engine import guards
 from enforcer.storage import dmtable, names
 from enforcer.storage.disk_access import DiskAccess
@@ -18,6 +19,7 @@ from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 
 _PASSIVE = frozenset({"linear", "crypt"})
+_LUKS = "CRYPT-LUKS"  # begins the uuid of a mapping (dm_prepare_uuid in lib/libdevmapper.c of cryptsetup)
 
 
 class PassiveMaps:
@@ -41,11 +43,29 @@ class PassiveMaps:
         guarding = guards(self._policy.now, coming, disk.facts)
         return guarding.guarded and (disk.guarding.audit or not guarding.audit)
 
-    def holds(self, name: str, below: DevNum) -> bool:
+    def shares_luks(self) -> bool:
+        """True if this node can have a cluster filesystem on LUKS under a lease that other nodes see."""
+        return not self._devices.alone and (self._disks.root / CLUSTER_NAME.relative_to("/")).exists()
+
+    def would_be_shared_luks(self, table: DmTable, disk: Device) -> bool:
+        """True for a passive table of LUKS on such a node, unless it leads an existing map to another disk."""
+        if table.dev is None or not (table.uuid.startswith(_LUKS) and self.shares_luks()):
+            return False
+        if self._disks.exists(table.dev):
+            known = self._devices.known.get(table.dev)
+            if known is None or not known.guarding.guarded or known.device.below[:1] != (disk.dev,):
+                return False
+        return self.would_be(table, disk.dev)
+
+    def is_shared_luks(self, name: str, below: DevNum) -> bool:
+        """As :meth:`holds`, but only for LUKS on such a node."""
+        return self.shares_luks() and self.holds(name, below, _LUKS)
+
+    def holds(self, name: str, below: DevNum, uuid_prefix: str = "") -> bool:
         """True if the map of this name on that device is passive, also with its loaded table. Not for the loop."""
         try:  # a holder that is no map has no name, and the kernel finds none
             table = dmtable.named(self._disks, DmTable(name, "", None, ()))
-            if table.dev is None or not self.would_be(table, below):
+            if table.dev is None or not table.uuid.startswith(uuid_prefix) or not self.would_be(table, below):
                 return False  # its table need not be read
             return self.would_be(replace(table, targets=dmtable.all_targets(self._disks, table.dev)), below)
         except OSError:

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from enforcer.kernel.abi import Op
+from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model import request_clock
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
@@ -27,7 +27,7 @@ from enforcer.workflow.requests.judge import Judge
 from enforcer.workflow.requests.lease_stage import ANSWER_S
 from enforcer.workflow.requests.pool_judge import PoolJudge
 from enforcer.workflow.requests.preparation import Preparation
-from enforcer.workflow.requests.request import Request
+from enforcer.workflow.requests.request import Entry, Request
 
 log = logging.getLogger(__name__)
 LEAST_S = 0.05  # the stages always get this long
@@ -128,7 +128,7 @@ class AnswerInTime:
             stages_ns=request.stages_ns(),
         )
         if not request.unfinished:
-            if known is None or not known.guarding.guarded or not self._lacks_lease(request.entry.op, known):
+            if known is None or not known.guarding.guarded or not self._lacks_lease(request.entry, known):
                 # The device stays in the request: the steps that were done for it must not be undone under its mount.
                 return replace(verdict, effect=Effect.PERMIT, errno=0, final=False, left_to_kernel=True)
             if known.guarding.audit:
@@ -136,9 +136,11 @@ class AnswerInTime:
         request.forget_found()
         return verdict
 
-    def _lacks_lease(self, op: Op, known: Known) -> bool:
-        """True for an open, about which the kernel asks only then. In mode audit, the kernel records a mount itself."""
-        return op is Op.FILE_OPEN or (op in _MOUNTS and not known.guarding.audit and not self._leased(known.device))
+    def _lacks_lease(self, entry: Entry, known: Known) -> bool:
+        """Of an open, the kernel tells. In mode audit, it records a mount itself."""
+        if entry.op is Op.FILE_OPEN:
+            return AskFlag.LEASED not in entry.flags
+        return entry.op in _MOUNTS and not known.guarding.audit and not self._leased(known.device)
 
 
 def _ended(request: Request, verdict: Verdict, steps: Steps) -> Verdict:

@@ -8,21 +8,26 @@ request and its device, not for the LUN and not for a while.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from enforcer.cluster.view import ClusterView, Opinion, Site, Stance, Use
+from enforcer.cluster.view import ClusterView, NoCluster, Opinion, Site, Stance, Use
+from enforcer.kernel.abi import AskFlag
 from enforcer.model.clock import boot_ns
 from enforcer.model.files import cached_stat
-from enforcer.model.intent import Source
+from enforcer.model.intent import Source, Verdict
 from enforcer.model.lease import Denied, Standing
 from enforcer.model.request_clock import during
 from enforcer.model.resource import Device, DevNum, UseKind
+from enforcer.policy.rules import RuleMode
+from enforcer.storage import names
 from enforcer.storage.in_time import InTime
 from enforcer.storage.nodes import number_of
 from enforcer.workflow.leasing.leases import Leases
+from enforcer.workflow.requests._tools import tool_of
+from enforcer.workflow.requests.purpose import Purpose, purpose_of
 from enforcer.workflow.requests.request import GO_ON, NotYet, Request
 
 TAKE_S = 3.0
@@ -40,10 +45,17 @@ def locate(path: str, resolve: Callable[[DevNum], Device]) -> Site | None:
         return None
 
 
+def agents_wait_s(request: Request) -> float:
+    """Tell how long a caller waits although its rule has no ``wait``. Pacemaker repeats no failed start or stop."""
+    waits = request.opinion.is_for_agent and request.decision.mode is not RuleMode.AUDIT
+    return (request.deadline_ns - request.asked_ns) / 1e9 if waits else 0.0
+
+
 class Consent:
     """What the cluster manager says of a use."""
 
-    def __init__(self, view: ClusterView, leases: Leases) -> None:
+    def __init__(self, view: ClusterView, leases: Leases, lvm_programs: Sequence[str] = ()) -> None:
+        self._lvm_programs = lvm_programs
         self._view, self._leases = view, leases
         self._step = ("the cluster manager ({})", view.name)
 
@@ -53,23 +65,41 @@ class Consent:
         if not opinion.objects:
             return GO_ON
         refusal = replace(request.refuse(Source.VIEW, opinion.reason, opinion.remedy), veto=self._view.name)
-        return NotYet(refusal, step=("the consent of {}", self._view.name))
+        least_s = agents_wait_s(request) if opinion.may_pass and await purpose_of(request) is Purpose.USE else 0.0
+        return NotYet(refusal, step=("the consent of {}", self._view.name), least_s=least_s)
+
+    async def under_lease(self, request: Request) -> Verdict | None:
+        """Judge an open of what the store for one node has leased. That lease would not hold a move up."""
+        if AskFlag.LEASED not in request.entry.flags:
+            return GO_ON
+        if await purpose_of(request) is Purpose.USE and (objection := await self.ask(request)):
+            return objection.verdict
+        return replace(request.permit(Source.STORE, "the lease is held here"), final=False)
 
     async def has_a_say(self, request: Request, volume: Device) -> bool:
-        """True if the manager manages the volume or its group, or cannot tell."""
-        left_s = (request.deadline_ns - boot_ns()) / 1e9
-        use = Use(volume.dev, volume.resources, volume.aliases, request.kind, budget_s=left_s * SHARE)
+        """True if the manager moves the volume's group as a whole, or cannot tell."""
+        budget_s = (request.deadline_ns - boot_ns()) / 1e9 * SHARE
+        use = Use(volume.dev, volume.resources, volume.aliases, request.kind, tid=request.entry.tid, budget_s=budget_s)
         opinion = await during(self._step, self._view.opinion(use))
-        return opinion.stance is not Stance.NO_OBJECTION or bool(opinion.resource)
+        return not opinion.by_volume and (opinion.stance is not Stance.NO_OBJECTION or bool(opinion.resource))
 
     async def _opinion(self, request: Request) -> Opinion:
-        device = request.found.device
+        device, table = request.found.device, request.found.named
         ends = request.caller.syscall == "swapoff"  # an end is never refused
-        if device is None or (ends and self._leases.covered(device)):
+        if device is None or isinstance(self._view, NoCluster) or (ends and self._leases.covered(device)):
             return Opinion(Stance.NO_OBJECTION, "")
-        dev = request.found.dev
-        left_s = (request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S
-        use = Use(dev, device.resources, device.aliases, request.kind, tid=request.entry.tid, budget_s=left_s)
+        use = Use(
+            request.found.dev,
+            device.resources,
+            (*device.aliases, *(names.of_map(table.name, table.uuid) if table else ())),
+            request.kind,
+            tid=request.entry.tid,
+            budget_s=(request.deadline_ns - boot_ns()) / 1e9 - _ANSWER_S,
+            tool=tool_of(request, self._lvm_programs),
+            is_disk=device.start is not None,
+            reloads=table.dev if table else None,
+            leased=AskFlag.LEASED in request.entry.flags,
+        )
         return await during(self._step, self._view.opinion(use))
 
     async def take_in_use(self, device: Device) -> Denied | None:

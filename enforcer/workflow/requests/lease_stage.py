@@ -26,7 +26,7 @@ from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests._askers import asker_of
-from enforcer.workflow.requests.consent import Consent
+from enforcer.workflow.requests.consent import Consent, agents_wait_s
 from enforcer.workflow.requests.purpose import Purpose, purpose_of
 from enforcer.workflow.requests.read_only import read_only_way
 from enforcer.workflow.requests.request import GO_ON, NotYet, Request
@@ -102,7 +102,7 @@ class LeaseStage:
             objection = await self._consent.ask(request)
             if objection is not None:
                 self._leases.permit_over(request.permit_number)
-                return objection.verdict
+                return objection if objection.least_s else objection.verdict
         reason = "the lease is held here" + (FOR_A_READER if request.want.mode is Mode.PR else "")
         if self._leases.waivers.needed():
             reason = f"{reason}; its deadline is waived, because this node writes to the device anyway"
@@ -156,6 +156,8 @@ class LeaseStage:
         elif self._fences is not None and request.decision.mode is not RuleMode.AUDIT:
             denied = self._fences.on_demand(denied)
         refusal = self._refusal(request, denied)
+        if denied.blocking and takes_over and (least_s := agents_wait_s(request)):
+            return NotYet(refusal, step=self._awaited(denied), least_s=least_s)  # the holder was stopped or fenced
         if denied.users:
             waits = denied.may_be_over and takes_over and request.decision.mode is not RuleMode.AUDIT
             return NotYet(refusal, step=("the use on {}", denied.users[0].lease.holder.node), least_s=_TOLD_S * waits)

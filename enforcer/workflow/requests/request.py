@@ -34,6 +34,9 @@ from enforcer.workflow.volumes.loads import Load
 
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
 _SLOW_NS = 1_000_000_000  # the record of a quicker request names no step
+_TOLD = sum(abi.AskFlag) - abi.AskFlag.DENIED
+# A reader's permit is none for a writer, and one under a lease is none when that has gone.
+_OF_THE_CALL = abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE | abi.AskFlag.LEASED
 Objection = Callable[[], Awaitable[Denied | None]]
 
 
@@ -76,7 +79,7 @@ class Entry:
             raw.cmd,
             raw.syscall_nr,
             raw.mount_ns,
-            abi.AskFlag(raw.flags & 127),
+            abi.AskFlag(raw.flags & _TOLD),
             abi.c_text(raw.comm),
             abi.c_text(raw.fstype),
             abi.c_text(raw.source),
@@ -99,7 +102,7 @@ class Entry:
             self.dev,
             0 if self.op is abi.Op.SB_MOUNT else self.arg,  # a restarted mount(2) has a new context
             self.cmd,
-            self.flags & (abi.AskFlag.READ_ONLY | abi.AskFlag.EXCLUSIVE),  # a reader's permit is none for a writer
+            self.flags & _OF_THE_CALL,
             self.fstype,
             self.source,
             self.target,

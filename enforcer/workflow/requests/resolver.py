@@ -86,6 +86,7 @@ class Resolver:
         """Let a caller wait for a path where its own I/O would wait. No thread waits for it, and nothing is open."""
         device = request.found.device
         uses = request.entry.op in (abi.Op.SB_MOUNT, abi.Op.SB_ALLOC, abi.Op.FILE_OPEN, abi.Op.POOL)
+        uses = uses and abi.AskFlag.LEASED not in request.entry.flags
         if not uses or device is None or (device.attached_by == LOCAL and not device.below and not device.carrier):
             return GO_ON
         waited = over = False

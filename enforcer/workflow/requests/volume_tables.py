@@ -13,6 +13,7 @@ from functools import partial
 
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import DevNum
+from enforcer.model.volumes import is_volume
 from enforcer.storage import dmtable, names
 from enforcer.workflow.disks.known import widened
 from enforcer.workflow.requests.agreement import Agreement
@@ -52,10 +53,10 @@ class VolumeTables:
         if load is None:
             await self._add_disks_of_other_parts(request)
             return GO_ON
-        if await self._agreement.consent.has_a_say(request, load.coming):
+        dev = load.coming.dev
+        if not self._has_own_lease(dev) and await self._agreement.consent.has_a_say(request, load.coming):
             request.volume = None  # a cluster manager moves a group as a whole
             return GO_ON
-        dev = load.coming.dev
         request.found, request.for_process = replace(request.found, device=load.coming), True
         named, first = request.found.named, load.passive and not parts.maps.disks.exists(dev)
         # An earlier read of the group will do only if the first use must ask: that use reads the group again.
@@ -99,6 +100,11 @@ class VolumeTables:
         if elsewhere := await self._hidden.disks_elsewhere(table.name, uuid, below):
             request.found = replace(found, device=widened(found.device, elsewhere))
             request.because = f"another part of this volume lies on {', '.join(each.name for each in elsewhere)}"
+
+    def _has_own_lease(self, dev: DevNum) -> bool:
+        """A volume that was in use before the gate has one, also under a cluster manager. It must follow the table."""
+        known = self._parts.devices.known.get(dev)
+        return known is not None and any(is_volume(r) and self._parts.leases.of(r) for r in known.device.resources)
 
     def _in_use(self, dev: DevNum) -> bool:
         return self._parts.leases.uses.busy(dev) or self._parts.devices.used_uncounted([dev])

@@ -5,25 +5,28 @@ agent."""
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
-from lab_court import Court, entry, mount, refuses
-from lab_node import DISK, SECOND, A, B, Node, run
+from lab_court import TABLE, Court, entry, mount, refuses
+from lab_node import DISK, SAN, SECOND, A, B, Node, run
 from lab_view import NO_OBJECTION, View
 from lab_waiting import LONG_S
 
 from enforcer.cluster.view import Opinion, Stance
-from enforcer.kernel.abi import Op
+from enforcer.kernel.abi import AskFlag, GuardFlag, Op
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.lease import Denied, Granted, HeldLease
 from enforcer.model.resource import Device, DevNum
+from enforcer.storage import dmtable
+from enforcer.storage.dmtable import DmTable, DmTarget
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.requests import consent as module
 from enforcer.workflow.requests import lease_stage
 from enforcer.workflow.requests.consent import Consent, locate
 from enforcer.workflow.requests.request import GO_ON, Entry, Request
+from tools.rig.machine import lv_uuid
 
 VOUCHES = Opinion(Stance.VOUCHES, "fs is starting here by the cluster")
 OBJECTS = Opinion(Stance.OBJECTS, "fs is active on ha2", "crm_mon -1", "ha2")
@@ -181,3 +184,43 @@ def test_the_view_is_told_which_task_asks(both: Both) -> None:
     told = mount()
     both.judge(told)
     assert [use.tid for use in both.view.asked] == [told.tid]
+
+
+def test_the_view_learns_the_group_of_a_table_whose_disk_does_not_show_it(both, monkeypatch) -> None:
+    both.court.table = DmTable("shared-db", lv_uuid("a"), DevNum(253, 0), (DmTarget(0, 8, "linear", b"8:16 0"),))
+    monkeypatch.setattr(dmtable, "named", lambda *_: both.court.table)
+    both.view.opinions = [VOUCHES]
+    assert both.judge(TABLE).token
+    assert (both.view.asked[-1].dev, "vg:shared" in both.view.asked[-1].aliases) == (SECOND, True)
+
+
+def test_a_start_waits_for_the_holder_although_its_rule_has_no_wait(both) -> None:
+    both.court.node.store.hold(B)
+    both.view.opinions = [replace(VOUCHES, is_for_agent=True)] * 3 + [OBJECTS]
+    both.court.rules(SAN, deadline_s=4)
+    assert both.judge().source is Source.VIEW
+
+
+@pytest.mark.parametrize("opinion", [NO_OBJECTION, OBJECTS])
+def test_an_open_under_a_lease_that_no_other_node_sees_is_judged_by_the_view_alone(both, node, opinion) -> None:
+    node.devices.table.asks = True
+    assert both.judge().token
+    assert node.tables.guard.get(SECOND.to_kernel()).flags & GuardFlag.ASKS
+    both.view.opinions = [opinion]
+    verdict = both.judge(entry(flags=AskFlag.LEASED))
+    assert both.view.asked[-1].leased and refuses(verdict) is verdict.final is opinion.objects
+
+
+@pytest.mark.parametrize("error", [TimeoutError(), RuntimeError("a mistake")])
+def test_without_a_verdict_an_open_under_a_lease_is_left_to_the_kernel(court, error) -> None:
+    assert court.without_verdict(entry(flags=AskFlag.LEASED), error).left_to_kernel
+    assert refuses(court.without_verdict(entry(), error))
+
+
+@pytest.mark.parametrize("is_for_agent", [False, True])
+def test_only_an_agent_waits_for_the_end_of_an_election(both, is_for_agent) -> None:
+    both.view.opinions = [
+        Opinion(Stance.OBJECTS, "no controller is elected", may_pass=True, is_for_agent=is_for_agent),
+        VOUCHES,
+    ]
+    assert refuses(both.judge()) is not is_for_agent

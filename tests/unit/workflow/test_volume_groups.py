@@ -14,6 +14,7 @@ from enforcer.model.resource import DevNum
 from enforcer.workflow.disks import volume_groups
 from enforcer.workflow.disks.volume_groups import group_of
 from tools.rig.disks import Does, LabDisks
+from tools.rig.machine import lv_uuid
 
 DISK, OTHER = DevNum(8, 16), DevNum(8, 32)
 
@@ -52,3 +53,12 @@ def test_a_disk_that_cannot_be_read_is_not_taken_for_one_without_a_group(
         answers.set()
 
     run(scenario())
+
+
+def test_a_group_is_active_only_by_a_volume_of_lvm_with_a_live_table(tmp_path) -> None:
+    maps = (("my--vg-db", lv_uuid("a"), "8"), ("new-db", lv_uuid("b"), "0"), ("other-db", "CRYPT-LUKS2-1", "8"))
+    for number, told in enumerate(maps):
+        (tmp_path / f"sys/block/dm-{number}/dm").mkdir(parents=True)
+        for file, text in zip(("dm/name", "dm/uuid", "size"), told, strict=True):
+            (tmp_path / f"sys/block/dm-{number}" / file).write_text(f"{text}\n")
+    assert volume_groups.active_groups(tmp_path) == {"my-vg"}

@@ -174,6 +174,44 @@ def test_two_nodes_have_a_gfs2_on_a_volume_of_a_group(gfs2: None, story: Story, 
     cluster.wait_free(one, story.part(one, 2))
 
 
+def test_two_nodes_share_a_mapping_of_luks_for_a_gfs2_and_for_nothing_else(gfs2, story, cluster, one, two) -> None:
+    plain, crypt = "/dev/mapper/plain", "cryptsetup -q --disable-locks -d /run/key"
+    quick = "--pbkdf pbkdf2 --pbkdf-force-iterations 1000"
+    unlock, mount = f"{crypt} open $D plain", f"mount {plain} {ways.MOUNT_POINT}"
+    new_key = f"{crypt} {quick} luksAddKey $D /etc/passwd"
+
+    def shell(node: Node, command: str) -> str:
+        return f"export DM_DISABLE_UDEV=1 D={node.device(cluster.xfs)}; {command}"
+
+    def is_refused(node: Node, command: str) -> bool:
+        since = cluster.now_ns(node)
+        failed = not node.run(shell(node, command), 120).ok
+        return failed and any(record["effect"] == "refuse" for record in cluster.new_records(node, since))
+
+    _both(cluster, story, "modprobe -a dm_crypt xts; echo only-for-this-test > /run/key")
+    story.works(one, shell(one, f"{crypt} {quick} luksFormat --offset 4096 $D && {unlock}"), 180)
+    story.works(one, GFS2.format(plain), 120)
+    story.works(two, shell(two, unlock), 120)
+    story.works(one, f"{mount} && echo one > {ways.MOUNT_POINT}/f")
+    mark = cluster.xfs.mark()
+    alone = (f"mount -o lockproto=lock_nolock {plain} /mnt", f"dd if=/dev/zero of={plain} count=1", new_key)
+    assert [command for command in alone if not is_refused(two, command)] == []
+    story.works(two, shell(two, "cryptsetup close plain"))
+    assert is_refused(two, f"{crypt} {quick} luksFormat $D") and is_refused(one, new_key)
+    assert not cluster.xfs.writes_of(two, since=mark)
+
+    story.works(two, shell(two, f"{unlock} && {mount} && grep -qx one {ways.MOUNT_POINT}/f"), 120)
+    cluster.stop_daemon(one)
+    cluster.start_daemon(one)
+    cluster.ready(one)
+    _both(cluster, story, f"echo more >> {ways.MOUNT_POINT}/f && {UMOUNT}")
+    for node in cluster.nodes:
+        cluster.wait_free(node, node.device(cluster.xfs))
+    story.works(two, shell(two, f"{new_key} && fsck.gfs2 -y {plain}"), 180)
+    _both(cluster, story, "DM_DISABLE_UDEV=1 cryptsetup close plain")
+    cluster.wait_free(two, two.device(cluster.xfs))
+
+
 def test_beside_a_node_that_failed_it_is_not_mounted_until_that_was_fenced(
     gfs2: None, story: Story, cluster: Cluster, one: Node, two: Node
 ) -> None:
