@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The disks on which no rule should enforce: all nodes write them by design, or two nodes use them at once.
+"""The disks on which no rule should enforce: all nodes write them by design, two nodes use them at once, or a
+resource of Pacemaker could not start on them.
 
 ``audit ready``, ``doctor`` and ``policy promote`` all ask here.
 """
@@ -15,10 +16,11 @@ from typing import TYPE_CHECKING
 from enforcer.cli import written_by_all
 from enforcer.cli.this_node import ThisNode
 from enforcer.cli.written_by_all import WrittenByAll
+from enforcer.model.errors import EnforcerError
 from enforcer.model.resource import Device, ResourceId, Resources
 from enforcer.policy.engine import Facts, guards
 from enforcer.policy.match import Answer, match_device, rules_about_device
-from enforcer.policy.rules import RULE_USES, Policy
+from enforcer.policy.rules import RULE_USES, Policy, RuleMode
 
 if TYPE_CHECKING:
     from enforcer.storage.disk_access import DiskAccess
@@ -35,6 +37,7 @@ class Cause(StrEnum):
     SETTINGS = "settings"  # this host's settings name the disk for SBD
     HEADER = "header"  # it has a header of SBD or Oracle ASM, which a guest may have written
     CONFLICT = "conflict"  # two nodes use it, or have used it, at once
+    PACEMAKER = "pacemaker"  # the start of a resource would be refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +78,30 @@ def objections(policy: Policy, node: ThisNode, rule: str = "", disks: DiskAccess
                 f"{devices[0].name} ({resource}) is in use on {' and '.join(sorted(nodes)) or 'two nodes'} at once"
             )
             found.append(_held_against(policy, node, devices[0], Cause.CONFLICT, sentence, _CONFLICT_REMEDY))
-    return Objections(tuple(each for each in found if not rule or rule in each.rules), tuple(search.doubts))
+    in_cib = _in_cib(policy, node)
+    meant = (each for each in (*found, *in_cib.found) if not rule or rule in each.rules)
+    return Objections(tuple(meant), (*search.doubts, *in_cib.doubts))
+
+
+def _in_cib(policy: Policy, node: ThisNode) -> Objections:
+    """Find those of Pacemaker's resources. A standby may lack the device, and then any rule may be about its disks."""
+    from enforcer.cli import _cib
+    from enforcer.cluster.manager._obstacles import obstacles
+
+    try:
+        resources = _cib.resources(node)
+    except EnforcerError as error:
+        return Objections(doubts=(f"Pacemaker's resources were not checked: {error}",) if node.pacemaker else ())
+    found, doubts = [], []
+    for each in obstacles(resources, lease_store=not node.alone):
+        if device := next(_cib.devices(node, each.devices), None):
+            found.append(_held_against(policy, node, device, Cause.PACEMAKER, each.sentence, each.remedy))
+        elif not each.of_the_store:
+            doubts.append(f"if a rule enforces on its disks, {each.sentence}; {each.remedy}")
+        else:
+            rules = tuple(rule.id for rule in policy.rules if rule.mode is not RuleMode.OFF)
+            found.append(Objection(Cause.PACEMAKER, (), rules, bool(rules), False, each.sentence, each.remedy))
+    return Objections(tuple(found), tuple(doubts))
 
 
 def against_logged_rule(

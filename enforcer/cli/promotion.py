@@ -43,6 +43,7 @@ class Reason(StrEnum):
     NO_RULE = "no-rule"
     LOCAL_STORE = "local-store"
     FSTAB = "fstab"
+    PACEMAKER = "pacemaker"
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,6 +174,8 @@ class Promotion:
     def _looks_local(self, rule: Rule, luns: Collection[str]) -> Skipped:
         said = f"{some(sorted(luns))} looks local, and no other node reports it"
         first = "let the rule fit only shared disks" if self._sharing.seen else "set up the other nodes first"
+        if self._sharing.node.alone and self._sharing.node.pacemaker:
+            first = f"if no other node sees it, remove the rule from {rule.file}"
         remedy = f"{first}, or enforce it all the same: enforcer policy promote {rule.id}"
         return Skipped(rule.id, Reason.LOCAL, said, remedy)
 
@@ -281,7 +284,10 @@ class Promotion:
                 yield _would_refuse(_DEFAULTS, "multi_attached", met)
 
     def _doubts(self, final: Policy, joined: set[str]) -> Iterator[str]:
-        if alone := sorted(joined - self._sharing.seen):
+        alone = sorted(joined - self._sharing.seen)
+        if alone and self._sharing.node.alone and self._sharing.node.pacemaker:
+            yield f"the store sqlite refuses {some(alone)} unless a resource of Pacemaker uses it"
+        elif alone:
             yield f"no other node reports {some(alone)}; a node that does not see the same disks gets another policy"
         if unnamed := sorted(self._sharing.without_rule(final) & self._sharing.shared - self._sharing.below_drbd):
             yield f"no rule fits {some(unnamed)}; to add the missing rules: {self._add_rules()}"
@@ -297,7 +303,7 @@ def _begins_to_enforce(before: Guarding, after: Guarding) -> bool:
 
 
 def _reason(cause: Cause) -> Reason:
-    return Reason.CONFLICT if cause is Cause.CONFLICT else Reason.WRITTEN_BY_ALL
+    return {Cause.CONFLICT: Reason.CONFLICT, Cause.PACEMAKER: Reason.PACEMAKER}.get(cause, Reason.WRITTEN_BY_ALL)
 
 
 def _would_refuse(name: str, logged_as: str, cases: list[Case]) -> Skipped:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from enforcer.cli import written_by_all
+from enforcer.cli import _cib, written_by_all
 from enforcer.cli.survey import group_in_label
 from enforcer.cli.this_node import ThisNode
 from enforcer.model.errors import EnforcerError
@@ -34,6 +34,9 @@ class Sharing:
         self.devices = [each for each in node.devices if not each.system]
         self._given = {hardware: given for each in node.devices for given, hardware in each.twins}
         self.seen = {self.name(lun) for lun in node.seen or ()}
+        self._groups = _groups_in_labels(node, disks)
+        if node.alone and node.pacemaker:
+            self.seen |= self._of_pacemaker()
         transports: dict[str, set[str]] = {}
         for device in node.devices:
             if len(luns := self.luns(device)) == 1:
@@ -42,7 +45,20 @@ class Sharing:
         self.shared = self.seen | {lun for lun, ways in transports.items() if ways - LOOK_LOCAL}
         self.local = {lun for lun, ways in transports.items() if ways} - self.shared
         self.below_drbd = {below for each in node.devices for _, below in each.backing}
-        self._groups = _groups_in_labels(node, disks)
+
+    def _of_pacemaker(self) -> set[str]:
+        """With the store sqlite no other node reports a disk. The CIB tells which ones they use."""
+        try:
+            resources = _cib.resources(self.node)
+        except EnforcerError:
+            return set()  # the promotion warns of that, and removes no rule
+        found = [self.luns_of_groups([f"vg:{name}"]) for each in resources for name in each.volume_groups]
+        for path in (path for each in resources for path in each.devices):
+            if device := next(_cib.devices(self.node, [path]), None):
+                found.append(self.luns(device))
+            elif path.startswith("/dev/") and not any(each.creates(path) for each in resources):
+                return set()  # any disk may lie below the missing device
+        return set[str]().union(*found) if all(found) and not any(each.is_pool for each in resources) else set()
 
     def name(self, lun: str) -> str:
         """The name that all nodes have for a LUN."""

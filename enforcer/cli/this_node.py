@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from enforcer.settings import Settings
 
 WAIT_S = 5.0  # for the daemon, which may wait for its store
+_PACEMAKER_S = 8.0  # more for its status: a look at Pacemaker that is under way, and a new one
 
 SeenBy = Mapping[str, frozenset[str]]  # LUN -> the other nodes that see it
 
@@ -47,7 +48,8 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
     except EnforcerError:
         settings = Settings()  # a mistake there is no mistake of the policy
     paths = settings.paths
-    status = _ask(socket, "status")
+    asks_pacemaker = settings.cluster.view is ViewKind.PACEMAKER
+    status = _ask(socket, "status", _PACEMAKER_S * asks_pacemaker)
     told = _ask(socket, "who") if status else {}
     seen = _seen_by_daemon(told)
     answered = seen is not None
@@ -63,7 +65,7 @@ def look(socket: Path | str, root: Path = Path("/")) -> ThisNode:
         {} if seen is None else judged,
         root,
         _conflicts(told, status),
-        settings.cluster.view is ViewKind.PACEMAKER,
+        asks_pacemaker,
         answered,
     )
 
@@ -75,9 +77,9 @@ def devices(root: Path, settings: Settings) -> tuple[Device, ...]:
     return all_devices(root, settings)
 
 
-def _ask(socket: Path | str, verb: str) -> Mapping[str, object]:
+def _ask(socket: Path | str, verb: str, more_s: float = 0.0) -> Mapping[str, object]:
     try:
-        return Client(socket, timeout=WAIT_S).ask(verb)
+        return Client(socket, timeout=WAIT_S + more_s).ask(verb)
     except EnforcerError:
         return {}
 
