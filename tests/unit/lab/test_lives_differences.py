@@ -14,7 +14,7 @@ _ROOT = Path(__file__).resolve().parents[3]
 @pytest.fixture
 def allowed(monkeypatch):
     monkeypatch.syspath_prepend(_ROOT / "tests/vm/lives")
-    return import_module("lab_differences").ALLOWED
+    return import_module("lab_differences").IN_THE_MANUAL
 
 
 def test_the_manual_shows_exactly_the_allowed_differences(allowed):

@@ -70,5 +70,21 @@ HELD_OPEN = Difference(
     steps={"drbd": ("create", "change the role", "stop")},
     racing=("drbd",),
 )
+# No life meets these. tests/vm/pacemaker and tests/vm/volumes/test_conversions.py show them, and their ways out.
+NVMET_AGENT = Difference(
+    "Pacemaker's agent `nvmet-namespace` starts on a disk or partition. By reading, `iSCSILogicalUnit` with SCST too.",
+    "The kernel opens the disk, and no program of the agent has opened it before.",
+    "Export a volume of a group that `LVM-activate` moves. `enforcer doctor` and `policy promote` warn of it.",
+    says="",
+    steps={},
+)
+THIN_POOL = Difference(
+    "`dmeventd` grows a thin pool while another node uses a volume on the same disks. The pool can run full.",
+    "Only LVM's own program is trusted to write nothing but metadata, so `dmeventd` needs the whole disks.",
+    'Set `thin_command = "/usr/sbin/lvm lvextend --use-policies"` in the section `dmeventd` of lvm.conf.',
+    says="",
+    steps={},
+)
 WITHOUT_STORE = (NEW_DISK, NEW_WRITER, LVM_CHANGE)
 ALLOWED = (KERNEL_OPEN, HELD_OPEN, *WITHOUT_STORE)
+IN_THE_MANUAL = (*ALLOWED, NVMET_AGENT, THIN_POOL)

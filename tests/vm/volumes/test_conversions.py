@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import pytest
 
+from tools.lab import lvm, pace
 from tools.lab.volumes import touches
 
 MODULES = "dm_cache dm_cache_smq dm_writecache dm_thin_pool dm_raid raid1 dm_integrity"
@@ -70,3 +71,24 @@ def test_it_works_and_both_volumes_keep_their_data(vg, one, two, name):
         vg.works(one, command)
     assert {node.name: vg.works(node, READ_ANEW) for node in (one, two)} == written
     assert not [write for write in vg.writes(one, marks) if touches(write, neighbour)]
+
+
+@pytest.mark.parametrize("by_command", [False, True])
+def test_beside_another_nodes_volume_dmeventd_grows_a_thin_pool_only_by_a_command(vg, cluster, one, two, by_command):
+    vg.make("y")
+    vg.works(two, FILL.format("y"))
+    settings = "activation { monitoring=1 thin_pool_autoextend_threshold=50 thin_pool_autoextend_percent=100 }\n"
+    settings += 'dmeventd { thin_command = "/usr/sbin/lvm lvextend --use-policies" }\n' * by_command
+    one.put(f"{lvm.PLACE}/lvmlocal.conf", settings)
+    since = cluster.now_ns(one)
+    vg.works(one, "modprobe dm_thin_pool; dmeventd; lvcreate -qy -L 8M -V 16M -T vg/pool -n thin")
+    vg.works(one, "dd if=/dev/urandom of=/dev/vg/thin bs=1M count=6 oflag=direct")
+
+    def has_grown():
+        return "16.00m" in vg.works(one, "lvs -o size vg/pool")
+
+    def is_refused():
+        return any(x["effect"] == "refuse" and "dmeventd" in str(x) for x in cluster.new_records(one, since))
+
+    pace.until(60, has_grown if by_command else is_refused, "dmeventd has done nothing", every_s=3)
+    assert has_grown() is by_command
