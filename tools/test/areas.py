@@ -11,7 +11,7 @@ from tools.test.children import ROOT
 
 VM = ROOT / "tests/vm"
 SECONDS = "seconds.toml"
-WHOLE_DEBIAN = ("systems", "servers", "kubernetes")  # these areas boot whole Debian systems
+WHOLE_DEBIAN = ("systems", "servers", "kubernetes", "pacemaker")  # these areas boot whole Debian systems
 CI = "ci|quick"  # tests/vm/conftest.py gives the marker ci to each quick case
 
 

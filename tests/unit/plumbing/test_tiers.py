@@ -104,7 +104,9 @@ def test_soak_runs_each_area_on_each_kernel_but_whole_systems_and_long_cases_on_
     seen = commands(["soak"], monkeypatch)
     for area in areas.names():
         kernels = [line.split()[-1] for line in seen if line.startswith(f"tests/vm/{area} -m not soak")]
-        assert kernels == (["6.12"] if area in ("systems", "servers", "kubernetes") else ["6.12", "6.18", "newest"])
+        assert kernels == (
+            ["6.12"] if area in ("systems", "servers", "kubernetes", "pacemaker") else ["6.12", "6.18", "newest"]
+        )
     assert {line.split()[-1] for line in seen if line.startswith("tests/vm") and "-m soak" in line} == {"6.12"}
     assert any(line.startswith("tests/stores") and line.endswith("-m soak") for line in seen)
     assert {"-m tools.model --jobs 1", "-m tools.simulation --seeds 500 --jobs 1"} < {*seen}

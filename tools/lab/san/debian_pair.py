@@ -31,14 +31,14 @@ from tools.lab.vm import CommandFailed, LostVM
 
 _PACKAGES = (*packaged.DEPENDS, "bpftool", "open-iscsi", "sg3-utils")
 _TARGET = f"iscsiadm -m node -T {fabric.name(ISCSI)} -p {fabric.portal_address(ISCSI, 1)}:{fabric.PORT[ISCSI]},1"
-_LOG_IN = f"""
+LOG_IN = f"""
 systemctl restart iscsid
 {_TARGET} -o new
 {_TARGET} -o update -n node.startup -v automatic
 systemctl restart open-iscsi
 """
 # The lab's udev looks only at disks and network cards. The driver comes first, or wdmd would load softdog.
-_SANLOCK = """
+SANLOCK = """
 echo i6300esb > /etc/modules-load.d/watchdog.conf
 modprobe i6300esb
 apt-get -qq update
@@ -92,7 +92,7 @@ class DebianPair:
         node.put("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={fabric.name(ISCSI, node.name)}\n")
         self.sh(node, f"hostnamectl hostname {node.name}")
         server.connect(node)
-        self.sh(node, _SANLOCK + _LOG_IN)
+        self.sh(node, SANLOCK + LOG_IN)
         self.sh(node, f"udevadm wait --timeout=300 {self.device} {self.lease_device}")
 
     def on_both(self, work: Callable[[Debian], object]) -> None:
