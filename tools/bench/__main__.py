@@ -8,6 +8,7 @@ It takes them in this order:
 2. The parts of a verdict that need no kernel. They only show which part could be the slow one.
 3. How the cost of each part grows with a site (:mod:`tools.scaling`).
 4. Times in virtual machines (:mod:`tools.bench.machines`), for work that needs a gate and a second node.
+5. A move and a failover under Pacemaker, with the gate and without.
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ from enforcer.model.resource import Device, DevNum, ResourceId, UseKind
 from enforcer.policy import parse
 from enforcer.policy.engine import PolicyVerdict, decide
 from enforcer.policy.rules import Policy
-from tools.bench import counts, figures, machines, native, reserved
+from tools.bench import _pacemaker, counts, figures, machines, native, reserved
 from tools.scaling import audit, daemon, first_lease, fleet, policy, views, volumes
 from tools.scaling.curve import Curve
 
 ROOT = Path(__file__).resolve().parents[2]
 MANY_RULES = 200
-PARTS = ("native", "counts", "pieces", "curves", "lease", *machines.PARTS)
-_WITH_MACHINES = ("counts", *machines.PARTS)
+PARTS = ("native", "counts", "pieces", "curves", "lease", *machines.PARTS, "pacemaker")
+_WITH_MACHINES = ("counts", *machines.PARTS, "pacemaker")
 _WITH_LVMLOCKD = ("counts", "peer")
 
 
@@ -186,12 +187,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         found["curves"] = [asdict(curve) | {"tenfold": curve.tenfold} for curve in _curves()]
         views.main()
     if "lease" in parts:
-        found["lease"] = _first_lease()
+        found["lease"] = _drawn([first_lease.figure()], "a lease on etcd")
     if set(parts) & set(machines.PARTS):
         run = machines.Run(
             options.kernel, parts, options.volumes, options.rounds, with_floor=not options.no_floor, plugs=options.plugs
         )
         found |= run.measure()
+    if "pacemaker" in parts:
+        found["pacemaker"] = _drawn([*_pacemaker.measure(options.kernel)], "under Pacemaker")
     line = json.dumps(found)
     print(line)
     if options.json:
@@ -234,13 +237,12 @@ def _curves() -> Iterator[Curve]:
             yield curve
 
 
-def _first_lease() -> object:
-    """Measure and draw it; for the line of JSON. Raises OSError, EtcdError."""
+def _drawn(taken: Sequence[figures.Figure], title: str) -> object:
+    """Draw a table; for the line of JSON."""
     from rich.console import Console
 
-    taken = [first_lease.figure()]
     print()
-    Console().print(figures.table(taken, "a lease on etcd"))
+    Console().print(figures.table(taken, title))
     return figures.as_json(taken)
 
 
