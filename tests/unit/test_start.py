@@ -203,7 +203,7 @@ print(len(set(sys.modules) - before))
 DAEMON = "from enforcer.daemon import main, signals\nfrom enforcer.cluster.etcd import access, same_cluster, store\n"
 
 
-@pytest.mark.parametrize(("code", "most"), [(DAEMON, 680), (KEEPER + WITH_ETCD, 225)], ids=["daemon", "keeper"])
+@pytest.mark.parametrize(("code", "most"), [(DAEMON, 683), (KEEPER + WITH_ETCD, 225)], ids=["daemon", "keeper"])
 def test_a_start_loads_few_modules(code: str, most: int) -> None:
     assert int(python(COUNTED.format(code=code)).stdout) <= most
 

@@ -85,8 +85,8 @@ def _make_judge(
         pods=pods,
         pools=PoolStage(pools, devices.table.pools, tables, disks).choose,
         early=EarlyReads(devices, leases, disks),
-        under_lease=consent.under_lease if devices.table.asks else None,
-        luks=None if devices.alone else SharedLuks(PassiveMaps(devices, policy, disks), consent).judge,
+        under_lease=consent.under_lease,
+        luks=SharedLuks(PassiveMaps(devices, policy, disks), consent).judge,
     )
 
     def record(request: Request, verdict: Verdict) -> None:

@@ -72,8 +72,8 @@ class Judge:
         pools: Stage = _go_on,
         dead_maps: Stage = _go_on,
         early: EarlyReads | None = None,
-        under_lease: Stage | None = None,
-        luks: Stage | None = None,
+        under_lease: Stage = _go_on,
+        luks: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
         self._resolver = resolver
@@ -112,7 +112,7 @@ class Judge:
                 # What does the policy say?
                 (policy.decide, "the policy"),
                 # Is it leased already, so that only the cluster manager can object?
-                (under_lease or _go_on, "the cluster manager"),
+                (under_lease, "the cluster manager"),
                 # Does a kubelet only look whether its node still uses the disk?
                 (pods.probe, "the check for a kubelet's probe"),
                 # Does it put a partition elsewhere than the table on the disk has it?
@@ -128,7 +128,7 @@ class Judge:
                 # Does the store have a name for it, and is it in use on one node at most?
                 (agreement.possible, "the names of {} in the lease store"),
                 # Does it only unlock a disk that may hold a cluster filesystem?
-                (luks or _go_on, "the mapping of {}"),
+                (luks, "the mapping of {}"),
                 # Does it need the lease of an md array or a pool too?
                 (pools, "the pool of {}"),
                 # Alone, or shared by a cluster filesystem?
