@@ -81,7 +81,7 @@ NVMET_AGENT = Difference(
 THIN_POOL = Difference(
     "`dmeventd` grows a thin pool while another node uses a volume on the same disks. The pool can run full.",
     "Only LVM's own program is trusted to write nothing but metadata, so `dmeventd` needs the whole disks.",
-    'Set `thin_command = "/usr/sbin/lvm lvextend --use-policies"` in the section `dmeventd` of lvm.conf.',
+    'Set `thin_command` in lvm.conf to the path of a script that runs `/usr/sbin/lvextend --use-policies "$1"`.',
     says="",
     steps={},
 )

@@ -78,7 +78,8 @@ def test_beside_another_nodes_volume_dmeventd_grows_a_thin_pool_only_by_a_comman
     vg.make("y")
     vg.works(two, FILL.format("y"))
     settings = "activation { monitoring=1 thin_pool_autoextend_threshold=50 thin_pool_autoextend_percent=100 }\n"
-    settings += 'dmeventd { thin_command = "/usr/sbin/lvm lvextend --use-policies" }\n' * by_command
+    settings += 'dmeventd { thin_command = "/run/grow" }\n' * by_command
+    one.put("/run/grow", f'#!/bin/sh\n{lvm.ENV} /usr/sbin/lvextend --use-policies "$1"\n', 0o755)
     one.put(f"{lvm.PLACE}/lvmlocal.conf", settings)
     since = cluster.now_ns(one)
     vg.works(one, "modprobe dm_thin_pool; dmeventd; lvcreate -qy -L 8M -V 16M -T vg/pool -n thin")
