@@ -119,7 +119,10 @@ class ClusterView(Protocol):
         """Never raises for a silent cluster manager: that is UNKNOWN."""
 
     async def opinion(self, use: Use) -> Opinion:
-        """By what the manager says after this call began. Raises nothing for the manager's sake."""
+        """By what the manager says after this call, or the same start of a resource, began.
+
+        For ``Use.leased``, an older answer may do. Raises nothing for the manager's sake.
+        """
 
     async def fencings(self) -> tuple[Fencing, ...]:
         """Those that are under way or confirmed. Raises StoreUnavailable if the manager does not answer."""

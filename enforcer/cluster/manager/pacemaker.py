@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The ClusterView of a Pacemaker cluster on corosync.
 
-Every opinion stands on answers that were asked for after the use was: votes from corosync, then ``crm_mon`` and
+A new use is judged by answers that were asked for after the use was: votes from corosync, then ``crm_mon`` and
 ``cibadmin`` as children with a limit of their own. Uses that come while a look is under way share the next one. What
 has been pushed about quorum is a hint for people; it can only make an answer stricter.
 

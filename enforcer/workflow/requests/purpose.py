@@ -2,7 +2,7 @@
 """Tells from a caller's program and command line whether it wants to use a disk, or only looks at it.
 
 Monitoring must not take a disk from a holder that has only lost the lease store: afterwards nobody would have it. Any
-caller can choose its name and arguments. So they can hold a takeover or a wait back, but they permit nothing.
+caller can choose its name and arguments. So they can hold a takeover or a wait back, but they get no lease.
 """
 
 from __future__ import annotations
