@@ -33,7 +33,8 @@ NO_RULE = f"{places.RUN}/no-rule"
 _RESTART = f"{places.RUN}/restart"
 _RELOAD = f"{places.RUN}/reload"
 _ENFORCER = f"{places.CURRENT}/sbin/enforcer"
-_DETACH = "enforcer drain && systemctl stop enforcerd && enforcerd --detach"
+# A keeper that has seen the gate vanish assumes that disks are in use, so its watchdog could reset the drained node.
+_DETACH = "enforcer drain && systemctl stop enforcerd && enforcerd --detach && systemctl try-restart enforcer-keeper"
 _STILL_ACTIVE = ("enforcer-drain.service", "enforcer-lock-space.service", "enforcer-unlabel.service")
 
 
