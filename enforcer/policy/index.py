@@ -32,7 +32,7 @@ Known = Mapping[str, Collection[str] | None]
 class RuleIndex:
     """All rules of a policy."""
 
-    __slots__ = ("_always", "_by_id", "_files", "preparing", "refuses_loops", "umounts")
+    __slots__ = ("_always", "_by_id", "_files", "has_copies", "preparing", "refuses_loops", "umounts")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self._by_id: dict[str, Rule] = {}
@@ -41,7 +41,9 @@ class RuleIndex:
         self.preparing: dict[int, Rule] = {}  # the rules that have something done before a mount, by their places
         self.umounts: list[Rule] = []  # the rules about umounts
         self.refuses_loops = False
+        self.has_copies = False
         for place, rule in enumerate(rules):
+            self.has_copies |= rule.copy
             self.refuses_loops |= rule.verdict is RuleVerdict.REFUSE and UseKind.LOOP in rule.on
             if rule.prepare:
                 self.preparing[place] = rule

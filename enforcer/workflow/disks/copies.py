@@ -33,7 +33,7 @@ class Copies:
 
     def cover(self, resources: Collection[ResourceId]) -> bool:
         """Tell whether there are resources, and all of them lie on copies."""
-        return bool(resources) and all(map(self._is_copy, resources))
+        return self._policy.now.index.has_copies and bool(resources) and all(map(self._is_copy, resources))
 
     def _is_copy(self, resource: ResourceId) -> bool:
         around = [device for whole in resource.wholes() for device in self._devices.exactly(whole)]
