@@ -51,10 +51,12 @@ class MarkNames:
             return frozenset({ANY_LUN})
         uses = self._leases.uses
         counted = uses.counted()
-        used = (
+        perhaps_used = (
             known.device
             for dev, known in self._devices.known.items()
-            if known.guarding.guarded and (known.device.in_use or (dev in counted and uses.seems_used(dev)))
+            if known.guarding.guarded and (known.device.in_use or dev in counted)
         )
-        unleased = (x for x in used if not self._leases.covered(x) and not self._devices.table.of_metadata(x))
+        uncovered = (x for x in perhaps_used if not self._leases.covered(x))  # first, because it needs no system call
+        used = (x for x in uncovered if x.in_use or uses.seems_used(x.dev))
+        unleased = (x for x in used if not self._devices.table.of_metadata(x))
         return frozenset(resource.lun for device in unleased for resource in device.resources)

@@ -118,8 +118,13 @@ class Holdings(dict[ResourceId, Held]):
 
     def reach(self, device: Device) -> bool:
         """True if the leases that cover the device by name also cover its sectors."""
-        held = ((most_specific(self, r), r, there) for r, there in device.extents)
-        return all(h is None or reaches(h, self[h].grip, r, there) for h, r, there in held)
+        for resource, there in device.extents:
+            held = most_specific(self, resource)
+            if held is None or (held == resource and self[held].lease.extents == there):
+                continue
+            if not reaches(held, self[held].grip, resource, there):
+                return False
+        return True
 
     def has_pools(self, device: Device, pools: Collection[Pool]) -> bool:
         """Tell whether the leases of these pools are live here, and were granted together with the device's."""
