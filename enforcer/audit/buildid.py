@@ -115,7 +115,7 @@ class BuildIds:
 
     def request(self, pid: int) -> Pending:
         """Begin to read, and return at once. Ask while the caller waits: after its verdict it may be gone."""
-        return self._begin(partial(self._read, self._proc / str(pid) / "exe"))
+        return self._begin(partial(self._read, self._proc / f"{pid}/exe"))
 
     def request_file(self, path: bytes, inode: int, size: int) -> Pending:
         """The same for a caller that has not waited. In a container, its path may have meant another file."""

@@ -57,7 +57,7 @@ class DiskPath:
     def runs(self) -> bool:
         """Tell whether the path takes commands now."""
         try:
-            return paths.runs(self.controller or self.disk / "device")
+            return paths.runs(self.controller or f"{self.disk}/device")
         except sysfs.Unreadable:
             return False
 

@@ -81,7 +81,7 @@ def no_path(disks: DiskAccess, dev: DevNum, depth: int = 0) -> NoPath | None:
     return None
 
 
-def runs(device: Path) -> bool:
+def runs(device: Path | str) -> bool:
     """Tell whether the SCSI device or NVMe controller with this directory takes commands. Raises Unreadable."""
     return sysfs.read_text(f"{device}/state") not in _HOLDS | _FAILS
 

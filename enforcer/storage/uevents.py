@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import re
 import socket
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from enforcer.storage.sysfs import escape
 
 _NETLINK_KOBJECT_UEVENT = 15  # include/uapi/linux/netlink.h
 _KERNEL_GROUP = 1
+_PLAIN = re.compile(rb"[\0 -$&-~]*")  # a message in which ``escape`` would change no field
 _SO_RCVBUFFORCE = 33  # include/uapi/asm-generic/socket.h
 _BUFFER = 16 << 20
 _LARGEST = 1 << 16  # UEVENT_BUFFER_SIZE is 2 KiB; room for what a future kernel may add
@@ -49,24 +51,25 @@ def parse(data: bytes) -> Uevent | None:
     """Read one message, or None if it is not a well-formed event of a block device. Never raises."""
     if b"\0SUBSYSTEM=block" not in data:
         return None
-    head, *rest = data.split(b"\0")
-    action, at, devpath = head.partition(b"@")
-    if not at or not action or not devpath.startswith(b"/"):
+    plain = _PLAIN.fullmatch(data)
+    head, *rest = data.decode().split("\0") if plain else map(escape, data.split(b"\0"))
+    action, at, devpath = head.partition("@")
+    if not at or not action or not devpath.startswith("/"):
         return None
     env: dict[str, str] = {}
-    for item in map(escape, rest):
+    for item in rest:
         key, equals, value = item.partition("=")
         if equals:
             env.setdefault(key, value)
-    if env.get("SUBSYSTEM") != "block" or env.get("ACTION", escape(action)) != escape(action):
+    if env.get("SUBSYSTEM") != "block" or env.get("ACTION", action) != action:
         return None
     try:
         dev = DevNum(_number(env["MAJOR"]), _number(env["MINOR"])) if "MAJOR" in env else None
         seqnum = _number(env.get("SEQNUM", "0"))
     except (KeyError, ValueError):
         return None
-    name = env.get("DEVNAME") or escape(devpath.rsplit(b"/", 1)[1])
-    return Uevent(escape(action), escape(devpath), dev, name, env.get("DEVTYPE", ""), seqnum, env)
+    name = env.get("DEVNAME") or devpath.rsplit("/", 1)[1]
+    return Uevent(action, devpath, dev, name, env.get("DEVTYPE", ""), seqnum, env)
 
 
 def _number(text: str) -> int:

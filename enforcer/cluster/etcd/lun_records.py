@@ -84,7 +84,9 @@ class _Records(Generic[T]):
             key: record
             for path, first, end in places
             for key, ((its_path, its_first, its_end), record) in self.found.items()
-            if (its_first < end and first < its_end) or path.startswith(its_path) or its_path.startswith(path)
+            if (its_first < end and first < its_end)
+            or (its_path in path and path.startswith(its_path))  # ``in`` is the cheaper test
+            or (path in its_path and its_path.startswith(path))
         }
         return [near[key] for key in sorted(near)]
 
