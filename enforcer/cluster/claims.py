@@ -25,10 +25,11 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from enforcer.model import extents
+from enforcer.model._replace import replace
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import EnforcerError, NodeLive, StoreUnavailable

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import replace
 
 from enforcer.model import extents
+from enforcer.model._replace import replace
 from enforcer.model.lease import Claim, Handover, Lease
 
 KEYS = ("extents", "handover")

@@ -20,9 +20,10 @@ lease has become by the clock alone, because nobody may be there to run an event
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, StrEnum
 
+from enforcer.model._replace import replace
 from enforcer.model.lease import SELF_FENCING, Guarantee
 from enforcer.model.resource import Mode
 

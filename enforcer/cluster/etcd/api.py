@@ -15,10 +15,11 @@ from __future__ import annotations
 import asyncio
 import binascii
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused, Json
+from enforcer.model._replace import replace
 from enforcer.model.errors import LeaseLost, StoreUnavailable
 
 GRPC_NOT_FOUND = 5

@@ -9,11 +9,12 @@ revision to make a token. So tokens go on growing although revisions have fallen
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum
 
 from enforcer.cluster.etcd.api import KeyValue
 from enforcer.cluster.etcd.records import read_value, unreadable, utc_now, write_value
+from enforcer.model._replace import replace
 
 
 @dataclass(frozen=True, slots=True)

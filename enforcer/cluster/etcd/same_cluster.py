@@ -24,7 +24,7 @@ import json
 import logging
 import time
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -35,6 +35,7 @@ from enforcer.cluster.etcd.epochs import Epoch, Past, Sighting, compare, learnt,
 from enforcer.cluster.etcd.epochs import KnownCluster as KnownCluster
 from enforcer.cluster.etcd.records import Layout
 from enforcer.linux import atomic_file, file_lock
+from enforcer.model._replace import replace
 from enforcer.model.errors import EnforcerError, StoreStopped, StoreUnavailable
 from enforcer.settings import membership
 

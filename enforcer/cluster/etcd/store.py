@@ -42,7 +42,6 @@ import contextlib
 import itertools
 import random
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import replace
 
 from enforcer.cluster.claims import (
     Ruling,
@@ -91,6 +90,7 @@ from enforcer.cluster.retiring import check_retire
 from enforcer.cluster.session import NO_SESSION as NO_SESSION
 from enforcer.cluster.session import SessionFacts
 from enforcer.cluster.sure_tokens import SureTokens
+from enforcer.model._replace import replace
 from enforcer.model.clean_release import CleanRelease
 from enforcer.model.errors import EnforcerError, LeaseLost, SessionEnded, SessionMissing, StoreUnavailable
 from enforcer.model.lease import (

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
-from dataclasses import replace
 from functools import partial
 
 from enforcer.model import lifecycle, request_clock
+from enforcer.model._replace import replace
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import COPY, Claim, Denied, Granted, Guarantee, Lease, Standing
 from enforcer.model.lifecycle import Action

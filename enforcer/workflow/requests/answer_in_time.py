@@ -11,10 +11,10 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable
-from dataclasses import replace
 
 from enforcer.kernel.abi import AskFlag, Op
 from enforcer.model import request_clock
+from enforcer.model._replace import replace
 from enforcer.model.clock import boot_ns
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect, Source, Verdict

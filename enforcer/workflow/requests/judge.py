@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
+from enforcer.model._replace import replace
 from enforcer.model.intent import Effect, Verdict
 from enforcer.workflow.requests import self_test
 from enforcer.workflow.requests._early_reads import EarlyReads

@@ -4,10 +4,10 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 from enforcer.cluster.claims import may_take_over, needs_takeover
 from enforcer.cluster.view import Stance
+from enforcer.model._replace import replace
 from enforcer.model.clock import boot_ns
 from enforcer.model.deadlines import ROUND_S
 from enforcer.model.errors import EnforcerError

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from dataclasses import replace
 from functools import partial
 
 from enforcer.kernel import abi
 from enforcer.kernel.tables import Tables
 from enforcer.model import request_clock
+from enforcer.model._replace import replace
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import from_bytes

@@ -8,9 +8,9 @@ is in use here, its lease must cover the new sectors before the kernel gets the 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from functools import partial
 
+from enforcer.model._replace import replace
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.resource import DevNum
 from enforcer.model.volumes import is_volume

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from dataclasses import replace
 from functools import partial
 
 from enforcer.kernel import abi
+from enforcer.model._replace import replace
 from enforcer.model.clock import boot_ns
 from enforcer.model.intent import Effect, Source, Verdict
 from enforcer.model.lease import Denied, Holder, Lease

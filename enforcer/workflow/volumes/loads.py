@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
+from enforcer.model._replace import replace
 from enforcer.model.extents import Extents, union
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.model.volumes import VOLUME, inside
