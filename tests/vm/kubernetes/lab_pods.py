@@ -20,8 +20,8 @@ TTL_S = 40  # as the setup writes it
 PATHS = pytest.mark.parametrize("paths", [1, 2], ids=["one path", "multipath"])
 
 
-def conflicts(site: Site) -> list[str]:
-    return [each["reason"] for node in site.nodes for each in site.records(node) if each["kind"] == "conflict"]
+def conflicts(site: Site, *nodes: str) -> list[str]:
+    return [each["reason"] for node in nodes or site.nodes for each in site.records(node) if each["kind"] == "conflict"]
 
 
 def tidy(site: Site) -> None:

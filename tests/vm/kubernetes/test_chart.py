@@ -100,7 +100,7 @@ class Release:
     def daemons(self, node: str) -> list[str]:
         return self.site.sh(node, "systemctl show --value -p MainPID enforcerd enforcer-keeper").split()
 
-    def check_writer(self) -> None:
+    def check_writer(self, installed: tuple[str, ...] = (ONE, TWO)) -> None:
         """The writer ends at its first error, and its kubelet would start it again."""
         self.site.wait_writing(ONE, self.claim)
         (container,) = self.site.plane.call("GET", f"{DEFAULT}/pods/writer")[1]["status"]["containerStatuses"]
@@ -108,7 +108,7 @@ class Release:
         assert self.site.writers(self.claim) == [ONE]
         assert not verdicts(self.site, ONE, self.claim, "refuse")
         assert len(leases(self.site)) == 1
-        assert not conflicts(self.site)
+        assert not conflicts(self.site, *installed)
 
 
 @pytest.fixture(scope="module")
@@ -139,7 +139,7 @@ def test_a_node_begins_in_mode_audit_under_a_writing_pod(release: Release) -> No
     assert 'mode  = "audit"' in site.nodes[ONE].get(RULE).decode()
     assert __version__ in site.sh(ONE, "sh -lc 'enforcer version'")
     release.check_carried(ONE, __version__)
-    release.check_writer()
+    release.check_writer(installed=(ONE,))
 
 
 def test_a_deleted_pod_restarts_no_daemon_and_the_charts_policy_refuses_the_second_writer(release: Release) -> None:
