@@ -92,6 +92,6 @@ def _delete(root: Root, paths: Iterable[str]) -> None:
 def _prune(directory: Path) -> None:
     """Remove empty directories that have our name, or lie in /etc/enforcer/early."""
     with contextlib.suppress(OSError):
-        while "enforcer" in directory.name or directory.name in ("early", "install"):
+        while "enforcer" in directory.name or "/etc/enforcer/early/" in f"{directory}/":
             directory.rmdir()
             directory = directory.parent

@@ -371,6 +371,13 @@ def test_the_daemon_starts_early_only_from_the_root_filesystem(node: Node, kind:
     assert [path.name for path in drop_ins.glob("10-*")] == left
 
 
+def test_a_removal_leaves_no_empty_directory_of_the_generator(node: Node) -> None:
+    node.visit()
+    assert node.root.at("/etc/enforcer/early").is_dir()
+    node.visit(remove=True)
+    assert not node.root.at("/etc/enforcer/early").exists()
+
+
 def test_a_file_of_the_administrator_outlasts_upgrade_and_removal(node: Node) -> None:
     node.visit()
     node.put(layout.NOT_EARLY, "")
