@@ -33,8 +33,6 @@ NO_RULE = f"{places.RUN}/no-rule"
 _RESTART = f"{places.RUN}/restart"
 _RELOAD = f"{places.RUN}/reload"
 _ENFORCER = f"{places.CURRENT}/sbin/enforcer"
-# A keeper that has seen the gate vanish assumes that disks are in use, so its watchdog could reset the drained node.
-_DETACH = "enforcer drain && systemctl stop enforcerd && enforcerd --detach && systemctl try-restart enforcer-keeper"
 _STILL_ACTIVE = ("enforcer-drain.service", "enforcer-lock-space.service", "enforcer-unlabel.service")
 
 
@@ -68,7 +66,7 @@ def install(host: Host, tree: str, wanted: Values) -> None:
     trees = Trees(root)
     planned = configuration.plan(root, wanted)
     if host.has_newer_tables(Path(planned.chosen.paths.bpffs)):
-        hint = f"upgrade the release again; or drain this node with kubectl, and run there: {_DETACH}"
+        hint = f"upgrade the release again; or drain this node with kubectl, and run there: {package.DETACH}"
         raise EnforcerError("this version cannot take over the kernel's tables of a newer one", hint=hint)
     new_rule = [planned.rule] if planned.rule and not planned.rule.is_there() else []
     new_settings = [] if planned.settings.is_there() else [planned.settings]

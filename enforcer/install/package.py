@@ -33,9 +33,9 @@ from enforcer.ways_out.leftovers import Leftovers
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
-_AFTER_DOWNGRADE = (
-    f"enforcer drain && systemctl stop enforcerd && enforcerd --detach && {RESTART} && systemctl start enforcerd"
-)
+# A keeper that has seen the gate vanish assumes that disks are in use, so its watchdog could reset the drained node.
+DETACH = "enforcer drain && systemctl stop enforcerd && systemctl stop enforcer-keeper && enforcerd --detach"
+_AFTER_DOWNGRADE = f"{DETACH} && {RESTART} && systemctl start enforcerd"
 _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
 
 

@@ -74,7 +74,7 @@ def test_over_newer_tables_the_daemons_run_on_and_the_remedy_is_named(node: Path
     monkeypatch.setattr(upgrade, "is_understood", lambda _: False)
     package.configure()
     assert restarted(node) == []
-    assert "enforcer drain && systemctl stop enforcerd && enforcerd --detach" in capsys.readouterr().err
+    assert "stop enforcerd && systemctl stop enforcer-keeper && enforcerd --detach" in capsys.readouterr().err
 
 
 def run_script(node: Path, name: str, *arguments: str) -> str:

@@ -16,9 +16,8 @@ import pytest
 from tools.bench import takeovers
 from tools.lab import pace, ways
 from tools.lab.cluster import CHECKOUT, Cluster
-from tools.lab.ends import GATE_DOWN
 from tools.lab.story import Story
-from tools.lab.vm import Node, Spawned
+from tools.lab.vm import Node
 from tools.test.at_end import Keep
 
 pytestmark = pytest.mark.disruptive
@@ -94,18 +93,6 @@ def reset_after(cluster: Cluster, node: Node, command: str) -> float:
     return time.monotonic() - (time.time() - node.ended_s)
 
 
-def restart_keeper(story: Story, node: Node, signal: str) -> Spawned:
-    """Replace the keeper, and wait for longer than an unfed watchdog would."""
-    node.put("/run/enforcer.keeper.main.py", HEIR)
-    story.works(node, "rm -f /run/heir")
-    heir = node.spawn(f"cd {CHECKOUT}; exec {sys.executable} /run/enforcer.keeper.main.py")
-    story.works(node, "while ! test -e /run/heir; do sleep 0.2; done", 60)
-    story.works(node, f"kill -{signal} $(pgrep -f -- '-m [e]nforcer.keeper.main')")
-    time.sleep(W_S / 2 + 1)
-    assert heir.wait(0) is None, heir.output()
-    return heir
-
-
 def test_a_keeper_that_ends_in_order_with_nothing_in_use_stops_it(watched: Story, cluster: Cluster, one: Node) -> None:
     until_fed(cluster, one)
     watched.works(one, f"kill -TERM {KEEPER}; sleep {W_S / 2 + 1}", 60)
@@ -114,14 +101,13 @@ def test_a_keeper_that_ends_in_order_with_nothing_in_use_stops_it(watched: Story
     until_fed(cluster, one)
 
 
-def test_after_a_detach_only_a_restarted_keeper_stops_it(watched: Story, cluster: Cluster, one: Node) -> None:
+def test_a_detach_after_the_keepers_stop_resets_nothing(watched: Story, cluster: Cluster, one: Node) -> None:
     until_fed(cluster, one)
-    watched.works(one, GATE_DOWN, 120)
-    heir = restart_keeper(watched, one, "TERM")
-    assert "so it runs on" in one.run("cat /run/keeper.log").out
-    watched.works(one, f"kill -TERM {KEEPER}; sleep {W_S / 2 + 1}", 60)
-    assert "stopped, nothing guarded is in use" in heir.output()
+    cluster.stop_daemon(one)
+    watched.works(one, f"kill -TERM {KEEPER} && flock /run/enforcer/keeper.lock true", 60)
+    watched.works(one, f"cd {CHECKOUT}; {sys.executable} -m enforcer.daemon.main --detach && sleep {W_S / 2 + 1}", 120)
     cluster.ready(one, daemon=cluster.start(one))
+    until_fed(cluster, one)
 
 
 def test_the_next_keeper_takes_it_over_also_if_it_has_left_the_settings(
@@ -132,7 +118,12 @@ def test_the_next_keeper_takes_it_over_also_if_it_has_left_the_settings(
     watched.works(one, f"mkfs.ext4 -qF {dev} && mount -t ext4 {dev} {ways.MOUNT_POINT}")
     assert promised(cluster, "node-1") == {"watchdog"}
     watched.works(one, f"sed -i 's/^watchdog =/#&/' {SETTINGS}")
-    restart_keeper(watched, one, "KILL")
+    one.put("/run/enforcer.keeper.main.py", HEIR)
+    heir = one.spawn(f"cd {CHECKOUT}; exec {sys.executable} /run/enforcer.keeper.main.py")
+    watched.works(one, "while ! test -e /run/heir; do sleep 0.2; done", 60)
+    watched.works(one, "kill -KILL $(pgrep -f -- '-m [e]nforcer.keeper.main')")
+    time.sleep(W_S / 2 + 1)
+    assert heir.wait(0) is None, heir.output()
     until_fed(cluster, one)
     assert [each["setting"] for each in cluster.ask(one, "status")["pending"]] == ["lost.watchdog"]
     watched.works(one, f"sed -i 's/^#watchdog =/watchdog =/' {SETTINGS}; umount {ways.MOUNT_POINT}")
