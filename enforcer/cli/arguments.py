@@ -220,7 +220,7 @@ def _fence(parser: Parser) -> None:
     switch.add_argument("node", metavar="NODE")
     switch.add_argument("--alive", action="store_true", help="even if the node renews its session")
     switch.add_argument(
-        "--was-off", action="store_true", help="accept 'already off' from its agent; check that yourself first"
+        "--was-off", action="store_true", help="accept 'already off' from its agent; first check its power yourself"
     )
     switch.add_argument("--json", action="store_true", help="print JSON")
 

@@ -157,7 +157,7 @@ def _is_there(mount: Mount) -> bool:
 def _sentence(answer: dict[str, list[str]] | None) -> str:
     """What came of it, for the caller and for the record."""
     if answer is None:
-        return "cannot stop all its users in time"
+        return "cannot find or stop all its users in time"
     if users := answer["in_the_way"]:
         more = f" and {len(users) - _SHOWN} more" if len(users) > _SHOWN else ""
         return f"in the way: {'; '.join(users[:_SHOWN])}{more}"
