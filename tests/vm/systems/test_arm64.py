@@ -10,6 +10,7 @@ from tools.lab import arm64
 SCRIPT = """
 python3 -m enforcer.daemon.main --verbose >/run/log 2>&1 &
 while kill -0 $! && ! grep -q 'ready:' /run/log; do sleep 2; done
+grep 'ready:' /run/log
 python3 -m enforcer.cli.main selftest --json
 tail -n 40 /run/log
 """
