@@ -328,7 +328,9 @@ def _object(container: Mapping[str, object], name: str) -> Mapping[str, object]:
 
 def _int(container: Mapping[str, object], name: str) -> int:
     """An int64: a string of digits, sometimes a number, left out if zero."""
-    value = container.get(name, 0)
+    value = container.get(name, "0")
+    if isinstance(value, str) and len(value) <= 18 and value.isdecimal():  # the usual case, which is always in range
+        return int(value)
     if isinstance(value, str) and len(value) <= 20 and value.removeprefix("-").isdecimal():
         value = int(value)
     if not isinstance(value, int) or isinstance(value, bool) or not -(1 << 63) <= value < 1 << 63:
@@ -361,7 +363,7 @@ def _page(response: object, op: Json) -> Page:
         raise _nonsense("response_range")
     if total != len(kvs) and not asked.keys() & {"limit", "count_only"}:
         raise _nonsense("response_range")
-    return Page(tuple(_pair(kv) for kv in kvs), total, more)
+    return Page(tuple(map(_pair, kvs)), total, more)
 
 
 def _pair(kv: object) -> KeyValue:

@@ -173,6 +173,7 @@ def write_lease(lease: Lease, base: int = 0, *, carried: bool = False) -> bytes:
     return write_value({**value, "base": base} if base else value)
 
 
+@lru_cache(maxsize=128)  # the next grant on its LUN reads a new lease, and the next round reads it again
 def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
     """Raises StoreUnavailable for a record that cannot be read."""
     lun, path, node = layout.parts(kv.key, layout.resources, 3)
