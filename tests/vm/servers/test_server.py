@@ -173,10 +173,12 @@ def test_the_timer_writes_figures_for_prometheus(site: Server) -> None:
 
 
 def make_guests(node: Debian) -> None:
+    # libvirt probes each installed emulator once, when it is first asked about the host. Here that takes a minute.
+    sh(node, "systemctl start libvirtd && virsh capabilities")
     for name, place in (("vm", "/srv/db"), ("other-vm", "/var/lib/libvirt/images")):
         node.put(f"{place}/{name}.img", BOOT_SECTOR.ljust(1 << 20, b"\0"), 0o666)
         node.put("/run/domain.xml", DOMAIN.format(name=name, place=place))
-        sh(node, f"systemctl start libvirtd && virsh define /run/domain.xml && virsh start {name}")
+        sh(node, f"virsh define /run/domain.xml && virsh start {name}")
         booted(node, name)
     sh(node, "mkdir -p /var/box /srv/db/box && cp /bin/busybox /var/box")
     sh(node, f"{RUN} --name busy -v /srv/db/box:/data -w /data {IDLE}")
