@@ -6,7 +6,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
+import time
 from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from typing import TypeVar
@@ -23,11 +25,13 @@ class InTime:
         self._turns: dict[Hashable, threading.Lock] = {}
         self._late: set[Hashable] = set()
 
-    def ask(self, about: Hashable, question: Callable[[], T]) -> T:
+    def ask(self, about: Hashable, question: Callable[[], T], moved_s: Callable[[], float] | None = None) -> T:
         """What ``question`` returns or raises. Raises TimeoutError if there is no answer in time.
 
         After that, it is raised at once until the old question has been answered. The more questions are late, the less
         patience there is for others: many dead servers together hold us up for little longer than one.
+
+        ``moved_s()``: the monotonic time of the last progress of a long question. The limit then counts from there.
         """
         within_s = self._within_s / (1 + len(self._late))
         turn = self._turns.setdefault(about, threading.Lock())
@@ -45,9 +49,11 @@ class InTime:
                 turn.release()
 
         threading.Thread(target=work, name="in-time", daemon=True).start()
-        try:
-            return answer.result(within_s)
-        except TimeoutError:
-            if not answer.done():
-                self._late.add(about)
-            raise
+        left_s = within_s
+        while left_s > 0:
+            with contextlib.suppress(TimeoutError):
+                return answer.result(left_s)
+            left_s = moved_s() + within_s - time.monotonic() if moved_s and not answer.done() else 0
+        if not answer.done():
+            self._late.add(about)
+        return answer.result(0)

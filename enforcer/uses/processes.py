@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,7 +28,7 @@ from enforcer.uses.lookup import mount_id, read
 _FLAGS = b"flags:\t"
 _INODE = b"ino:\t"  # since Linux 5.14
 _AT_ONCE = 64  # processes that one thread looks at
-_WITHIN_S = 1.0  # for them: one that waits for a dead server may hold the lock of its own memory map
+_WITHIN_S = 1.0  # without progress: a process that waits for a dead server may hold the lock of its own memory map
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,20 +102,25 @@ class Scan:
         for start in range(0, len(pids), _AT_ONCE):
             some = pids[start : start + _AT_ONCE]
             try:
-                self._in_time.ask(some, partial(self._several, some)).add_to(found)
+                self._while_it_moves(some).add_to(found)
             except TimeoutError:
                 for pid in some:
                     try:
-                        self._in_time.ask(pid, partial(self._several, (pid,))).add_to(found)
+                        self._while_it_moves((pid,)).add_to(found)
                     except TimeoutError:
                         found.late += 1
         return found
 
-    def _several(self, pids: Iterable[int]) -> _Part:
+    def _while_it_moves(self, pids: tuple[int, ...]) -> _Part:
+        """Raises TimeoutError. A process with many files takes long, but does not hang."""
         part = _Part([], 0)
+        return self._in_time.ask(pids, partial(self._several, pids, part), lambda: part.moved_s)
+
+    def _several(self, pids: Iterable[int], part: _Part) -> _Part:
         for pid in pids:
+            part.moved_s = time.monotonic()
             try:
-                process = self._process(pid)
+                process = self._process(pid, part)
             except PermissionError:
                 part.hidden += 1
             except OSError:
@@ -124,9 +130,10 @@ class Scan:
                     part.using.append(process)
         return part
 
-    def _process(self, pid: int) -> Process:
+    def _process(self, pid: int, part: _Part) -> Process:
         process, base = Process(pid), f"{self._proc}/{pid}"
         for name in os.listdir(f"{base}/fdinfo"):  # noqa: PTH208, for a thousand processes it counts
+            part.moved_s = time.monotonic()
             try:
                 self._descriptor(process, f"{base}/fd/{name}", read(f"{base}/fdinfo/{name}"))
             except (FileNotFoundError, ValueError):
@@ -175,6 +182,7 @@ class Scan:
 class _Part:
     using: list[Process]
     hidden: int
+    moved_s: float = 0.0  # when its thread began the last step
 
     def add_to(self, found: Found) -> None:
         found.using += self.using
