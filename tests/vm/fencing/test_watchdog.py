@@ -83,9 +83,13 @@ def promised(cluster: Cluster, name: str) -> set[str]:
 
 def reset_after(cluster: Cluster, node: Node, command: str) -> float:
     """The node must be reset before its kernel would have stopped it; when it was, time.monotonic()."""
+    # The keeper goes on renewing until the signal, so no program may have to start between the question and that.
+    node.run("rm -f /run/now /run/armed; mkfifo /run/now /run/armed", check=True)
+    done = node.spawn(f'words="{command}"; echo >/run/armed; read </run/now; $words')
+    node.run("read </run/armed", 60, check=True)
     asked_s = time.time()
     left_s = float(cluster.ask(node, "status")["keeper"]["deadline_in_s"])
-    done = node.spawn(command)
+    node.py('open("/run/now", "w").close(); result = None')
     pace.until(30, lambda: not node.alive, f"{node.name} is not reset")
     assert node.wait_gone() == "guest-reset", done
     took_s = node.ended_s - asked_s
