@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 import json
 import os
 import shutil
@@ -37,6 +38,8 @@ from tools.lab.ports import free_ports
 from tools.rig import many_luns
 
 LUN = many_luns.name(0)
+# --new refuses a LUN that another cluster sees, and the common servers keep the clusters of earlier tests.
+UNSEEN = itertools.count(9000)
 SETTINGS = """\
 # The site's own comment.
 [node]
@@ -193,7 +196,7 @@ def test_one_node_founds_a_cluster_with_its_disk_mounted_and_the_next_one_joins(
 
 @pytest.mark.thorough
 def test_new_endpoints_are_reloaded_unless_they_lead_to_another_etcd(host, members: Members, server: Members) -> None:
-    node = host(mounted=True)
+    node = host(mounted=True, lun=next(UNSEEN))
     urls = [member.url for member in members.members]
     cluster = ("--cluster", uuid.uuid4().hex, "--new")
     node.set_up("--etcd", urls[0], *cluster)
@@ -233,7 +236,7 @@ def test_a_dry_run_shows_the_steps_and_changes_neither_node_nor_store(host, serv
 
 @pytest.mark.parametrize("file", ["root/etc/enforcer/policy.d/50-own.toml", "shipped/90-default.toml"])
 def test_a_policy_of_nothing_but_defaults_is_kept_too(host, etcd: EtcdServer, file: str) -> None:
-    node = host()
+    node = host(lun=next(UNSEEN))
     (node.place / file).write_text('[defaults]\nmulti_attached = "lease"\n')
     said = node.set_up("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new", "--dry-run")
     assert f"kept    {node.place / file}\n" in said and str(node.policy) not in said
@@ -251,7 +254,7 @@ def test_a_kept_policy_may_not_begin_to_refuse_a_shared_lun(host, server: Member
 
 
 def test_a_daemon_that_runs_and_does_not_answer_is_not_restarted(host, etcd: EtcdServer, monkeypatch) -> None:
-    node = host()
+    node = host(lun=next(UNSEEN))
     monkeypatch.setattr(setup, "Client", partial(Client, timeout=0.1))
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(node.socket))
@@ -260,7 +263,7 @@ def test_a_daemon_that_runs_and_does_not_answer_is_not_restarted(host, etcd: Etc
 
 
 def test_a_mistake_of_the_node_changes_nothing(host, etcd: EtcdServer) -> None:
-    node = host()
+    node = host(lun=next(UNSEEN))
     words = ("--etcd", etcd.url, "--cluster", uuid.uuid4().hex, "--new")
     node.lack = PrerequisiteMissing("this machine cannot enforce")
     assert "cannot enforce" in node.refusal(*words)
@@ -312,7 +315,7 @@ def test_an_option_of_etcd_is_not_ignored_by_another_set_up() -> None:
 @pytest.mark.thorough
 @pytest.mark.usefixtures("impatient")
 def test_one_member_may_be_away_but_etcd_needs_a_quorum(host, members: Members, server: Members) -> None:
-    node = host(lun=9)  # the session of an earlier test may still run
+    node = host(lun=next(UNSEEN))
     urls = [member.url for member in members.members]
     cluster = ("--cluster", uuid.uuid4().hex, "--new")
     assert "two different etcd clusters" in node.refusal("--etcd", *urls, server.url, *cluster)
