@@ -173,9 +173,13 @@ def write_lease(lease: Lease, base: int = 0, *, carried: bool = False) -> bytes:
     return write_value({**value, "base": base} if base else value)
 
 
-@lru_cache(maxsize=128)  # the next grant on its LUN reads a new lease, and the next round reads it again
 def read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
     """Raises StoreUnavailable for a record that cannot be read."""
+    return _read_lease(layout, kv)
+
+
+@lru_cache(maxsize=128)  # the next grant on its LUN reads a new lease, and the next round reads it again
+def _read_lease(layout: Layout, kv: KeyValue) -> StoredLease:
     lun, path, node = layout.parts(kv.key, layout.resources, 3)
     value = read_value(kv)
     token = value.get("token", kv.mod_revision)
