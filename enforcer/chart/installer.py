@@ -66,7 +66,8 @@ def install(host: Host, tree: str, wanted: Values) -> None:
     trees = Trees(root)
     planned = configuration.plan(root, wanted)
     if host.has_newer_tables(Path(planned.chosen.paths.bpffs)):
-        hint = f"upgrade the release again; or drain this node with kubectl, and run there: {package.DETACH}"
+        detach = package.detach_command(root.at(planned.chosen.paths.run_dir))
+        hint = f"upgrade the release again; or drain this node with kubectl, and run there: {detach}"
         raise EnforcerError("this version cannot take over the kernel's tables of a newer one", hint=hint)
     new_rule = [planned.rule] if planned.rule and not planned.rule.is_there() else []
     new_settings = [] if planned.settings.is_there() else [planned.settings]

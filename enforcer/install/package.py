@@ -33,9 +33,6 @@ from enforcer.ways_out.leftovers import Leftovers
 
 DAEMONS = ("enforcerd", "enforcer-keeper", "enforcer-revoker")
 _ENABLED = Path("/etc/systemd/system/remote-fs.target.wants")
-# A keeper that has seen the gate vanish assumes that disks are in use, so its watchdog could reset the drained node.
-DETACH = "enforcer drain && systemctl stop enforcerd && systemctl stop enforcer-keeper && enforcerd --detach"
-_AFTER_DOWNGRADE = f"{DETACH} && {RESTART} && systemctl start enforcerd"
 _OF_MAKE_INSTALL = Path("/opt/mount-enforcer")
 
 
@@ -93,11 +90,21 @@ def restart_all() -> bool:
         return False
     if has_newer_tables(Path(paths.bpffs)):
         _say("no service was restarted, because this version cannot take over the kernel's tables of a newer one")
-        _say(f"run: {_AFTER_DOWNGRADE}")
+        _say(f"run: {detach_command(Path(paths.run_dir))} && {RESTART} && systemctl start enforcerd")
         return False
     # One after the other, because the revoker ends only while the keeper runs. The pinned programs go on refusing.
     restarted = [_restart(f"{name}.service") for name in reversed(DAEMONS)]
     return all(restarted)
+
+
+def detach_command(run_dir: Path) -> str:
+    """Return the command that drains this node and detaches its gate.
+
+    A keeper that sees the gate vanish assumes that disks are in use, and its watchdog could reset the drained node. So
+    it stops first, unless its watchdog cannot be stopped.
+    """
+    stop_keeper = [] if _terms.watchdog_never_stops(run_dir) else ["systemctl stop enforcer-keeper"]
+    return " && ".join(["enforcer drain", "systemctl stop enforcerd", *stop_keeper, "enforcerd --detach"])
 
 
 def has_newer_tables(bpffs: Path) -> bool:

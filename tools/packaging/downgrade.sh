@@ -7,7 +7,7 @@ warn_of_downgrade() { # the version that takes the place of this one
     fi
     cat >&2 << END
 mount-enforcer: $1 may not understand the kernel's tables of @VERSION@. Then enforcerd stays down, and guarded disks are refused.
-  hint: if so, unmount the guarded disks, and run: systemctl stop enforcer-keeper && enforcerd --detach && systemctl restart enforcer-keeper enforcerd
-        or install @VERSION@ again
+  hint: if so, unmount the guarded disks, and run: enforcerd --detach && systemctl restart enforcer-keeper enforcerd
+        or install @VERSION@ again, which is the safe way with a watchdog
 END
 }

@@ -68,6 +68,13 @@ def test_the_boot_of_an_old_daemon_that_runs_on_is_written_down(node: Path) -> N
     assert Path("/proc/sys/kernel/random/boot_id").read_text().strip() in (node / "boots.json").read_text()
 
 
+def test_the_command_for_a_detach_spares_a_keeper_whose_watchdog_cannot_be_stopped(tmp_path: Path) -> None:
+    (tmp_path / "watchdog-runs").write_text("")
+    assert "stop enforcer-keeper" in package.detach_command(tmp_path)
+    (tmp_path / "watchdog-runs").write_text("nowayout")
+    assert package.detach_command(tmp_path) == "enforcer drain && systemctl stop enforcerd && enforcerd --detach"
+
+
 def test_over_newer_tables_the_daemons_run_on_and_the_remedy_is_named(node: Path, monkeypatch, capsys) -> None:
     """The restarted daemon would stay down, and without it nothing can be drained."""
     monkeypatch.setattr(pins, "opened", lambda _: contextlib.nullcontext({"config": -1}))

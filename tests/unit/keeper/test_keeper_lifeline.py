@@ -17,6 +17,7 @@ from enforcer.lost.files import DEAD_NS, Beat, Promise, write_beat, write_deadli
 from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Tiers
 from enforcer.model.resource import DevNum
+from tools.rig.tables import DictTables
 
 TIERS = Tiers(cut_s=3.0, watchdog_s=10.0)
 
@@ -36,6 +37,16 @@ def test_cut_is_what_a_living_revoker_has_cut_below_on_every_path(tmp_path: Path
 
 def test_where_no_gate_ever_was_nothing_is_in_use(tmp_path: Path) -> None:
     assert not Sight(tmp_path, tmp_path).in_use()
+
+
+def test_a_gate_that_has_vanished_may_have_left_uses(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("enforcer.keeper.watchdog_hold.open_pinned", lambda _: DictTables())
+    (tmp_path / "maps").mkdir()
+    (tmp_path / "maps/guard").touch()
+    sight = Sight(tmp_path, tmp_path)
+    assert not sight.in_use()
+    (tmp_path / "maps/guard").unlink()
+    assert sight.in_use()
 
 
 def test_what_was_promised_to_be_reset_is_in_use_whatever_the_gate_says(tmp_path: Path) -> None:
