@@ -15,7 +15,7 @@ import os
 import select
 import signal
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -99,14 +99,16 @@ def mount_id(fdinfo: bytes) -> bytes:
     return fdinfo[at + len(_MNT_ID) : fdinfo.index(b"\n", at)] if at >= 0 else b"-1"
 
 
-def read(path: str) -> bytes:
-    """A file of /proc. Raises OSError."""
+def read(path: str, moved: Callable[[], None] | None = None) -> bytes:
+    """A file of /proc. ``moved`` is called after each piece. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        data = b""
+        pieces = []
         while more := os.read(fd, 1 << 14):  # a small buffer: memory for a large one is mapped for each read
-            data += more
-        return data
+            pieces.append(more)
+            if moved is not None:
+                moved()
+        return b"".join(pieces)
     finally:
         os.close(fd)
 

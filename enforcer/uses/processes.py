@@ -114,11 +114,11 @@ class Scan:
     def _while_it_moves(self, pids: tuple[int, ...]) -> _Part:
         """Raises TimeoutError. A process with many files takes long, but does not hang."""
         part = _Part([], 0)
-        return self._in_time.ask(pids, partial(self._several, pids, part), lambda: part.moved_s)
+        return self._in_time.ask(object(), partial(self._several, pids, part), lambda: part.moved_s)
 
     def _several(self, pids: Iterable[int], part: _Part) -> _Part:
         for pid in pids:
-            part.moved_s = time.monotonic()
+            part.moved()
             try:
                 process = self._process(pid, part)
             except PermissionError:
@@ -133,7 +133,7 @@ class Scan:
     def _process(self, pid: int, part: _Part) -> Process:
         process, base = Process(pid), f"{self._proc}/{pid}"
         for name in os.listdir(f"{base}/fdinfo"):  # noqa: PTH208, for a thousand processes it counts
-            part.moved_s = time.monotonic()
+            part.moved()
             try:
                 self._descriptor(process, f"{base}/fd/{name}", read(f"{base}/fdinfo/{name}"))
             except (FileNotFoundError, ValueError):
@@ -141,7 +141,7 @@ class Scan:
         process.directory = self._lies_there(f"{base}/cwd")
         process.root = self._lies_there(f"{base}/root")
         process.program = self._lies_there(f"{base}/exe")
-        maps = read(f"{base}/maps")
+        maps = read(f"{base}/maps", part.moved)
         if any(number in maps for number in self._numbers):  # a quick look first: most processes map nothing of it
             process.mapped = len(set(self._mapped.findall(maps)))
         if process.uses:
@@ -183,6 +183,9 @@ class _Part:
     using: list[Process]
     hidden: int
     moved_s: float = 0.0  # when its thread began the last step
+
+    def moved(self) -> None:
+        self.moved_s = time.monotonic()
 
     def add_to(self, found: Found) -> None:
         found.using += self.using

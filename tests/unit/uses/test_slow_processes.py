@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The scan tells a process that takes long from one that hangs."""
 
+import os
 import threading
 import time
 
@@ -20,7 +21,7 @@ def make_process(proc, pid, files):
 
 def before_each_read(monkeypatch, wait):
     read = processes.read
-    monkeypatch.setattr(processes, "read", lambda path: (wait(path), read(path))[1])
+    monkeypatch.setattr(processes, "read", lambda path, *more: (wait(path), read(path, *more))[1])
 
 
 def test_a_process_whose_many_files_outlast_the_limit_is_found(tmp_path, monkeypatch):
@@ -28,6 +29,25 @@ def test_a_process_whose_many_files_outlast_the_limit_is_found(tmp_path, monkeyp
     before_each_read(monkeypatch, lambda _: time.sleep(0.01))
     found = Scan(WANTED, tmp_path).look([5])
     assert ([each.writing for each in found.using], found.late) == ([150], 0)
+
+
+def test_a_process_whose_many_mappings_outlast_the_limit_is_found(tmp_path, monkeypatch):
+    make_process(tmp_path, 5, 1)
+    (tmp_path / "5/maps").write_bytes(b"\n" * (150 << 14))
+    read = os.read
+    monkeypatch.setattr(os, "read", lambda *words: (time.sleep(0.01), read(*words))[1])
+    assert [each.pid for each in Scan(WANTED, tmp_path).look([5]).using] == [5]
+
+
+def test_a_single_process_that_hangs_once_gets_a_second_try(tmp_path, monkeypatch):
+    make_process(tmp_path, 5, 1)
+    back = threading.Event()
+    waits = [back.wait]
+    before_each_read(monkeypatch, lambda _: waits and waits.pop()())
+    try:
+        assert [each.pid for each in Scan(WANTED, tmp_path).look([5]).using] == [5]
+    finally:
+        back.set()
 
 
 def test_a_process_that_hangs_is_late_and_hides_no_other(tmp_path, monkeypatch):
