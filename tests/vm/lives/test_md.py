@@ -46,6 +46,11 @@ def s(cluster):
         yield made
 
 
+def _empty(array):
+    """Return the command that provides an array without members. ``STOP`` passes those over, so it may exist."""
+    return f"test -e /sys/block/{array} || echo {array} > /sys/module/md_mod/parameters/new_array"
+
+
 def _whole(s, node):
     assert "[UU]" in s.works(node, "cat /proc/mdstat")
 
@@ -82,8 +87,8 @@ def test_a_disks_own_lease_admits_md_in_no_way(s):
     marks = s.mark()
     hold = s.two.spawn(f"exec 9<>{s.names[s.two]['B']}; exec sleep 600")
     pace.until(30, lambda: s.holders().get("B") == s.two.name, s.holders)
-    by_sysfs = """echo md1 > /sys/module/md_mod/parameters/new_array || true; cd /sys/block/md1/md
-        echo 1.2 > metadata_version; number=/sys/block/${B#/dev/}/dev"""
+    by_sysfs = f"""{_empty("md1")}; cd /sys/block/md1/md
+        echo 1.2 > metadata_version; number=/sys/block/${{B#/dev/}}/dev"""
     assert IN_USE in s.refused(s.two, "mdadm --assemble --run /dev/md0 $B")[0]
     renamed = "cp /usr/sbin/mdadm /run/raidtool; /run/raidtool --assemble --run /dev/md0 $B"
     assert IN_USE in s.refused(s.two, renamed)[0]
@@ -152,7 +157,7 @@ def test_a_command_that_the_kernel_has_refused_the_good_member_does_not_get_the_
     s.wait_holders()
     s.works(s.two, 'printf "DEVICE $A $B\\nARRAY /dev/md0 name=books\\n" > /run/md.conf; mdadm --incremental $B')
     for array in ("md0", "md1"):  # without a daemon, mdadm cannot open a new one
-        s.works(s.two, f"echo {array} > /sys/module/md_mod/parameters/new_array; true 9<>/dev/{array}")
+        s.works(s.two, f"{_empty(array)}; true 9<>/dev/{array}")
     s.cluster.stop_daemon(s.two, "KILL")
     s.works(s.two, STOP)
     marks = s.mark()
@@ -202,7 +207,7 @@ def test_an_array_of_arrays_has_a_lease_too(cluster, spoils):
         assert "md array top" in s.refused(s.two, f"mdadm -A /dev/md2 $C $D; {upper}")[0]
 
         s.works(s.two, f"{cluster.cli('unlock')}; {AS_UNSTARTED.format(minor=2)}")
-        by_sysfs = "echo md4 > /sys/module/md_mod/parameters/new_array; cd /sys/block/md4/md"
+        by_sysfs = f"{_empty('md4')}; cd /sys/block/md4/md"
         s.refused(s.two, f"{by_sysfs}; echo 1.2 > metadata_version; echo 9:2 > new_dev")
         assert "md array top" in s.refused(s.two, f"{AS_UNSTARTED.format(minor=2)}; {upper}")[0]
         s.works(s.one, "mdadm --stop /dev/md3")
