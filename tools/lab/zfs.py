@@ -18,18 +18,21 @@ It is made under another name and renamed when it is whole. A cached directory t
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from tools.lab import kernels
 
 SERIES = "6.12"
+_BUILD_LIMIT_S = 3600
 PROGRAMS = ("zpool", "zfs", "zdb", "zgenhostid")
 MODULES = ("spl.ko", "zfs.ko")  # in the order of loading
 MARKER = "complete-1"  # raise the number when the layout changes
@@ -149,13 +152,24 @@ def _build(version: str, root: Path) -> None:
     shutil.rmtree(work)  # after a failure it stays, since the log points into it
 
 
+@contextlib.contextmanager
+def _own_time_limit() -> Iterator[None]:
+    """Keep the build out of the time limit of the case that needs ZFS first. pytest-timeout uses this timer."""
+    left_s, _ = signal.getitimer(signal.ITIMER_REAL)
+    signal.setitimer(signal.ITIMER_REAL, _BUILD_LIMIT_S if left_s else 0)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, left_s)
+
+
 def built(version: str) -> Path:
     """Return the directory with ZFS for a kernel (as in uname -r), and build it if need be. Raises ZfsError."""
     if not version.startswith(f"{SERIES}."):
         raise ZfsError(f"the lab builds ZFS for Linux {SERIES} only, not for {version}")
     root = kernels.cache_dir().absolute() / "zfs" / version
     try:
-        with kernels.locked(root.with_name("lock"), "zfs: another run builds it, waiting"):
+        with _own_time_limit(), kernels.locked(root.with_name("lock"), "zfs: another run builds it, waiting"):
             if not (root / MARKER).exists():
                 _build(version, root)
     except (kernels.KernelError, OSError, subprocess.CalledProcessError) as error:

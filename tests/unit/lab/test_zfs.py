@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
 import pytest
@@ -100,6 +101,20 @@ def test_a_failed_build_names_its_log_and_is_not_cached(tmp_path: Path, monkeypa
         zfs.built(_VERSION)
     assert Path(str(caught.value).partition("see ")[2]).read_text() == "no compiler\n"
     assert not (tmp_path / "zfs" / _VERSION).exists()
+
+
+@pytest.mark.timeout(300, method="signal")
+def test_a_build_has_its_own_time_limit_and_the_case_keeps_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    during = []
+
+    def unpack(_apt, _package, tree):
+        during.append(signal.getitimer(signal.ITIMER_REAL)[0])
+        _lay_out(tree)
+
+    monkeypatch.setattr(kernels.Apt, "unpack", unpack)
+    with pytest.raises(zfs.ZfsError, match="the build failed"):
+        zfs.built(_VERSION)
+    assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] <= 300 < min(during)
 
 
 def test_a_cached_build_needs_no_mirror(tmp_path: Path) -> None:
