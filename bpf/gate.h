@@ -159,6 +159,21 @@ static __always_inline bool take_permit(struct enf_task *t, struct enf_frame *f)
 	return same;
 }
 
+/* The key in "params" of the top frame's options.  On Linux 6.12, btrfs parses them in one context, and then mounts a copy
+ * of it one level deeper (btrfs_get_tree_subvol(), fs/btrfs/super.c). */
+static __always_inline __u64 params_key(struct enf_task *t, struct enf_frame *f)
+{
+	struct enf_frame *outer;
+	__u32 i = t->depth - 2;
+	__u64 own = f->fc;
+
+	if (t->depth < 2 || bpf_map_lookup_elem(&params, &own))
+		return own;
+	barrier_var(i);
+	outer = &t->frames[i & (ENF_FRAMES - 1)];
+	return outer->flags & f->flags & ENF_FRAME_OPENS_EARLY ? outer->fc : own;
+}
+
 SEC("lsm.s/sb_alloc_security")
 int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 {
@@ -219,7 +234,7 @@ int BPF_PROG(gate_sb_alloc, struct super_block *sb, int ret)
 	__builtin_memcpy(a->fstype, f->fstype, sizeof(a->fstype));
 	n = bpf_probe_read_kernel_str(a->source, sizeof(a->source), BPF_CORE_READ(fc, source));
 	a->dev = f->dev;
-	a->arg = f->fc;
+	a->arg = params_key(t, f);
 	a->flags = (n == sizeof(a->source) ? ENF_ASK_SOURCE_CUT : 0) | (has_dev ? ENF_ASK_REQUIRES_DEV : 0) |
 		   (f->flags & ENF_FRAME_READ_ONLY ? ENF_ASK_READ_ONLY : 0) | (f->flags & ENF_FRAME_OPENED ? ENF_ASK_OPENED : 0);
 	hold_back_early(f, 1);

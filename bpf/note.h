@@ -135,7 +135,7 @@ static __always_inline bool matters(const char *key)
 	       (word == WORD('j', 'o', 'u', 'r', 'n', 'a', 'l', '_'));
 }
 
-static __always_inline void keep_param(__u64 fc, struct fs_parameter *param)
+static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, bool member)
 {
 	struct enf_params *p = bpf_map_lookup_elem(&params, &fc), *blank;
 	struct enf_param *slot;
@@ -149,6 +149,8 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param)
 		if (!p)
 			return;
 	}
+	if (member && p->used >= ENF_PARAMS - 2)
+		return; /* room stays for "degraded"; the daemon finds the other members by their superblocks */
 	at = p->used++;
 	if (at >= ENF_PARAMS)
 		return; /* user space sees that there were more */
@@ -162,13 +164,13 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param)
 SEC("lsm/fs_context_parse_param")
 int BPF_PROG(note_param, struct fs_context *fc, struct fs_parameter *param, int ret)
 {
-	char key[16] = {};
+	char key[16] __attribute__((aligned(8))) = {};
 
 	if (!(fc->fs_type->fs_flags & FS_REQUIRES_DEV))
 		return 0; /* its options name no device */
 	bpf_probe_read_kernel_str(key, sizeof(key), param->key);
 	if (matters(key))
-		keep_param((__u64)fc, param);
+		keep_param((__u64)fc, param, *(__u64 *)key == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0));
 	return 0; /* no opinion: the hook's own default, -ENOPARAM, follows (bpf_lsm_fs_context_parse_param) */
 }
 

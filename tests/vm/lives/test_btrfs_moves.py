@@ -186,3 +186,5 @@ def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cl
         s.works(s.one, "mkfs.btrfs -qKM -d single -m single $A[0-9]*; btrfs device scan $A[0-9]*")
         s.wait_holders()
         s.works(s.one, f"mount -t btrfs {last} $M; umount $M")
+        s.wait_holders()
+        s.works(s.one, f"mount -t btrfs -o $(printf device=%s, $A[0-9]*)degraded {last} $M; umount $M")
