@@ -116,6 +116,7 @@ int BPF_PROG(note_got_tree, struct fs_context *fc, int ret)
 }
 
 /* Keys that name a device beyond the source: fs/xfs/xfs_super.c, fs/ext4/super.c, fs/btrfs/super.c, fs/erofs/super.c.
+ * Those that name or leave out an external journal: fs/ext4/super.c, fs/jfs/super.c, fs/reiserfs/super.c.
  * And those by which a cluster filesystem is mounted without its cluster: fs/gfs2/ops_fstype.c, fs/ocfs2/super.c. */
 static __always_inline bool matters(const char *key)
 {
@@ -131,6 +132,9 @@ static __always_inline bool matters(const char *key)
 	       word == WORD('l', 'o', 'c', 'k', 'p', 'r', 'o', 't') || word == WORD('l', 'o', 'c', 'k', 't', 'a', 'b', 'l') ||
 	       word == WORD('h', 'o', 's', 't', 'd', 'a', 't', 'a') || word == WORD('n', 'o', 'c', 'l', 'u', 's', 't', 'e') ||
 	       word == WORD('h', 'e', 'a', 'r', 't', 'b', 'e', 'a') ||
+	       word == WORD('n', 'o', 'l', 'o', 'a', 'd', 0, 0) || word == WORD('n', 'o', 'r', 'e', 'c', 'o', 'v', 'e') ||
+	       word == WORD('n', 'o', 'i', 'n', 't', 'e', 'g', 'r') || word == WORD('i', 'n', 't', 'e', 'g', 'r', 'i', 't') ||
+	       word == WORD('j', 'd', 'e', 'v', 0, 0, 0, 0) ||
 	       word == WORD('s', 'b', 0, 0, 0, 0, 0, 0) || /* another superblock may name another journal */
 	       (word == WORD('j', 'o', 'u', 'r', 'n', 'a', 'l', '_'));
 }

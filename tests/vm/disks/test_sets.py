@@ -126,3 +126,16 @@ def test_a_free_set_mounts_at_the_first_try_under_one_token(
     story.works(two, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(two, names["main"])
     cluster.wait_free(two, names["other"])
+
+
+def test_an_ext4_that_has_lost_its_journal_mounts_only_without_it(story: Story, two: Node, cluster: Cluster) -> None:
+    names = _names(cluster, two, SETS[2])
+    story.works(two, f"wipefs -qa {{main}} {{other}}; {JOURNAL} && wipefs -qa {{other}}".format(**names), 120)
+    for mount in ("mount", ways.BY_MOUNT2):
+        command = f"{mount} -t ext4 {names['main']} {ways.MOUNT_POINT} -o ro"
+        before = cluster.now_ns(two)
+        assert not two.run(command).ok
+        assert "does not carry the external journal" in str(cluster.new_records(two, before))
+        for option in ("noload", "norecovery"):
+            story.works(two, f"{command},{option} && umount {ways.MOUNT_POINT}")
+        cluster.wait_free(two, names["main"])
