@@ -168,7 +168,7 @@ struct enf_param {
 	char value[240];
 };
 
-struct enf_params { /* what names further devices, collected while a filesystem context is configured */
+struct enf_params { /* the options that decide its devices, collected while a filesystem context is configured */
 	__u32 used; /* more than ENF_PARAMS: something did not fit */
 	__u32 pad;
 	struct enf_param slots[ENF_PARAMS];

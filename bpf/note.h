@@ -139,6 +139,11 @@ static __always_inline bool matters(const char *key)
 	       (word == WORD('j', 'o', 'u', 'r', 'n', 'a', 'l', '_'));
 }
 
+static __always_inline bool names_member(const char *key)
+{
+	return *(__u64 *)key == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0);
+}
+
 static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, bool member)
 {
 	struct enf_params *p = bpf_map_lookup_elem(&params, &fc), *blank;
@@ -153,8 +158,10 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, boo
 		if (!p)
 			return;
 	}
-	if (member && p->used >= ENF_PARAMS - 2)
-		return; /* room stays for "degraded"; the daemon finds the other members by their superblocks */
+	if (p->used == ENF_PARAMS && member)
+		return; /* the daemon also finds members by their superblocks, and the guard refuses one that it misses */
+	if (p->used == ENF_PARAMS && names_member(p->slots[ENF_PARAMS - 1].key))
+		p->used--; /* so the last one makes room, as for "degraded" */
 	at = p->used++;
 	if (at >= ENF_PARAMS)
 		return; /* user space sees that there were more */
@@ -162,7 +169,7 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, boo
 	slot = &p->slots[at & (ENF_PARAMS - 1)];
 	bpf_probe_read_kernel_str(slot->key, sizeof(slot->key), param->key);
 	if (bpf_probe_read_kernel_str(slot->value, sizeof(slot->value), param->string) == sizeof(slot->value))
-		p->used = ENF_PARAMS + 1; /* cut: as good as too many */
+		p->used = member ? at : ENF_PARAMS + 1; /* cut: as good as too many */
 }
 
 SEC("lsm/fs_context_parse_param")
@@ -174,7 +181,7 @@ int BPF_PROG(note_param, struct fs_context *fc, struct fs_parameter *param, int 
 		return 0; /* its options name no device */
 	bpf_probe_read_kernel_str(key, sizeof(key), param->key);
 	if (matters(key))
-		keep_param((__u64)fc, param, *(__u64 *)key == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0));
+		keep_param((__u64)fc, param, names_member(key));
 	return 0; /* no opinion: the hook's own default, -ENOPARAM, follows (bpf_lsm_fs_context_parse_param) */
 }
 
@@ -185,7 +192,7 @@ int BPF_PROG(forget_params, struct fs_context *fc)
 
 	if (!(fc->fs_type->fs_flags & FS_REQUIRES_DEV))
 		return 0; /* nothing was kept */
-	bpf_map_delete_elem(&params, &key); /* skipped: a later context here asks for a device too many */
+	bpf_map_delete_elem(&params, &key); /* skipped: a later context here asks for other devices; the guard knows the right ones */
 	return 0;
 }
 

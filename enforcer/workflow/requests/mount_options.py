@@ -9,7 +9,7 @@ from enforcer.workflow.requests.request import Entry
 
 
 def read_options(entry: Entry, tables: Tables) -> bytes | None:
-    """The options, separated by commas; None if they are too many or too long."""
+    """The options, separated by commas; None if they are too many or too long. Some ``device=`` may be missing."""
     if abi.AskFlag.OPTIONS_CUT in entry.flags:
         return None
     if not entry.has_context:

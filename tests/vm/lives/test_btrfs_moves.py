@@ -183,8 +183,9 @@ def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cl
         s.works(s.one, f"modprobe btrfs; printf '{table}' | sfdisk -q $A")
         last = f"{s.names[s.one]['A']}18"
         pace.until(60, lambda: cluster.state_of(s.one, last), f"the daemon does not know {last}")
-        s.works(s.one, "mkfs.btrfs -qKM -d single -m single $A[0-9]*; btrfs device scan $A[0-9]*")
+        s.works(s.one, "mkfs.btrfs -qKM -d raid1 -m raid1 $A[0-9]*; btrfs device scan $A[0-9]*")
         s.wait_holders()
         s.works(s.one, f"mount -t btrfs {last} $M; umount $M")
+        s.works(s.one, "wipefs -qa ${A}1; btrfs device scan --forget")
         s.wait_holders()
-        s.works(s.one, f"mount -t btrfs -o $(printf device=%s, $A[0-9]*)degraded {last} $M; umount $M")
+        s.works(s.one, f"mount -t btrfs -o $(printf device=%s, $A[2-9] ${{A}}1?)degraded {last} $M; umount $M")
