@@ -72,10 +72,13 @@ static long scan_option(__u32 index, struct option_scan *scan)
 static __always_inline bool names_device(const char *data, __u64 fc)
 {
 	struct option_scan scan = { .data = data, .last = (__u64)',' << 56, .plain = !data };
+	struct enf_params *p = bpf_map_lookup_elem(&params, &fc);
 
+	if (p && (p->used != 1 || p->slots[0].key[0] != 'n' || p->slots[0].key[1] != 'o'))
+		return true; /* "noload" and "norecovery" are noted too, but add no device */
 	if (data)
 		bpf_loop(OPTIONS_BYTES, scan_option, &scan, 0);
-	return !scan.plain || bpf_map_lookup_elem(&params, &fc);
+	return !scan.plain;
 }
 
 /* False if the names of this task's control group do not fit. */

@@ -199,6 +199,11 @@ def test_a_slow_map_can_be_removed_at_any_moment_after_a_write(local: Local) -> 
         local.do(f"{create} && {write} && sleep {pause_s} && dmsetup remove --noudevsync slow")
 
 
+def test_options_that_leave_the_journal_out_do_not_ask(local: Local) -> None:
+    for mount, option in (("mount", "noload"), (ways.BY_MOUNT2, "norecovery")):
+        assert local.record(f"{mount} -t ext4 -o ro,{option} {local.disk} /run/m")["source"] == "guard", mount
+
+
 def test_options_that_name_a_device_or_a_superblock_ask(local: Local) -> None:
     for command in (
         f"mount -t ext4 -o sb=1 {local.disk} /run/m",
