@@ -70,17 +70,19 @@ def companions(
     resolve: Callable[[bytes], DevNum | None],
     all_devices: Callable[[], Sequence[DevNum]],
     disks: DiskAccess,
+    parsed: bool = False,
 ) -> Companions:
     """The other devices of the filesystem on ``dev``. Never raises for what is on a disk or in the options.
 
     ``options`` is the data of mount(2), or the same made of fsconfig(2) calls. ``resolve`` says what a path means to
     the caller. For the types above it reads ``dev``, and for btrfs every device there is, which takes as long as
     ``dev`` does: call it in a thread, with a limit. Any other type is answered without a look.
+    ``parsed``: the kernel has parsed the options already, and so has scanned each ``device=``.
     """
     look = _TYPES.get(fstype)
     if look is None:
         return Companions(())
-    search = _Search(dev, parse_options(options), resolve, all_devices, disks)
+    search = _Search(dev, parse_options(options), resolve, all_devices, disks, parsed)
     try:
         look(search)
     except _Unresolved as error:
@@ -109,6 +111,7 @@ class _Search:
     resolve: Callable[[bytes], DevNum | None]
     list_all: Callable[[], Sequence[DevNum]]
     disks: DiskAccess
+    parsed: bool
     devices: set[DevNum] = field(default_factory=set)
     problem: str = ""
     retired: frozenset[DevNum] = frozenset()
@@ -275,7 +278,7 @@ def _btrfs(search: _Search) -> None:
     own = superblocks.btrfs(search.main(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is None:
         return
-    found, unread = {search.dev: own}, 0
+    found, unread, foreign = {search.dev: own}, 0, set[DevNum]()
     for other, data in search.read_others(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE).items():
         unread += data is None
         theirs = superblocks.btrfs(data or b"")
@@ -283,6 +286,8 @@ def _btrfs(search: _Search) -> None:
             continue
         if theirs.fsid == own.fsid or (theirs.metadata_uuid == own.metadata_uuid and theirs.changing):
             found[other] = theirs
+        else:
+            foreign.add(other)
     search.devices |= _upper(
         search, {dev: each for dev, each in found.items() if (each.devid, each.uuid) != (own.devid, own.uuid)}
     )
@@ -298,6 +303,8 @@ def _btrfs(search: _Search) -> None:
         search.retired = frozenset(dev for dev in older if found[dev].uuid not in current)
         search.devices -= older - search.retired - named  # without a lease, the guard refuses it to the kernel
     visible = len({each.devid for each in same if each.devid})
+    if visible >= wanted and search.parsed:
+        search.devices -= foreign  # no seed, but a name such as /dev/sdc that now means a disk of another btrfs
     if visible < wanted and last(search.options, b"degraded") is None:
         trouble = f"{visible} of {wanted} devices of the btrfs {UUID(bytes=own.fsid)} are visible"
         raise _Unresolved(trouble + (f", and {unread} more cannot be read" if unread else ""))

@@ -158,6 +158,7 @@ class Resolver:
             resolve=lambda path: sources.resolve(entry.tid, path),
             all_devices=lambda: sorted(self._devices.known),
             disks=self._disks,
+            parsed=entry.has_context,
         )
 
     async def _below_table(self, request: Request) -> Found:

@@ -45,6 +45,7 @@ class Disks(LabDisks):
         paths: dict[bytes, DevNum] | None = None,
         present: Sequence[DevNum] | None = None,
         root: Path = Path("/nonexistent"),
+        parsed: bool = False,
     ) -> Companions:
         self.root = root
         return companions(
@@ -54,4 +55,5 @@ class Disks(LabDisks):
             resolve=(paths or {}).get,
             all_devices=lambda: self.there_are() if present is None else present,
             disks=self,
+            parsed=parsed,
         )
