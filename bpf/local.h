@@ -68,14 +68,20 @@ static long scan_option(__u32 index, struct option_scan *scan)
 	       scan->last >> 8 == WORD('d', 'e', 'v', 'i', 'c', 'e', '=', 0);
 }
 
+/* Of the options that are noted for a plain type, only "noload" and "norecovery" begin so.  They add no device. */
+static __always_inline bool omits_journal(const char *key)
+{
+	return key[0] == 'n' && key[1] == 'o';
+}
+
 /* True if an option may name a device, or another superblock.  "data" and "fc" are those of judge_mount(). */
 static __always_inline bool names_device(const char *data, __u64 fc)
 {
 	struct option_scan scan = { .data = data, .last = (__u64)',' << 56, .plain = !data };
 	struct enf_params *p = bpf_map_lookup_elem(&params, &fc);
 
-	if (p && (p->used != 1 || p->slots[0].key[0] != 'n' || p->slots[0].key[1] != 'o'))
-		return true; /* "noload" and "norecovery" are noted too, but add no device */
+	if (p && (p->used > 2 || !omits_journal(p->slots[0].key) || (p->used == 2 && !omits_journal(p->slots[1].key))))
+		return true;
 	if (data)
 		bpf_loop(OPTIONS_BYTES, scan_option, &scan, 0);
 	return !scan.plain;

@@ -160,9 +160,14 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, boo
 	}
 	if (p->used == ENF_PARAMS && member)
 		return; /* the daemon also finds members by their superblocks, and the guard refuses one that it misses */
-	if (p->used == ENF_PARAMS && names_member(p->slots[ENF_PARAMS - 1].key))
-		p->used--; /* so the last one makes room, as for "degraded" */
 	at = p->used++;
+#pragma unroll
+	for (int i = ENF_PARAMS - 1; i >= 0; i--) {
+		if (at == ENF_PARAMS && names_member(p->slots[i].key)) {
+			at = i; /* so the last one makes room, as for "degraded" */
+			p->used = ENF_PARAMS;
+		}
+	}
 	if (at >= ENF_PARAMS)
 		return; /* user space sees that there were more */
 	barrier_var(at);

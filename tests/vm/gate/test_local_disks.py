@@ -200,7 +200,7 @@ def test_a_slow_map_can_be_removed_at_any_moment_after_a_write(local: Local) -> 
 
 
 def test_options_that_leave_the_journal_out_do_not_ask(local: Local) -> None:
-    for mount, option in (("mount", "noload"), (ways.BY_MOUNT2, "norecovery")):
+    for mount, option in (("mount", "noload"), (ways.BY_MOUNT2, "noload,norecovery")):
         assert local.record(f"{mount} -t ext4 -o ro,{option} {local.disk} /run/m")["source"] == "guard", mount
 
 

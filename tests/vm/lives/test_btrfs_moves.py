@@ -178,8 +178,8 @@ def test_the_same_holds_for_the_next_try_of_the_thread_that_has_opened_them(s):
 
 
 def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cluster):
-    with scene(cluster, 1, 600) as s:
-        table = "label: gpt\\n" + ",30M\\n" * 18
+    with scene(cluster, 1, 1900) as s:
+        table = "label: gpt\\n" + ",100M\\n" * 18
         s.works(s.one, f"modprobe btrfs; printf '{table}' | sfdisk -q $A")
         last = f"{s.names[s.one]['A']}18"
         pace.until(60, lambda: cluster.state_of(s.one, last), f"the daemon does not know {last}")
@@ -188,4 +188,5 @@ def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cl
         s.works(s.one, f"mount -t btrfs {last} $M; umount $M")
         s.works(s.one, "wipefs -qa ${A}1; btrfs device scan --forget")
         s.wait_holders()
-        s.works(s.one, f"mount -t btrfs -o $(printf device=%s, $A[2-9] ${{A}}1?)degraded {last} $M; umount $M")
+        members = "$(printf device=%s, $A[2-9] ${A}1?)"
+        s.works(s.one, f"mount -t btrfs -o {members}degraded,ro,norecovery {last} $M; umount $M")
