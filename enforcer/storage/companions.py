@@ -278,7 +278,9 @@ def _btrfs(search: _Search) -> None:
     own = superblocks.btrfs(search.main(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is None:
         return
-    found, unread, foreign = {search.dev: own}, 0, set[DevNum]()
+    if search.parsed:
+        search.devices -= {dev for dev in named if _is_of_another_btrfs(search, dev, own)}
+    found, unread = {search.dev: own}, 0
     for other, data in search.read_others(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE).items():
         unread += data is None
         theirs = superblocks.btrfs(data or b"")
@@ -286,8 +288,6 @@ def _btrfs(search: _Search) -> None:
             continue
         if theirs.fsid == own.fsid or (theirs.metadata_uuid == own.metadata_uuid and theirs.changing):
             found[other] = theirs
-        else:
-            foreign.add(other)
     search.devices |= _upper(
         search, {dev: each for dev, each in found.items() if (each.devid, each.uuid) != (own.devid, own.uuid)}
     )
@@ -303,11 +303,18 @@ def _btrfs(search: _Search) -> None:
         search.retired = frozenset(dev for dev in older if found[dev].uuid not in current)
         search.devices -= older - search.retired - named  # without a lease, the guard refuses it to the kernel
     visible = len({each.devid for each in same if each.devid})
-    if visible >= wanted and search.parsed:
-        search.devices -= foreign  # no seed, but a name such as /dev/sdc that now means a disk of another btrfs
     if visible < wanted and last(search.options, b"degraded") is None:
         trouble = f"{visible} of {wanted} devices of the btrfs {UUID(bytes=own.fsid)} are visible"
         raise _Unresolved(trouble + (f", and {unread} more cannot be read" if unread else ""))
+
+
+def _is_of_another_btrfs(search: _Search, dev: DevNum, own: superblocks.Btrfs) -> bool:
+    """Tell whether the mount leaves a named disk alone. A name such as /dev/sdc may mean another disk after a boot."""
+    try:
+        theirs = superblocks.btrfs(search.read(dev, superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
+    except OSError:
+        return False
+    return theirs is not None and theirs.fsid != own.fsid and not theirs.seeding
 
 
 def _upper(search: _Search, members: dict[DevNum, superblocks.Btrfs]) -> set[DevNum]:

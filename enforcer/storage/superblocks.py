@@ -107,6 +107,7 @@ def is_single(head: bytes) -> bool:
 BTRFS_AT, BTRFS_SIZE = 65536, 4096  #: BTRFS_SUPER_INFO_OFFSET, BTRFS_SUPER_INFO_SIZE
 
 _BTRFS_METADATA_UUID = 1 << 10  # BTRFS_FEATURE_INCOMPAT_METADATA_UUID, include/uapi/linux/btrfs.h
+_BTRFS_SEEDING = 1 << 32  # BTRFS_SUPER_FLAG_SEEDING
 _BTRFS_CHANGING = 1 << 35 | 1 << 36  # BTRFS_SUPER_FLAG_CHANGING_FSID, _V2
 
 
@@ -121,6 +122,7 @@ class Btrfs:
     devid: int  # 0 while it is the target of a replacement
     uuid: bytes  # of the device
     changing: bool  # btrfstune died in the middle of giving it another fsid
+    seeding: bool = False  # other filesystems may be built on it
 
 
 def btrfs(data: bytes) -> Btrfs | None:
@@ -147,6 +149,7 @@ def btrfs(data: bytes) -> Btrfs | None:
         devid,
         data[267:283],  # 66 bytes into the dev_item
         bool(flags & _BTRFS_CHANGING),
+        bool(flags & _BTRFS_SEEDING),
     )
 
 

@@ -49,12 +49,14 @@ def test_btrfs_devices_by_option(btrfs: Disks) -> None:
     )
 
 
-def test_a_scanned_disk_of_another_btrfs_is_left_out_unless_it_may_be_a_seed(btrfs: Disks) -> None:
+def test_a_scanned_disk_of_another_btrfs_is_left_out_unless_it_is_a_seed(btrfs: Disks) -> None:
     btrfs.copy(B, C).put(C, 65536 + 32, b"another btrfs!!!")
     options, paths = b"degraded,device=/c", {b"/c": C}
     assert btrfs.look("btrfs", options, paths=paths, parsed=True) == Companions((B,))
-    assert btrfs.look("btrfs", options, paths=paths, parsed=True, present=(A, C)) == Companions((C,))
+    assert btrfs.look("btrfs", options, paths=paths, parsed=True, present=(A,)) == NONE, "as a path, it is not searched"
     assert btrfs.look("btrfs", options, paths=paths) == Companions((B, C)), "mount(2) has yet to open it"
+    btrfs.put(C, 65536 + 56, struct.pack("<Q", 1 << 32 | 1))  # as by btrfstune -S 1
+    assert btrfs.look("btrfs", options, paths=paths, parsed=True) == Companions((B, C))
 
 
 def test_btrfs_copy_of_the_device_itself_is_not_opened(btrfs: Disks) -> None:

@@ -190,3 +190,12 @@ def test_a_btrfs_on_more_members_than_the_guard_lists_mounts_at_the_first_try(cl
         s.wait_holders()
         members = "$(printf device=%s, $A[2-9] ${A}1?)"
         s.works(s.one, f"mount -t btrfs -o {members}degraded,ro,norecovery {last} $M; umount $M")
+
+
+def test_an_outdated_device_option_needs_no_lease_of_the_other_btrfs(s):
+    s.works(s.two, "mkfs.btrfs -qKM $B; mount -t btrfs $B $M")
+    marks = s.mark()
+    s.works(s.one, f"mkfs.btrfs -qKM $A; {MOUNT}; touch $M/f")
+    assert s.holders() == {"A": s.one.name, "B": s.two.name}
+    s.on_both(lambda node: s.works(node, "umount $M"))
+    assert s.one not in s.writers({"B": marks["B"]})
