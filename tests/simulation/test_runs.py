@@ -84,3 +84,35 @@ def test_an_interrupt_ends_it_without_a_traceback():
         run.stdout.readline()
         run.send_signal(signal.SIGTERM)
         assert (run.communicate()[1], run.returncode) == (b"", 130)
+
+
+INTERRUPTED = """
+import os, signal, sys
+from tools.simulation import plans, runs
+runs._MEMORY, runs.story_of = sys.argv[1], lambda plan: lambda site: None
+plan, parent = plans.make(1), os.getpid()
+signal.signal(signal.SIGTERM, signal.default_int_handler)
+for name in ("fork", "waitid", "wait4", "close"):
+    for start in (lambda: runs.run(runs.story_of(plan), plan.setup), lambda: list(runs.run_plans([plan] * 2, 2))):
+        real = getattr(os, name)
+        def once(*arguments):
+            setattr(os, name, real)
+            result = real(*arguments)
+            if os.getpid() == parent:
+                signal.raise_signal(signal.SIGTERM)
+            return result
+        setattr(os, name, once)
+        try:
+            start()
+        except KeyboardInterrupt:
+            try:
+                print("a child is left:", os.wait())
+            except ChildProcessError:
+                print(name, *os.listdir(sys.argv[1]))
+"""
+
+
+def test_an_interrupt_while_a_run_starts_or_ends_leaves_no_process_and_no_file(tmp_path):
+    done = subprocess.run([sys.executable, "-c", INTERRUPTED, tmp_path], cwd=CHECKOUT, capture_output=True, text=True)
+    assert done.stderr == ""
+    assert done.stdout.splitlines() == ["fork", "fork", "waitid", "waitid", "wait4", "wait4", "close", "close"]

@@ -14,7 +14,7 @@ import signal
 import tempfile
 import traceback
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -30,6 +30,7 @@ from tools.simulation.storage import Setup
 
 _MOST_CPU_S = 120  # then some loop spins
 _MEMORY = "/dev/shm"
+_INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 
 for _name in ("access", "same_cluster", "session", "store"):  # the product loads them late: once, not in each fork
     importlib.import_module(f"enforcer.cluster.etcd.{_name}")
@@ -52,8 +53,18 @@ class Result:
         return hashlib.sha256(self.trace.encode()).hexdigest()[:12]
 
 
+@contextlib.contextmanager
+def _uninterrupted() -> Iterator[None]:
+    """Delay interrupts. One would be lost in the hooks of fork(), and makes rmtree() close a descriptor twice."""
+    try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, _INTERRUPTS)
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
+
+
 class _Fork:
-    """One run, which begins at once."""
+    """One run, which begins at once. Create and close it inside ``_uninterrupted``."""
 
     def __init__(self, story: Callable[[Site], object], setup: Setup, seed: int) -> None:
         self._seed = seed
@@ -62,7 +73,9 @@ class _Fork:
         self._pid = os.fork()
         if not self._pid:
             try:
-                signal.signal(signal.SIGINT, signal.SIG_DFL)
+                for number in _INTERRUPTS:
+                    signal.signal(number, signal.SIG_DFL)
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, _INTERRUPTS)
                 resource.setrlimit(resource.RLIMIT_CPU, (_MOST_CPU_S, _MOST_CPU_S))
                 self._file.write_bytes(pickle.dumps(self._inside(story, setup)))
             except BaseException:
@@ -86,8 +99,10 @@ class _Fork:
         return result
 
     def result(self) -> Result:
-        _, status, used = os.wait4(self._pid, 0)
-        self._pid = 0
+        os.waitid(os.P_PID, self._pid, os.WEXITED | os.WNOWAIT)
+        with _uninterrupted():  # close() must not kill a process id that is free again
+            _, status, used = os.wait4(self._pid, 0)
+            self._pid = 0
         if status or not self._file.exists():
             return Result(self._seed, {"simulation": "the run was killed, has spun, or has failed outside its threads"})
         result: Result = pickle.loads(self._file.read_bytes())
@@ -102,8 +117,15 @@ class _Fork:
 
 def run(story: Callable[[Site], object], setup: Setup, seed: int = 0) -> Result:
     """Call ``story`` in a simulated thread. The first complaint ends it."""
-    with contextlib.closing(_Fork(story, setup, seed)) as fork:
+    fork = None
+    try:
+        with _uninterrupted():
+            fork = _Fork(story, setup, seed)
         return fork.result()
+    finally:
+        with _uninterrupted():
+            if fork:
+                fork.close()
 
 
 def story_of(plan: Plan) -> Callable[[Site], None]:
@@ -127,14 +149,17 @@ def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result]
     try:
         while True:
             while len(forks) < jobs and (plan := next(waiting, None)):
-                forks.append((plan, _Fork(story_of(plan), plan.setup, plan.seed)))
+                with _uninterrupted():
+                    forks.append((plan, _Fork(story_of(plan), plan.setup, plan.seed)))
             if not forks:
                 return
             yield forks[0][0], forks[0][1].result()
-            forks.popleft()[1].close()
+            with _uninterrupted():
+                forks.popleft()[1].close()
     finally:
-        for _, fork in forks:
-            fork.close()
+        with _uninterrupted():
+            for _, fork in forks:
+                fork.close()
 
 
 def shrink(plan: Plan, judge: str) -> Plan:
