@@ -165,8 +165,8 @@ class _Search:
                     continue
             yield dev
 
-    def read_others(self, offset: int, length: int) -> dict[DevNum, bytes | None]:
-        """Read from every other device; None for one that fails or is late. One that hangs delays no other."""
+    def read_each(self, devices: Sequence[DevNum], offset: int, length: int) -> dict[DevNum, bytes | None]:
+        """Read from each device; None for one that fails or is late. One that hangs delays no other."""
         answers: dict[DevNum, Future[bytes]] = {}
 
         def read(dev: DevNum, answer: Future[bytes]) -> None:
@@ -175,13 +175,13 @@ class _Search:
             except Exception as error:
                 answer.set_exception(error)
 
-        late, others = _LATE.setdefault(self.disks, set()), list(self.others())
-        for dev in (each for each in others if each not in late):
+        late = _LATE.setdefault(self.disks, set())
+        for dev in (each for each in devices if each not in late):
             answers[dev] = Future()
             thread = threading.Thread(target=read, args=(dev, answers[dev]), name="companion", daemon=True)
             thread.start()
             thread.join(_NEXT_S)
-        end_s, found = time.monotonic() + OTHERS_S, dict[DevNum, bytes | None].fromkeys(others)
+        end_s, found = time.monotonic() + OTHERS_S, dict[DevNum, bytes | None].fromkeys(devices)
         for dev, answer in answers.items():
             with suppress(OSError):  # TimeoutError too
                 found[dev] = answer.result(max(0.0, end_s - time.monotonic()))
@@ -278,12 +278,13 @@ def _btrfs(search: _Search) -> None:
     own = superblocks.btrfs(search.main(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
     if own is None:
         return
-    if search.parsed:
-        search.devices -= {dev for dev in named if _is_of_another_btrfs(search, dev, own)}
+    others, scanned = list(search.others()), named - {search.dev} if search.parsed else frozenset[DevNum]()
+    blocks = search.read_each(sorted({*others, *scanned}), superblocks.BTRFS_AT, superblocks.BTRFS_SIZE)
+    search.devices -= {dev for dev in scanned if _is_of_another_btrfs(blocks[dev], own)}
     found, unread = {search.dev: own}, 0
-    for other, data in search.read_others(superblocks.BTRFS_AT, superblocks.BTRFS_SIZE).items():
-        unread += data is None
-        theirs = superblocks.btrfs(data or b"")
+    for other in others:
+        unread += blocks[other] is None
+        theirs = superblocks.btrfs(blocks[other] or b"")
         if theirs is None:
             continue
         if theirs.fsid == own.fsid or (theirs.metadata_uuid == own.metadata_uuid and theirs.changing):
@@ -308,12 +309,9 @@ def _btrfs(search: _Search) -> None:
         raise _Unresolved(trouble + (f", and {unread} more cannot be read" if unread else ""))
 
 
-def _is_of_another_btrfs(search: _Search, dev: DevNum, own: superblocks.Btrfs) -> bool:
+def _is_of_another_btrfs(block: bytes | None, own: superblocks.Btrfs) -> bool:
     """Tell whether the mount leaves a named disk alone. A name such as /dev/sdc may mean another disk after a boot."""
-    try:
-        theirs = superblocks.btrfs(search.read(dev, superblocks.BTRFS_AT, superblocks.BTRFS_SIZE))
-    except OSError:
-        return False
+    theirs = superblocks.btrfs(block or b"")
     return theirs is not None and theirs.fsid != own.fsid and not theirs.seeding
 
 

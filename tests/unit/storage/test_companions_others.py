@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 
+import pytest
 from companion_disks import NONE, RAW, A, B, C, D, Disks
 
 from enforcer.storage import companions
@@ -94,13 +95,14 @@ def test_reiserfs_journal() -> None:
         assert Disks().put(A, offset, reiserfs(0)).look("reiserfs") == NONE
 
 
-def test_one_thread_waits_for_a_dead_disk_however_often_a_btrfs_is_mounted(monkeypatch) -> None:
+@pytest.mark.parametrize(("options", "found"), [(b"", NONE), (b"device=/b", Companions((B,)))])
+def test_one_thread_waits_for_a_dead_disk_however_often_a_btrfs_is_mounted(monkeypatch, options, found) -> None:
     monkeypatch.setattr(companions, "OTHERS_S", 0.01)
     head = bytes(48) + struct.pack("<QQ", BTRFS_AT, 0) + b"_BHRfS_M"
     disks = Disks().put(A, BTRFS_AT, head).put(B, 0, b"")
     answers = disks.hang(Does.READ, B)
     try:
-        assert [disks.look("btrfs") for _ in range(5)] == [NONE] * 5
+        assert [disks.look("btrfs", options, paths={b"/b": B}, parsed=True) for _ in range(5)] == [found] * 5
         assert disks.times(Does.READ, B) <= 1
     finally:
         answers.set()
