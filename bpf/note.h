@@ -115,6 +115,11 @@ int BPF_PROG(note_got_tree, struct fs_context *fc, int ret)
 	return 0;
 }
 
+static __always_inline bool names_member(const char *key)
+{
+	return *(__u64 *)key == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0);
+}
+
 /* Keys that name a device beyond the source: fs/xfs/xfs_super.c, fs/ext4/super.c, fs/btrfs/super.c, fs/erofs/super.c.
  * Those that name or leave out an external journal: fs/ext4/super.c, fs/jfs/super.c, fs/reiserfs/super.c.
  * And those by which a cluster filesystem is mounted without its cluster: fs/gfs2/ops_fstype.c, fs/ocfs2/super.c. */
@@ -127,7 +132,7 @@ static __always_inline bool matters(const char *key)
 
 	return (word == WORD('l', 'o', 'g', 'd', 'e', 'v', 0, 0) && !second) ||
 	       (word == WORD('r', 't', 'd', 'e', 'v', 0, 0, 0) && !second) ||
-	       (word == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0) && !second) ||
+	       names_member(key) ||
 	       (word == WORD('d', 'e', 'g', 'r', 'a', 'd', 'e', 'd') && !second) ||
 	       word == WORD('l', 'o', 'c', 'k', 'p', 'r', 'o', 't') || word == WORD('l', 'o', 'c', 'k', 't', 'a', 'b', 'l') ||
 	       word == WORD('h', 'o', 's', 't', 'd', 'a', 't', 'a') || word == WORD('n', 'o', 'c', 'l', 'u', 's', 't', 'e') ||
@@ -137,11 +142,6 @@ static __always_inline bool matters(const char *key)
 	       word == WORD('j', 'd', 'e', 'v', 0, 0, 0, 0) ||
 	       word == WORD('s', 'b', 0, 0, 0, 0, 0, 0) || /* another superblock may name another journal */
 	       (word == WORD('j', 'o', 'u', 'r', 'n', 'a', 'l', '_'));
-}
-
-static __always_inline bool names_member(const char *key)
-{
-	return *(__u64 *)key == WORD('d', 'e', 'v', 'i', 'c', 'e', 0, 0);
 }
 
 static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, bool member)
