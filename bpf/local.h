@@ -68,7 +68,7 @@ static long scan_option(__u32 index, struct option_scan *scan)
 	       scan->last >> 8 == WORD('d', 'e', 'v', 'i', 'c', 'e', '=', 0);
 }
 
-/* Of the options that are noted for a plain type, only "noload" and "norecovery" begin so.  They add no device. */
+/* Of the noted options that a plain type accepts, only "noload" and "norecovery" begin so.  They add no device. */
 static __always_inline bool omits_journal(const char *key)
 {
 	return key[0] == 'n' && key[1] == 'o';

@@ -164,7 +164,7 @@ static __always_inline void keep_param(__u64 fc, struct fs_parameter *param, boo
 #pragma unroll
 	for (int i = ENF_PARAMS - 1; i >= 0; i--) {
 		if (at == ENF_PARAMS && names_member(p->slots[i].key)) {
-			at = i; /* so the last one makes room, as for "degraded" */
+			at = i; /* the last member gives its slot to an option such as "degraded" */
 			p->used = ENF_PARAMS;
 		}
 	}
