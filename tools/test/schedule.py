@@ -22,7 +22,7 @@ from tools.test.children import Children, Terminal
 from tools.test.suites import case_of
 from tools.test.summary import Outcome
 
-QUICK_START_S = 6.5 * 60  # what the suites that run alone take in a fresh clone on quick cores
+QUICK_START_S = 5.5 * 60  # what the suites that run alone take in a fresh clone on quick cores
 SAMPLES = 60  # of the speed of a core: 1.3 s on a quick one
 SECOND_LOOKS = 6  # files: where more have failed, something is broken
 

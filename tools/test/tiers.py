@@ -2,8 +2,8 @@
 """Which suites there are, and which of them each tier holds.
 
 A tier is a list of suites: ``quick`` while something is being changed, ``all`` in CI, ``soak`` before a release.
-Lint, the unit tests, those of the stores and the boots of the pairs keep every CPU busy and run alone. A lab of virtual
-machines mostly keeps one busy, so the suites after them run side by side, in the order of their tier.
+Lint, most unit tests, those of the stores and the boots of the pairs keep every CPU busy and run alone. A lab of
+virtual machines mostly keeps one busy, so the suites after them run side by side, in the order of their tier.
 No tier looks at the clock or at the machine's speed to choose its cases.
 """
 
@@ -87,15 +87,17 @@ HERE = debian_programs.this_machine()  # its release is what "cluster" runs
 ELSEWHERE = next(release for release in RELEASES if release != HERE)
 STORES = ("tests/stores", "-n", WORKERS, "--dist", "worksteal", "--hypothesis-seed=0")
 SANLOCK = "tests/cluster/test_sanlock_machines.py"  # the only file there that boots virtual machines
+_QUICK_UNIT = "not thorough and not hypothesis"
+_BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder")
 QUICK: dict[str, Suite] = {
-    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", "not thorough and not hypothesis"),
+    "quick-unit": in_shares(ROOT / "tests/unit", UNIT_WORKERS, "-m", _QUICK_UNIT),
     "quick-stores": pytest(*STORES, "-m", "not thorough and not soak"),
     "quick-story": in_machines(MAIN, VM, "-m", "quick", *ONE_LAB),
 }
 ALONE: dict[str, Suite] = {
     "lint": lint,
     **QUICK,
-    "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), "--dist", "loadfile", "--no-loadscope-reorder"),
+    "unit": pytest("tests/unit", "-n", str(UNIT_WORKERS), *_BY_FILE),
     "stores": pytest(*STORES, "-m", "not soak"),
     "pairs": boot_pairs,
     "newest-python": on_newest_python(QUICK["quick-unit"], program("tools.simulation", "--seeds", "10", "--jobs", "1")),
@@ -108,6 +110,7 @@ CI: dict[str, Suite] = {
     "simulation": pytest("tests/simulation"),
     "cluster-other": pytest("tests/cluster", "--release", ELSEWHERE, "-m", "ci"),
     "ci-cluster": pytest("tests/cluster", "-m", "ci"),
+    "thorough-unit": pytest("tests/unit", "-n", "2", *_BY_FILE, "-m", f"not ({_QUICK_UNIT})"),
     "packages": pytest("tests/packages"),
     "screens": pytest("tests/screens"),
     "ci-model": pytest("tests/model"),
@@ -149,17 +152,17 @@ WITHOUT_MACHINES = (
     "site",
     "packages",
     "sanlock-faults",
+    "thorough-unit",
 )
 WITH_MACHINES = {name for name in SIDE_BY_SIDE if not name.startswith(WITHOUT_MACHINES)}
 SUITES: dict[str, Suite] = ALONE | SIDE_BY_SIDE
-FIRST = ("lint", "unit", "stores", "pairs")
 # A run that is cut short has then tried what matters most.
 _SOAKED_FIRST = ("story", "gate", "uses", "failures", "fencing", "disks", "volumes", "operations", "lives", "san")
 TIERS: dict[str, tuple[str, ...]] = {
     "quick": ("lint", *QUICK),
-    "all": (*FIRST, *CI),
+    "all": ("lint", "quick-unit", "stores", "pairs", *CI),
     "soak": (
-        *(*FIRST, "newest-python", "long-simulation"),
+        *("lint", "unit", "stores", "pairs", "newest-python", "long-simulation"),
         *(f"vm-{MAIN}-{area}" for area in dict.fromkeys((*_SOAKED_FIRST, *areas.names()))),
         *("long-chaos", *SOAK_CASES),
         *(f"vm-{series}-{area}" for series in OTHERS for area in areas.names() if area not in DEBIAN),

@@ -99,6 +99,14 @@ def test_ci_starts_the_same_commands_on_quick_and_on_slow_cores(monkeypatch: pyt
     assert not [line for line in quick if "tools.model" in line]
 
 
+def test_ci_runs_each_unit_test_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    runs = [line.split(" -m ") for line in commands(["all"], monkeypatch) if "tests/unit" in line]
+    *shares, (folder, rest) = runs
+    files = [file for share, _ in shares for file in share.split(f" {ROOT}/")[1:]]
+    assert sorted(ROOT / file for file in files) == sorted((ROOT / "tests/unit").rglob("test_*.py"))
+    assert folder.startswith("tests/unit -n") and {f"not ({marks})" for _, marks in shares} == {rest}
+
+
 def test_soak_runs_each_area_on_each_kernel_but_whole_systems_and_long_cases_on_one(monkeypatch) -> None:
     monkeypatch.setattr("tools.test.soak.can_record", lambda _: False)
     seen = commands(["soak"], monkeypatch)

@@ -135,9 +135,9 @@ def test_ctrl_c_ends_a_share_whose_code_under_test_catches_it(tmp_path: Path) ->
 
 def test_ci_and_soak_run_no_short_form_of_a_suite() -> None:
     assert set(tiers.QUICK) < set(tiers.TIERS["quick"])
-    for tier in ("all", "soak"):
-        assert {"unit", "stores"} <= set(tiers.TIERS[tier])
-        assert set(tiers.QUICK).isdisjoint(tiers.TIERS[tier])
+    for tier, unit in (("all", {"quick-unit", "thorough-unit"}), ("soak", {"unit"})):
+        assert {*unit, "stores"} <= set(tiers.TIERS[tier])
+        assert (set(tiers.QUICK) - unit).isdisjoint(tiers.TIERS[tier])
 
 
 def test_a_model_that_finds_something_fails_its_suite(monkeypatch: pytest.MonkeyPatch) -> None:
