@@ -67,6 +67,32 @@ def _slow_look_sees_a_past_use(site: Site) -> None:
         assert Use(site, Step("mount")).worked()
 
 
+def _btrfs_follows_a_seen_writer(site: Site, after_s: float) -> None:
+    """Let a slow look see a raw writer, and mount a btrfs after it. Its claim hides that the writer has ended."""
+    sleep(READY_S)
+    conditions = site.nodes[0].conditions
+    Use(site, Step("open", for_s=30, until="seen"))
+    sleep(1)
+    with conditions.under(Fault("slow-look", 4)):
+        play(site, [Step("reload")])
+        assert conditions.wait_for("look", 10)
+        sleep(after_s)
+        with conditions.under(Fault("late-answers", 2.5, "grant")):
+            assert Use(site, Step("fsconfig")).worked()
+
+
+@story(Setup(takeover="reserve", stack="btrfs"))
+def _btrfs_after_a_slow_look(site: Site) -> None:
+    """The look has ended when the mount begins."""
+    _btrfs_follows_a_seen_writer(site, 4.1)
+
+
+@story(Setup(takeover="reserve", stack="btrfs"))
+def _btrfs_during_a_slow_look(site: Site) -> None:
+    """The look ends while the mount waits for its lease."""
+    _btrfs_follows_a_seen_writer(site, 1.5)
+
+
 @story(Setup(install_s=1))
 def _counted_file_beside_an_older_one(site: Site) -> None:
     """A database has its disk open since before the installation. A connection opens it too, and ends first."""

@@ -75,6 +75,7 @@ class UncountedUses:
         self._looked = True
         self._devices.unseen = False
         self.unconfirmed = frozenset(dev for dev in new if self._counts.closed(dev) != self._closed.get(dev, 0))
+        self._devices.forget_ended_uses(self.unconfirmed)  # now: the claim of a btrfs that waits would hide their end
         self.wanted |= bool(self.unconfirmed or (new and late))  # what was found late may be over by now
 
     async def _scan(self, devices: tuple[DevNum, ...]) -> Mapping[DevNum, Usage]:
@@ -106,6 +107,8 @@ class UncountedUses:
         if self._counts.permitted(dev):
             return False
         waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
+        # Such a claim also hides that a counted use has ended since the look. A cleared device has no other kind.
+        waits |= dev not in self._older.doubted and self._counts.claim_ns(dev) > 0
         self.wanted |= waits
         return not waits
 
