@@ -244,6 +244,21 @@ def _unreserved_use_beside_a_joiner(site: Site) -> None:
     assert until(lambda: site.nodes[1].conditions.had(("unreserved",), 1), 1)
 
 
+@story(Setup(takeover="reserve", stack="volumes"))
+def _unreserved_use_beside_a_hung_joiner(site: Site) -> None:
+    """The same, but the command that reserves hangs for six seconds."""
+    sleep(READY_S)
+    Use(site, Step("mount", for_s=3))
+    assert site.nodes[0].conditions.wait_for("reserve", 1)
+    sleep(0.002)
+    with site.nodes[0].conditions.under(Fault("hung-disks", aim="reserve")):
+        Use(site, Step("mount", 1, for_s=8, disk=1))
+        assert site.nodes[1].conditions.wait_for("keys", 1)
+        play(site, [Step("disk-down", 1, for_s=0.004)])
+        sleep(6)
+    assert site.nodes[1].conditions.had(("unreserved",), 7)
+
+
 @story(Setup(takeover="reserve", stack="volumes", ttl_s=12))
 def _daemon_dies_before_it_reserves(site: Site) -> None:
     """The next daemon adopts a lease that was never used. During its first look, that is no lost reservation."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import itertools
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
@@ -14,7 +15,8 @@ from typing import TypeVar
 from enforcer.cluster.rosters import Rosters
 from enforcer.lost._eviction import Eviction
 from enforcer.model.errors import EnforcerError, StoreUnavailable
-from enforcer.model.request_clock import during, own_limits
+from enforcer.model.lease import Guarantee, Liveness
+from enforcer.model.request_clock import during, left_s, own_limits
 from enforcer.model.reservation import Kind, Report
 from enforcer.model.resource import DevNum
 from enforcer.model.roster import Boot, Member, Role, Roster
@@ -157,13 +159,20 @@ class Membership:
         """Before a use without a reservation, wait a while for each node that may be about to reserve. Raises nothing.
 
         Such a node gives its reservation up when it sees our lease, but our writes would have failed by then.
+        A live one gets half of the caller's time, because its command may hang. The later stages need the rest.
         """
+        rest_s = left_s() / 2
         with contextlib.suppress(EnforcerError):
-            for _ in range(joining.PATIENCE):
+            for looks in itertools.count(1):
                 roster = await self.read()
-                if not any(m.role is Role.IDLE and roster.leases_of(m.boot) for m in roster.without(self.me).members):
+                idle = (m.boot for m in roster.without(self.me).members if m.role is Role.IDLE)
+                leases = [held for boot in idle for held in roster.leases_of(boot)]
+                if not leases:
                     return
                 await asyncio.sleep(WAIT_S)
+                live = any(h.liveness is Liveness.LIVE and h.lease.guarantee is Guarantee.RESERVATION for h in leases)
+                if looks >= joining.PATIENCE and not (live and left_s() > rest_s):
+                    return
 
     async def objection(self, goal: Goal) -> str:
         """Say why :meth:`pursue` would refuse at once, or "". It changes nothing, and raises nothing."""
