@@ -301,6 +301,11 @@ async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_res
     assert [await plain.mount(P1), await node.mount(P2)] == ["", ""]
     assert all(plain.writes() + node.writes()) and world.holders() == {"node-1": "none", "node-2": "none"}
     assert "node-1 uses it without a reservation" in node.noticed("unreserved")[0]
+    assert await node.mount(P3) == ""
+    (warning,) = node.noticed("unreserved")
+    await node.umount(P2)
+    await node.umount(P3)
+    assert await node.mount(P2) == "" and node.noticed("unreserved") == [warning, warning]
 
 
 @story
