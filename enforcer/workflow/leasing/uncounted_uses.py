@@ -74,7 +74,7 @@ class UncountedUses:
         new = await self._note(look.result())
         self._looked = True
         self._devices.unseen = False
-        self.unconfirmed = frozenset(dev for dev in new if self._counts.closed(dev) != self._closed.get(dev, 0))
+        self.unconfirmed = frozenset(filter(self._has_closed_a_file, new))
         self._devices.forget_ended_uses(self.unconfirmed)  # now: the claim of a btrfs that waits would hide their end
         self.wanted |= bool(self.unconfirmed or (new and late))  # what was found late may be over by now
 
@@ -100,6 +100,10 @@ class UncountedUses:
         self._older.other_users = {dev for dev in hidden if not _users(found[dev]) <= counted.get(dev, set())}
         return {dev for dev in uncounted if self._devices.uses.noted(dev) and dev not in before}
 
+    def _has_closed_a_file(self, dev: DevNum) -> bool:
+        """Tell whether a counted file of the device was closed since the look began."""
+        return self._counts.closed(dev) != self._closed.get(dev, 0)
+
     def _is_older(self, dev: DevNum, used: Usage) -> bool:
         """Tell whether a use that a look has found may be one that the kernel has not counted."""
         if used.export:
@@ -108,7 +112,7 @@ class UncountedUses:
             return False
         waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
         # Such a claim also hides that a counted use has ended since the look. A cleared device has no other kind.
-        waits |= dev not in self._older.doubted and self._counts.claim_ns(dev) > 0
+        waits |= dev not in self._older.doubted and self._counts.claim_ns(dev) > 0 and self._has_closed_a_file(dev)
         self.wanted |= waits
         return not waits
 
