@@ -33,6 +33,7 @@ from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPor
 T = TypeVar("T")
 TRIES = 8  # of a loop that only a race makes go round more than three times
 WAIT_S = 0.4  # between two looks at another node's eviction
+_LATER_STAGES_S = 13.0  # of a caller's time: the watch of ext4's MMP mark takes 11 s
 NO_ABORT = "it does not know PREEMPT AND ABORT"
 VOLATILE = "it forgets reservations when it loses power; reservation_volatile = true in [lost] accepts that"
 
@@ -159,9 +160,8 @@ class Membership:
         """Before a use without a reservation, wait a while for each node that may be about to reserve. Raises nothing.
 
         Such a node gives its reservation up when it sees our lease, but our writes would have failed by then.
-        A live one gets half of the caller's time, because its command may hang. The later stages need the rest.
+        A live one gets the time that the caller can spare, because its command may hang.
         """
-        rest_s = left_s() / 2
         with contextlib.suppress(EnforcerError):
             for looks in itertools.count(1):
                 roster = await self.read()
@@ -171,7 +171,7 @@ class Membership:
                     return
                 await asyncio.sleep(WAIT_S)
                 live = any(h.liveness is Liveness.LIVE and h.lease.guarantee is Guarantee.RESERVATION for h in leases)
-                if looks >= joining.PATIENCE and not (live and left_s() > rest_s):
+                if looks >= joining.PATIENCE and not (live and left_s() > _LATER_STAGES_S):
                     return
 
     async def objection(self, goal: Goal) -> str:
