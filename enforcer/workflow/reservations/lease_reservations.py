@@ -74,7 +74,7 @@ class Reservations:
         self.fitness = Fitness(devices, disks, multipathd)
         self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
         self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
-        self._warned: dict[str, str] = {}  # the same, as far as it needs no new warning
+        self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[Step]] = {}
         self._untidy: set[str] = set()
@@ -141,7 +141,7 @@ class Reservations:
         for lun, named in luns.items():
             if not named:
                 self.trouble.pop(lun, None)
-                self._warned.pop(lun, None)
+                self._recorded.pop(lun, None)
                 continue
             member = self.member(lun)
             if in_use:
@@ -225,8 +225,8 @@ class Reservations:
         lun = lease.resource.lun
         if not self.wanted or any(each.mode is not Mode.PR for each in others):
             return
-        if self._warned.get(lun, "").endswith(joining.WITHOUT):
-            del self._warned[lun]  # that cause comes and goes, so the next use is news
+        if self._recorded.get(lun, "").endswith(joining.WITHOUT):
+            del self._recorded[lun]  # that cause comes and goes, so the next use is news
         member = self._members.get(lun)
         unsure = self._luns.may_be_ours(lun) and (member is None or not member.known)
         if lease.guarantee is Guarantee.RESERVATION or unsure or (member is not None and member.entry is not None):
@@ -347,10 +347,11 @@ class Reservations:
         return Goal(member.newcomer(), kind, victims=frozenset(victims), nvme=member.ports.nvme)
 
     def _troubled(self, lun: str, trouble: str) -> None:
-        if trouble and trouble != self._warned.get(lun):
+        if trouble and trouble != self.trouble.get(lun):
             log.warning("%s: no reservation is used: %s", lun, trouble)
+        if trouble and trouble != self._recorded.get(lun):
             self._notice("unreserved", f"{lun}: no reservation is used: {trouble}")
-        self.trouble[lun] = self._warned[lun] = trouble
+        self.trouble[lun] = self._recorded[lun] = trouble
 
     def _may_have_keys(self, lun: str) -> bool:
         return self._luns.named(lun) or lun in self._luns.keys.luns

@@ -296,7 +296,7 @@ async def test_a_member_stays_until_its_last_part_goes_and_the_reservation_outla
 
 
 @story
-async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_reservation(world: World) -> None:
+async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_reservation(world: World, caplog) -> None:
     plain, node = world.node("node-1", "map", named="other"), world.node("node-2", "map")
     assert [await plain.mount(P1), await node.mount(P2)] == ["", ""]
     assert all(plain.writes() + node.writes()) and world.holders() == {"node-1": "none", "node-2": "none"}
@@ -306,6 +306,7 @@ async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_res
     await node.umount(P2)
     await node.umount(P3)
     assert await node.mount(P2) == "" and node.noticed("unreserved") == [warning, warning]
+    assert caplog.messages.count(warning) == 1, "each use has its audit record, but the journal is not flooded"
 
 
 @story
