@@ -45,6 +45,7 @@ from enforcer.cluster.etcd.http1 import Connection, Endpoint, SpeaksHttp2
 from enforcer.cluster.etcd.members import ONLY_GRPC, Unable, unable
 from enforcer.cluster.etcd.tries import Tries
 from enforcer.model.errors import BadConfiguration, EnforcerError, StoreUnavailable
+from enforcer.model.side_by_side import first_answer
 
 if TYPE_CHECKING:
     from enforcer.cluster.etcd.tls import Tls  # loads OpenSSL, which the keeper holds only where it speaks TLS
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
 PER_TRY_S = 0.7
 MAX_IDLE = 4  # connections kept per endpoint
 PAUSE_S = 0.02  # between two tries
+_AGAIN_S = 2.0  # for each try beyond the budget: a store that is slow must get few of them
 HOME_S = 60.0  # after which the first member is tried again, by a request that may be sent twice
 LOOK_S = 1.0  # at most, at the end of a budget, to find out why there was no answer
 SPARE_S = 1.0  # at most, of a budget, left to the caller: its own time-out must not come before our reason
@@ -213,14 +215,30 @@ class EtcdClient:
                 return answer
             asking = asyncio.ensure_future(self._why(call, look_s))
             try:
-                watch = partial(self._watch, call, look_s)
-                if self._slow_s and (late := await call.tries.outlast(watch, self._slow_s)):
-                    return self._answered(*late)
+                if self._slow_s and (answer := await self._overrun(call, look_s)) is not None:
+                    return answer
                 why = await asking
             finally:
                 asking.cancel()
         hint = call.last.remedy if call.last is not None and call.last.remedy else "enforcer doctor"
         raise StoreUnavailable(f"the lease store did not answer: {why}", hint=hint)
+
+    async def _overrun(self, call: _Call, look_s: float) -> Json | None:
+        """Wait beyond the budget while a member that was asked runs. Raises EtcdRefused, StoreUnavailable.
+
+        That member may be slow, or a short outage has lost all tries. So a request that may be repeated is sent again.
+        """
+
+        async def wait() -> Json | None:
+            late = await call.tries.outlast(partial(self._watch, call, look_s), self._slow_s)
+            return self._answered(*late) if late else None
+
+        if not call.retry:
+            return await wait()
+        end = asyncio.get_running_loop().time() + self._slow_s
+        again = _Call(call.request, True, max(call.per_try_s, _AGAIN_S), end, call.term)
+        with contextlib.closing(again.tries):
+            return await first_answer([wait, partial(self._in_turn, again)], 0.0, lambda _: False)
 
     async def _in_turn(self, call: _Call) -> Json | None:
         """Ask one member after the other, until the call's time is over. Raises EtcdRefused, StoreUnavailable."""
