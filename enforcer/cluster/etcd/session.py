@@ -24,6 +24,7 @@ session then. Until that, this node begins nothing new and is stranded to the ot
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from enforcer.cluster.etcd.api import Etcd, get, if_created_at, put
 from enforcer.cluster.etcd.client import EtcdCaller
@@ -34,10 +35,12 @@ from enforcer.model.deadlines import Deadlines
 from enforcer.model.errors import BadConfiguration, LeaseLost, StoreUnavailable
 from enforcer.model.guarantee import Tiers
 from enforcer.model.lease import Holder
+from enforcer.model.side_by_side import first_answer
 
 CALL_S = 3.0  # budget of one call that no caller limits
-OPEN_S = 10.0  # of a write that opens a session: nobody waits for it, and the disk of etcd may be slow
+OPEN_S = 10.0  # of a write that opens a session: the disk of etcd may be slow
 POLL_S = 0.2  # while an old session runs out
+_COPIES, _AGAIN_S = 5, 2.0  # that write is sent so often at most, and again after so long without an answer
 
 
 class EtcdSession:
@@ -167,19 +170,22 @@ class EtcdSession:
         t0 = boot_ns()
         lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
+        write = partial(
+            self._etcd.write,
+            [if_created_at(self._layout.node(node), 0), if_created_at(self._layout.fence(node, boot_id), 0)],
+            [put(self._layout.node(node), write_node(self.holder), lease=lease)],
+            budget_s=max(CALL_S, OPEN_S),
+        )
         try:
-            answer = await self._etcd.write(
-                [
-                    if_created_at(self._layout.node(node), 0),
-                    if_created_at(self._layout.fence(node, boot_id), 0),
-                ],
-                [put(self._layout.node(node), write_node(self.holder), lease=lease)],
-                budget_s=max(CALL_S, OPEN_S),
-            )
+            # A lost write looks like a slow one, and a fence agent waits only seconds for the session of a new boot.
+            # Only one copy can succeed, and none outlives its TTL lease.
+            answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
         except StoreUnavailable:
             return False  # perhaps it was written: the next look tells
         if not answer.succeeded:
-            await self._etcd.lease_revoke(lease, budget_s=CALL_S)
+            found = await self._look()
+            if found is None or found[1] != lease:  # else an earlier copy has opened the session
+                await self._etcd.lease_revoke(lease, budget_s=CALL_S)
             return False
         self._renewed_ns = t0
         self.facts = SessionFacts(lease, answer.revision, ttl_s)

@@ -124,6 +124,27 @@ def test_a_session_whose_answer_was_lost_is_found_again(etcd_cluster: Cluster, e
     play(etcd_cluster, scenario)
 
 
+def test_a_write_that_is_held_up_delays_no_session_and_does_not_end_it_later(
+    etcd_cluster: Cluster, etcd: EtcdServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(etcd_session, "_AGAIN_S", 0.1)
+    monkeypatch.setattr(etcd_session, "OPEN_S", 1000.0)
+
+    async def scenario(c: Cluster) -> None:
+        async with Proxy(etcd.url) as proxy:
+            proxy.fate = "delay"
+            proxy.wanted = lambda request: b"request_put" in request and proxy.met == 0
+            one = session(c, "boot-1", "s1", url=proxy.url)
+            async with asyncio.timeout(25):  # less than the client gives one try
+                facts = await one.open()
+            proxy.go.set()
+            await asyncio.sleep(0.1)
+            await one.renew()
+            assert (proxy.met, one.facts) == (1, facts)
+
+    play(etcd_cluster, scenario)
+
+
 def test_a_renewal_whose_second_half_is_silent_tells_why_and_moves_no_deadline(
     etcd_cluster: Cluster, etcd: EtcdServer
 ) -> None:

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The network loses a request to etcd without a word, and works again afterwards."""
+
+import pytest
+from lab_site import TTL_S, away, check, hold, works
+
+from tools.simulation._quiet import QUIET_S, Attempt
+from tools.simulation.conditions import Fault
+from tools.simulation.messages import NO_SESSION
+from tools.simulation.scheduler import sleep, until
+from tools.simulation.steps import Step
+from tools.simulation.story import hit
+from tools.simulation.uses import Use
+
+
+@pytest.mark.parametrize("fault", ["away", "stuck-writes", "late-answers"])
+def test_a_node_that_has_booted_again_is_not_switched_off_for_one_lost_write_of_its_session(fault):
+    def story(site):
+        one, two = site.nodes
+        hold(site, "open")
+        sleep(TTL_S)
+        one.power_off()
+        one.power_on()
+        assert until(lambda: one.name not in site.etcd.records("node/"), TTL_S, every_s=0.001)
+        hit(site, Fault(fault, 8, "record"))
+        Use(site, Step("open", 1))  # it has the fence agent started
+        assert until(lambda: one.name in site.etcd.records("node/"), 20)
+        sleep(2 * TTL_S + 0.5)  # the first write, or its answer, arrives meanwhile
+        assert not one.conditions.had((NO_SESSION,), 2 * TTL_S), "the session has not lasted"
+        assert one.boot.host.on and works(site, "open", 1) and works(site, "open"), two.refusals
+
+    check(story, agents="on-demand")
+
+
+def test_an_outage_that_loses_all_tries_of_a_read_does_not_outlast_its_end():
+    def story(site):
+        one = site.nodes[0]
+        sleep(QUIET_S)
+        with away(one):
+            assert until(lambda: one.conditions.lost_s("daemon", TTL_S) >= 4, TTL_S, every_s=0.001)
+        sleep(2 * QUIET_S)  # a daemon that has read nothing for so long must join the cluster again
+        Attempt(site, Step("mount")).must_work("stuck")
+
+    check(story)
