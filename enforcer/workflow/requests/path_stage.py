@@ -22,15 +22,18 @@ class PathStage:
         found, table = request.found, request.found.named
         if table is None or found.fstype != "multipath" or found.device is None:
             return GO_ON
-        if not any(self._reservations.concerns(r.lun) for r in found.device.resources):
-            return GO_ON
-        request.unfinished = True  # at the deadline, the kernel must not let the table pass
-        with own_limits():  # multipathd waits for this, and looks after no other path meanwhile
-            reason = await self._reservations.admit(table.dev, (found.device, *found.others))
-        if reason:
-            generation = self._policy.now.generation
-            return Verdict(
-                Effect.REFUSE, errno.EBUSY, Source.STORE, reason, generation=generation, remedy="enforcer status"
-            )
-        request.unfinished = False
+        paths = (found.device, *found.others)
+        if any(self._reservations.concerns(r.lun) for r in found.device.resources):
+            request.unfinished = True  # at the deadline, the kernel must not let the table pass
+            with own_limits():  # multipathd waits for this, and looks after no other path meanwhile
+                reason = await self._reservations.admit(table.dev, paths)
+            if reason:
+                generation = self._policy.now.generation
+                return Verdict(
+                    Effect.REFUSE, errno.EBUSY, Source.STORE, reason, generation=generation, remedy="enforcer status"
+                )
+            request.unfinished = False
+        # The next stage permits such a table. Any other needs a lease, and its own join must not wait for it.
+        if self._reservations.wanted and found.carrier and not found.problem:
+            self._reservations.paths.loads.begin(request.entry.tid, request.entry.arg, (path.dev for path in paths))
         return GO_ON

@@ -312,7 +312,7 @@ class Reservations:
                     await self._do_without(member, step.why)
         except EnforcerError as error:
             return why(error)
-        trouble = step.why if step.end is End.REFUSED else await self.paths.withhold(member)
+        trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)
         # The guard has no entry for a map that has just got another table, and would refuse the use.
         if loading := [each.dev for each in member.ports.maps() if self._devices.classifier.is_loading(each.dev)]:
             await self._devices.look_at(loading)

@@ -26,6 +26,7 @@ from enforcer.storage import dmtable, key_notes
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.multipathd import MultipathdSocket
 from enforcer.storage.paths import failed_paths, is_down
+from enforcer.workflow.reservations._table_loads import TableLoads
 from enforcer.workflow.reservations.joining import DEPOSED
 from enforcer.workflow.reservations.lun_ports import MOVE_S, LunPorts, why
 from enforcer.workflow.reservations.membership import Membership
@@ -53,11 +54,19 @@ class MapPaths:
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by LUN: no path is offered while it is taken out
         self._disks, self._multipathd, self._file, self._used = disks, multipathd, run_dir / FILE, used
         self.withheld = key_notes.withheld_paths(run_dir)
+        self.loads = TableLoads(disks)
         self._soon: set[asyncio.Task[None]] = set()
         self._keys: dict[tuple[str, str], int] = {}
         with contextlib.suppress(OSError, ValueError):
             rows = map(str.split, (run_dir / _KEYS).read_text().splitlines())
             self._keys = {(lun, disk): int(key, 16) for lun, disk, key in rows if (lun, disk) in self.withheld}
+
+    async def after_join(self, member: Membership) -> str:
+        """Do as :meth:`withhold`, also for a table that has passed the gate before the join, and is loaded after it."""
+        unregistered = {path.dev for path in member.ports.paths()} - member.registered
+        if member.role in WRITING and not await self.loads.await_end(unregistered):
+            return "a table with an unregistered path is still being loaded into its map"
+        return await self.withhold(member)
 
     async def withhold(self, member: Membership) -> str:
         """Take the unregistered and the dead paths out of a writer's map. Says why an unregistered one stays, or "".
