@@ -2,15 +2,23 @@
 """The network loses a request to etcd without a word, and works again afterwards."""
 
 import pytest
-from lab_site import TTL_S, away, check, hold, works
+from lab_site import TTL_S, away, check, hold, works, writable
 
 from tools.simulation._quiet import QUIET_S, Attempt
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import NO_SESSION
+from tools.simulation.play import play
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
 from tools.simulation.story import hit
 from tools.simulation.uses import Use
+
+
+def reboot_until_its_session_ends(site):
+    one = site.nodes[0]
+    one.power_off()
+    one.power_on()
+    assert until(lambda: one.name not in site.etcd.records("node/"), 2 * TTL_S, every_s=0.001)
 
 
 @pytest.mark.parametrize("fault", ["away", "stuck-writes", "late-answers"])
@@ -19,9 +27,7 @@ def test_a_node_that_has_booted_again_is_not_switched_off_for_one_lost_write_of_
         one, two = site.nodes
         hold(site, "open")
         sleep(TTL_S)
-        one.power_off()
-        one.power_on()
-        assert until(lambda: one.name not in site.etcd.records("node/"), TTL_S, every_s=0.001)
+        reboot_until_its_session_ends(site)
         hit(site, Fault(fault, 8, "record"))
         Use(site, Step("open", 1))  # it has the fence agent started
         assert until(lambda: one.name in site.etcd.records("node/"), 20)
@@ -30,6 +36,35 @@ def test_a_node_that_has_booted_again_is_not_switched_off_for_one_lost_write_of_
         assert one.boot.host.on and works(site, "open", 1) and works(site, "open"), two.refusals
 
     check(story, agents="on-demand")
+
+
+def test_a_session_that_has_taken_long_to_open_gets_no_disk_cut():
+    def story(site):
+        one = site.nodes[0]
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("away", aim="record"))
+        with one.conditions.under(Fault("away", aim="record")):
+            sleep(7)
+        assert until(lambda: works(site, "open"), 20, every_s=0.1)
+        hold(site, "open")
+        sleep(2 * TTL_S)
+        assert writable(one) == ["sda"]
+
+    check(story, takeover="cut")
+
+
+def test_a_write_that_was_given_up_does_not_bring_an_ended_session_back():
+    def story(site):
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("late-writes", 5, "record"))
+        assert until(lambda: site.nodes[0].name in site.etcd.records("node/"), 2, every_s=0.01)
+        sleep(2.1)  # it has been renewed
+        play(site, [Step("expire")])
+        site.network.let_arrive("late-writes")
+        sleep(0.01)
+        assert site.nodes[0].name not in site.etcd.records("node/")
+
+    check(story)
 
 
 def test_an_outage_that_loses_all_tries_of_a_read_does_not_outlast_its_end():

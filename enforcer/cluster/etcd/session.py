@@ -181,12 +181,14 @@ class EtcdSession:
             # Only one copy can succeed, and none outlives its TTL lease.
             answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
         except StoreUnavailable:
-            return False  # perhaps it was written: the next look tells
-        if not answer.succeeded:
+            answer = None
+        if answer is None or not answer.succeeded:
             found = await self._look()
-            if found is None or found[1] != lease:  # else an earlier copy has opened the session
-                await self._etcd.lease_revoke(lease, budget_s=CALL_S)
+            if found is None or found[1] != lease:  # else a copy has opened the session, and its answer is missing
+                await self._etcd.lease_revoke(lease, budget_s=CALL_S)  # so no copy opens it later
             return False
+        if boot_ns() - t0 > _AGAIN_S * 1e9:
+            return False  # its deadline may be close already, so it is renewed before anybody relies on it
         self._renewed_ns = t0
         self.facts = SessionFacts(lease, answer.revision, ttl_s)
         return True
