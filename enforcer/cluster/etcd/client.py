@@ -116,6 +116,7 @@ class _Call:
     end: float
     term: int
     tries: Tries[Json] = field(default_factory=Tries)
+    pause_s: float = PAUSE_S
     sent: bool = False  # by the latest try
     last: _NoAnswer | None = None
 
@@ -236,7 +237,7 @@ class EtcdClient:
         if not call.retry:
             return await wait()
         end = asyncio.get_running_loop().time() + self._slow_s
-        again = _Call(call.request, True, max(call.per_try_s, _AGAIN_S), end, call.term)
+        again = _Call(call.request, True, max(call.per_try_s, _AGAIN_S), end, call.term, pause_s=PER_TRY_S)
         with contextlib.closing(again.tries):
             return await first_answer([wait, partial(self._in_turn, again)], 0.0, lambda _: False)
 
@@ -266,7 +267,7 @@ class EtcdClient:
                 break
             if not call.retry:
                 call.tries.close()  # it has not sent its request, and must not send it later
-            await asyncio.sleep(min(PAUSE_S, max(0.0, left)))
+            await asyncio.sleep(min(call.pause_s, max(0.0, left)))
         return None
 
     def _answered(self, member: Endpoint, answer: Json) -> Json:
