@@ -15,6 +15,7 @@ from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.dmtable import Loader
 
 _POLL_S = 0.02  # no event tells of a load that fails
+_FORGET_S = 1.0  # another thread may get the id of one that has ended, and would seem to load while it runs
 _WAIT_S = 8.0  # where no caller waits
 _SPARE_S = 1.0  # of a caller's time, so that its refusal names the cause
 
@@ -28,8 +29,8 @@ class TableLoads:
 
     def begin(self, tid: int, address: int, paths: Iterable[DevNum]) -> None:
         """Note that a thread is permitted to load its table at this address."""
-        self._loads.pop(tid, None)
-        self._forget_ended()
+        if not self._loads:
+            asyncio.get_running_loop().call_later(_FORGET_S, self._forget_ended)
         self._loads[tid] = Loader(tid, address, proc=self._disks.root / "proc"), frozenset(paths)
 
     async def await_end(self, paths: Collection[DevNum]) -> bool:
@@ -44,3 +45,5 @@ class TableLoads:
 
     def _forget_ended(self) -> None:
         self._loads = {tid: (loader, paths) for tid, (loader, paths) in self._loads.items() if loader.loading()}
+        if self._loads:
+            asyncio.get_running_loop().call_later(_FORGET_S, self._forget_ended)

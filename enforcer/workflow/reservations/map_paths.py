@@ -64,7 +64,7 @@ class MapPaths:
     async def after_join(self, member: Membership) -> str:
         """Do as :meth:`withhold`, also for a table that has passed the gate before the join, and is loaded after it."""
         unregistered = {path.dev for path in member.ports.paths()} - member.registered
-        if member.role in WRITING and not await self.loads.await_end(unregistered):
+        if member.role in WRITING and not member.ports.nvme and not await self.loads.await_end(unregistered):
             return "a table with an unregistered path is still being loaded into its map"
         return await self.withhold(member)
 
