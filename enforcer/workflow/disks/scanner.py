@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 
 from enforcer.kernel.tables import Tables
 from enforcer.model.resource import Device, DevNum
@@ -160,7 +161,11 @@ class Scanner:
             dev = device.dev
             if generation(dev) != before or (before is None and not opened):
                 continue
-            if look > self._catalogue.last_look.get(dev, 0):
+            if before is None and dev in self._classifier.gone:
+                # To classify it would bring it back for good, because no further event tells that it has gone.
+                known = self._catalogue.known.get(dev)
+                found[dev] = replace(known.device, problem=device.problem) if known else device
+            elif look > self._catalogue.last_look.get(dev, 0):
                 self._catalogue.last_look[dev] = look
                 found[dev] = self.classify(dev, device).device
             elif dev in self._catalogue.known and not self._classifier.is_loading(dev):

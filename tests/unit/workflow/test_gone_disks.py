@@ -72,6 +72,24 @@ def test_the_lease_goes_when_the_disk_is_deleted_and_its_requests_have_ended(hos
     run(scenario())
 
 
+def test_a_late_request_for_a_deleted_disk_does_not_keep_it_among_the_disks_of_its_lun(host):
+    async def scenario():
+        await in_use(host, bare)
+        (resource,) = host.device("sda").resources
+        host.delete("sda")
+        (asked,) = await host.devices.find([host.numbers["sda"]])
+        assert asked.problem and asked.resources == (resource,)
+        host.disk("sdb")
+        host.disks.write(host.number("sdb"), 0, b"")
+        await host.devices.look_at([host.number("sdb")])  # as for its event: a look at all would find the other gone
+        host.count("sda", 0)
+        assert await host.held() == 0
+        host.devices.classifier.forget_closed()
+        assert [disk.name for disk in host.devices.exactly(resource)] == ["sdb"]
+
+    run(scenario())
+
+
 def test_the_daemons_own_loop_gives_it_back(host, monkeypatch):
     monkeypatch.setattr(releases, "ALL_S", 0.01)
 
