@@ -191,18 +191,21 @@ class Keeper:
         try:
             while True:
                 try:
+                    is_due = False
                     if session.facts is None:
+                        began_ns = boot_ns()
                         opened = await session.open()
                         self._write_deadline(session.deadline_ns)  # nothing is promised before its end is known
                         self._write_session(opened, self._lifeline.tiers)
                         self._in_force.granted(opened.ttl_s, session.least_ttl_s)
                         pause_s = renew_s(self._settings, opened.ttl_s)
                         log.info("session of %s is open, ttl %d s", self._holder.node, opened.ttl_s)
+                        is_due = boot_ns() - began_ns > pause_s * 1e9  # its deadline may count from so long ago
                     else:
                         await session.renew(budget_s=max(pause_s, session.facts.ttl_s / 4))  # etcd may be slow
                     told, ours = "", True
                     self._lifeline.until(session.last_pet_ns)
-                    await self._until_next(session.deadline_ns, pause_s, session)
+                    await self._until_next(session.deadline_ns, 0 if is_due else pause_s, session)
                     continue
                 except LeaseLost as lost:
                     told, ours = self._tell(told, f"the session is lost: {lost}"), True

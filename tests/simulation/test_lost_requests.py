@@ -4,6 +4,7 @@
 import pytest
 from lab_site import TTL_S, away, check, hold, works, writable
 
+from tools.simulation import network
 from tools.simulation._quiet import QUIET_S, Attempt
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import NO_SESSION
@@ -18,7 +19,7 @@ def reboot_until_its_session_ends(site):
     one = site.nodes[0]
     one.power_off()
     one.power_on()
-    assert until(lambda: one.name not in site.etcd.records("node/"), 2 * TTL_S, every_s=0.001)
+    assert until(lambda: one.name not in site.etcd.records("node/"), 2 * site.setup.ttl_s, every_s=0.001)
 
 
 @pytest.mark.parametrize("fault", ["away", "stuck-writes", "late-answers"])
@@ -51,6 +52,41 @@ def test_a_session_that_has_taken_long_to_open_gets_no_disk_cut():
         assert writable(one) == ["sda"]
 
     check(story, takeover="cut")
+
+
+def test_a_session_that_is_found_again_after_lost_renewals_gets_no_disk_cut(monkeypatch):
+    kind = network._kind
+    monkeypatch.setattr(network, "_kind", lambda body: "renewal" if "ID" in body else kind(body))
+
+    def story(site):
+        one = site.nodes[0]
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("late-answers", 8, "record"))
+        with one.conditions.under(Fault("away", aim="renewal")) as outage:
+            assert until(lambda: outage.hits, 10, every_s=0.01)
+            sleep(6.5)
+        assert until(lambda: works(site, "open"), 20, every_s=0.1)
+        hold(site, "open")
+        sleep(2 * TTL_S)
+        assert writable(one) == ["sda"]
+
+    check(story, takeover="cut")
+
+
+def test_nothing_that_was_sent_while_a_session_was_opened_ends_it_later():
+    def story(site):
+        one = site.nodes[0]
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("late-writes", 5, "record"))
+        with one.conditions.under(Fault("stuck-writes", aim="record")):  # they arrive when a use begins
+            sleep(0.1)
+        site.network.let_arrive("late-writes")
+        assert until(lambda: works(site, "open"), 20, every_s=0.1)
+        hold(site, "open")
+        sleep(TTL_S)
+        assert writable(one) == ["sda"]
+
+    check(story, takeover="cut", ttl_s=30)
 
 
 def test_a_write_that_was_given_up_does_not_bring_an_ended_session_back():

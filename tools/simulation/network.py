@@ -51,7 +51,8 @@ class Network:
     def _send(self, conditions: Conditions, connection: Connection, data: bytes) -> None:
         head, _, payload = data.partition(b"\r\n\r\n")
         body = json.loads(payload or b"{}")
-        kind = _kind(body)
+        path = head.split()[1].decode()
+        kind = "record" if path.endswith("/revoke") else _kind(body)
         conditions.cue(kind)
         dice = world.thread.process.dice
         fault = conditions.hit(FAULTS if kind in WRITES else _OF_ALL, kind) or Fault("")
@@ -61,7 +62,7 @@ class Network:
         sender = f"{world.thread.process.name}, sent at {world.now:.3f}"
 
         def arrival(back_s: float | None) -> None:
-            answer = self._etcd.call(head.split()[1].decode(), body, sender)
+            answer = self._etcd.call(path, body, sender)
             if back_s is not None:
                 world.after(back_s, connection.deliver, _response(*answer))
 

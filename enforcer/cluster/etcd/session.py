@@ -24,6 +24,7 @@ session then. Until that, this node begins nothing new and is stranded to the ot
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from functools import partial
 
 from enforcer.cluster.etcd.api import Etcd, get, if_created_at, put
@@ -58,6 +59,7 @@ class EtcdSession:
         self._ttl_s = ttl_s
         self._tiers = tiers or Tiers()
         self._renewed_ns = 0
+        self._unused = 0  # the id of a TTL lease with which no session has been opened yet
 
     @property
     def deadline_ns(self) -> int:
@@ -168,7 +170,7 @@ class EtcdSession:
     async def _create(self) -> bool:
         node, boot_id = self.holder.node, self.holder.boot_id
         t0 = boot_ns()
-        lease, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
+        lease, ttl_s = await self._ttl_lease()
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         write = partial(
             self._etcd.write,
@@ -181,21 +183,30 @@ class EtcdSession:
             # Only one copy can succeed, and none outlives its TTL lease.
             answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
         except StoreUnavailable:
-            answer = None
-        if answer is None or not answer.succeeded:
-            found = await self._look()
-            if found is None or found[1] != lease:  # else a copy has opened the session, and its answer is missing
-                await self._etcd.lease_revoke(lease, budget_s=CALL_S)  # so no copy opens it later
-            return False
+            return False  # perhaps it was written: the next look tells
+        if not answer.succeeded:
+            return False  # perhaps by another copy
         if boot_ns() - t0 > _AGAIN_S * 1e9:
             return False  # its deadline may be close already, so it is renewed before anybody relies on it
         self._renewed_ns = t0
-        self.facts = SessionFacts(lease, answer.revision, ttl_s)
+        self.facts, self._unused = SessionFacts(lease, answer.revision, ttl_s), 0
         return True
+
+    async def _ttl_lease(self) -> tuple[int, int]:
+        """Renew the TTL lease of the last try, or get a new one. Returns its id and its seconds.
+
+        So a write of that try which is still on its way ends with the session. The lease is never revoked instead: that
+        request could be late too, and end a session under which this node writes.
+        """
+        if self._unused:
+            with contextlib.suppress(LeaseLost):
+                return self._unused, await self._etcd.lease_keepalive(self._unused, budget_s=CALL_S)
+        self._unused, ttl_s = await self._etcd.lease_grant(self._ttl_s, budget_s=max(CALL_S, OPEN_S))
+        return self._unused, ttl_s
 
     async def _attach(self, lease: int, created: int) -> SessionFacts:
         t0 = boot_ns()
         ttl_s = await self._etcd.lease_keepalive(lease, budget_s=CALL_S)
         self._renewed_ns = t0
-        self.facts = SessionFacts(lease, created, ttl_s)
+        self.facts, self._unused = SessionFacts(lease, created, ttl_s), 0
         return self.facts
