@@ -90,6 +90,19 @@ def test_a_late_request_for_a_deleted_disk_does_not_keep_it_among_the_disks_of_i
     run(scenario())
 
 
+def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease_after_a_restart(host):
+    async def scenario():
+        await in_use(host, bare)
+        hardware = host.leave_sysfs("sda")
+        await restart(host)
+        await host.devices.find([host.numbers["sda"]])
+        assert await host.held() == 1
+        shutil.rmtree(hardware)
+        assert await host.held() == 0
+
+    run(scenario())
+
+
 def test_the_daemons_own_loop_gives_it_back(host, monkeypatch):
     monkeypatch.setattr(releases, "ALL_S", 0.01)
 
