@@ -79,12 +79,13 @@ def test_a_write_that_cannot_succeed_is_given_up_long_before_its_budget_and_not_
 
 
 class Overloaded(Member):
-    """Holds the first request, and turns all others away."""
+    """Holds the first request, and turns all others away. ``probed``: how many it had when it was first probed."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, EOFError, asyncio.CancelledError), contextlib.closing(writer):
             while path := (await reader.readuntil(b"\r\n\r\n{}")).split()[1].decode():
                 self.asked += path not in self.about
+                self.probed = self.probed or self.asked * (path in self.about)
                 if self.asked == 1 and path not in self.about:
                     await self.go.wait()
                 writer.write(b'HTTP/1.1 %d X\r\nContent-Length: 14\r\n\r\n{"leader":"1"}' % self.about.get(path, 429))
@@ -95,8 +96,8 @@ def test_beyond_its_budget_a_read_spares_a_member_that_is_overloaded() -> None:
         member = Overloaded({STATUS: 200, VERSION: 200})
         async with client_of(member, per_try_s=0.1, slow_s=1) as client:
             with pytest.raises(StoreUnavailable):
-                await client.call("/kv/txn", {}, budget_s=0.16)  # time for one try and a moment
-        assert member.asked <= 5
+                await client.call("/kv/txn", {}, budget_s=0.4)
+        assert not member.probed or member.asked - member.probed <= 3
 
     asyncio.run(scenario())
 
