@@ -23,6 +23,7 @@ from tools.simulation.messages import LAPSE, OUSTED
 from tools.simulation.play import READY_S, play
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
+from tools.simulation.story import hit
 from tools.simulation.uses import Use
 
 
@@ -179,3 +180,19 @@ def test_a_new_daemon_with_slow_disks_promises_the_reservation_that_the_node_has
         assert works(site, "open", 1, disk=1)
 
     check(story, takeover="reserve", stack="partitions")
+
+
+def test_a_node_leaves_the_lun_with_its_last_lease_although_an_earlier_release_has_no_answer_yet():
+    """Otherwise it stays a writer without a lease, and the next node evicts it."""
+
+    def story(site):
+        first, second = hold(site, "open"), hold(site, "open", disk=1)
+        first.thread.wake()
+        hit(site, Fault("stuck-writes", aim="release"))
+        end(second)
+        assert until(lambda: len(site.etcd.records(f"res/{site.luns[0].name}/")) == 1, 10, every_s=0.001)
+        assert not site.luns[0].array.keys
+        hold(site, "open")
+        assert site.luns[0].array.type
+
+    check(story, stack="volumes", takeover="reserve")
