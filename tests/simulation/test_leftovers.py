@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """A record that outlives its use goes by itself, and raises no alarm meanwhile."""
 
-from lab_site import TTL_S, check, end, hold, leases, records
+from lab_site import TTL_S, ask, away, check, end, hold, leases, records, writable
 
 from tools.simulation.conditions import Fault
 from tools.simulation.play import READY_S, begin
@@ -66,3 +66,16 @@ def test_the_note_of_a_hung_daemon_hides_no_conflict_for_long():
         assert until(lambda: "conflict" in {record["kind"] for record in records(two)}, 25, every_s=1)
 
     check(story, stack="btrfs")
+
+
+def test_a_lease_that_is_kept_for_the_dirty_pages_of_a_cut_disk_goes_with_their_reader():
+    def story(site):
+        one = site.nodes[0]
+        use = hold(site, "open", twist="dirty")
+        with away(one):
+            assert until(lambda: not writable(one), TTL_S)
+            use.thread.wake()
+            assert until(lambda: any("dirty pages" in str(each) for each in ask(one, "status").values()), 10)
+        assert until(lambda: not site.judges.left_over("res"), 60)
+
+    check(story, stack="partitions", takeover="cut")

@@ -15,6 +15,7 @@ from enforcer.model.clock import boot_ns
 from tools.simulation.block import Device
 from tools.simulation.judges import Judges
 from tools.simulation.kernel import Kernel
+from tools.simulation.messages import CUT
 from tools.simulation.multipathd import Multipathd
 from tools.simulation.scheduler import sleep, world
 
@@ -73,6 +74,7 @@ class Revoker:
             self._kernel.drop_paths(device)
             return
         self._block.set_down(device, True)
+        self._kernel.conditions.note(CUT)
         if self._deletes and luns:
             host = next(world.numbers)  # one for each disk, because a plain file keeps only the last scan
             scan = self._kernel.host.root / f"sys/class/scsi_host/host{host}/scan"
