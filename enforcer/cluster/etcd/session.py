@@ -169,7 +169,7 @@ class EtcdSession:
 
     async def _create(self) -> bool:
         node, boot_id = self.holder.node, self.holder.boot_id
-        t0 = boot_ns()
+        t0, has_failed = boot_ns(), bool(self._unused)
         lease, ttl_s = await self._ttl_lease()
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         write = partial(
@@ -183,11 +183,11 @@ class EtcdSession:
             # Only one copy can succeed, and none outlives its TTL lease.
             answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
         except StoreUnavailable:
+            if has_failed:
+                raise  # an etcd that is full goes on answering all else, and the caller must learn why
             return False  # perhaps it was written: the next look tells
         if not answer.succeeded:
             return False  # perhaps by another copy
-        if boot_ns() - t0 > _AGAIN_S * 1e9:
-            return False  # its deadline may be close already, so it is renewed before anybody relies on it
         self._renewed_ns = t0
         self.facts, self._unused = SessionFacts(lease, answer.revision, ttl_s), 0
         return True

@@ -19,8 +19,9 @@ from lab_cluster import Cluster, EtcdServer, serve
 
 from enforcer.cluster.etcd.api import Etcd, put
 from enforcer.cluster.etcd.client import EtcdClient
+from enforcer.cluster.etcd.session import EtcdSession
 from enforcer.model.errors import StoreUnavailable
-from enforcer.model.lease import Denied, Granted
+from enforcer.model.lease import Denied, Granted, Holder
 from tools.lab import debian_etcd
 from tools.lab import etcd as lab_etcd
 from tools.lab.ports import free_ports
@@ -99,10 +100,15 @@ def test_a_full_database_is_named_at_once_with_the_remedy(full: EtcdServer) -> N
         cluster = Cluster("etcd", full.url)
         node = await cluster.boot("node-1")
         client = EtcdClient([full.url], per_try_s=10.0)
+        opening = EtcdSession(client, cluster.cluster, Holder("node-2", "boot-1", "s1"), ttl_s=300)
         try:
+            await opening._ttl_lease()  # the database fills between this and its write
             with pytest.raises(StoreUnavailable, match="its database is full"):
                 for number in itertools.count():
                     await Etcd(client).write([], [put(f"/other/{number}", bytes(300_000))], budget_s=30)
+            with pytest.raises(StoreUnavailable, match="its database is full"):
+                async with asyncio.timeout(30):
+                    await opening.open()
             began = time.monotonic()
             answer = await node.take("lun", budget_s=30)
             assert isinstance(answer, Denied)
