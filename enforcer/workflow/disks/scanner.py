@@ -161,7 +161,7 @@ class Scanner:
             dev = device.dev
             if generation(dev) != before or (before is None and not opened):
                 continue
-            if before is None and self._is_open(dev):
+            if before is None and dev in self._classifier.gone:
                 # It was deleted. To classify it would bring it back for good, because no further event tells of that.
                 known = self._catalogue.known.get(dev)
                 found[dev] = replace(known.device, problem=device.problem) if known else device
@@ -171,11 +171,6 @@ class Scanner:
             elif dev in self._catalogue.known and not self._classifier.is_loading(dev):
                 found[dev] = self._catalogue.known[dev].device  # from a look that began later and was faster
         return found
-
-    def _is_open(self, dev: DevNum) -> bool:
-        """Tell whether a device that is not in sysfs is still open. It may have gone before this daemon began."""
-        counts = self._tables.ledger.get(dev.to_kernel())
-        return dev in self._classifier.gone or (counts is not None and counts.uses > 0)
 
     def _only(self, there: Collection[DevNum]) -> None:
         """Forget what is not there any more. ``there``: what was a moment ago; more may have come since."""

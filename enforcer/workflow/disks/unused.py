@@ -229,12 +229,17 @@ class GoneDisks:
         """
         if look is not self._look:  # one look serves all leases
             self._look = look
-            unknown = (dev for dev in self._uses.counted() if dev not in self._known)
-            self._orphans = [*(look.keys() - self._known.keys()), *filter(self._uses.busy, unknown)]
+            unknown = filter(self._is_unknown, self._uses.counted())
+            self._orphans = [*filter(self._is_unknown, look), *filter(self._uses.busy, unknown)]
         try:
             return bool(self._orphans) and await asyncio.to_thread(paths.is_deleting, self._disks.root)
         except Unreadable:
             return True
+
+    def _is_unknown(self, dev: DevNum) -> bool:
+        """Tell whether a device may have gone. A request that names such a one makes it known, but without a LUN."""
+        known = self._known.get(dev)
+        return known is None or bool(known.device.problem and not known.device.resources)
 
 
 def _ties(lease: Lease) -> set[object]:

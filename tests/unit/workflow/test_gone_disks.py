@@ -90,11 +90,20 @@ def test_a_late_request_for_a_deleted_disk_does_not_keep_it_among_the_disks_of_i
     run(scenario())
 
 
-def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease_after_a_restart(host):
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_counted", [False, True])
+def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease(host, is_counted, restarts):
     async def scenario():
-        await in_use(host, bare)
+        if is_counted:
+            await in_use(host, bare)
+        else:
+            host.process(77, "agent", 2, "sda")
+            await UncountedUses(host.devices, host.leases.uses, host.disks).find()
+            assert await host.leases.take_in_use(host.device("sda"), budget_s=LONG_S) is None
         hardware = host.leave_sysfs("sda")
-        await restart(host)
+        if restarts:
+            await restart(host)
+            await UncountedUses(host.devices, host.leases.uses, host.disks).find()
         await host.devices.find([host.numbers["sda"]])
         assert await host.held() == 1
         shutil.rmtree(hardware)
