@@ -208,3 +208,20 @@ def test_one_lost_read_of_a_paused_daemon_is_no_outage_of_the_store():
         assert ask(node, "status")["store"]["reachable"]
 
     check(story, ttl_s=30)
+
+
+def test_a_new_daemon_on_an_evicted_node_claims_to_stop_no_uses_before_its_scan_has_found_one():
+    def story(site):
+        one = site.nodes[0]
+        use = hold(site, "open")
+        with away(one):
+            assert until(lambda: works(site, "open", 1), 3 * TTL_S, every_s=2)
+        with one.conditions.under(Fault("slow-look", 30)):
+            begin(site, Step("kill-daemon", for_s=1))
+            sleep(0.5)
+            end(use)
+            alarms = noted(one, "alarm")
+            sleep(45)
+        assert noted(one, "alarm") == alarms and works(site, "open")
+
+    check(story, stack="volumes", takeover="reserve")

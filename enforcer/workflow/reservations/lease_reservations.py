@@ -290,6 +290,10 @@ class Reservations:
         """The devices by which something here may write to a LUN."""
         return [each.dev for each in self._devices.on_lun(lun) if self._used(each.dev) or each.in_use]
 
+    def awaits_scan(self, lun: str) -> bool:
+        """Tell whether a LUN counts as used only because the first scan of all processes has not ended."""
+        return self._devices.unseen and not self.used_on(lun) and self._in_use(lun)
+
     async def _try(self, member: Membership, *, shared: bool) -> str:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)

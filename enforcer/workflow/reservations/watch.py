@@ -188,6 +188,8 @@ class Watch:
             if not (leased or member.in_use()):
                 self._alarms.pop(lun, None)
                 self._harmless.discard(lun)
+        elif standing is Standing.DEPOSED and self._reservations.awaits_scan(lun):
+            self._evicted(lun)  # the scan will tell whether there are uses to stop
         elif self._alarms.get(lun) is not standing or (lun in self._harmless and member.in_use()):
             self._alarms[lun] = standing
             if standing is Standing.DEPOSED and not member.in_use():
