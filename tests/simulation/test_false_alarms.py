@@ -5,6 +5,7 @@ import pytest
 from lab_site import TTL_S, ask, away, check, end, hold, leases, paused, records, works
 
 from tools.simulation import runs
+from tools.simulation.block import File
 from tools.simulation.conditions import Fault
 from tools.simulation.play import begin
 from tools.simulation.scheduler import sleep, until, world
@@ -225,3 +226,20 @@ def test_a_new_daemon_on_an_evicted_node_claims_to_stop_no_uses_before_its_scan_
         assert noted(one, "alarm") == alarms and works(site, "open")
 
     check(story, stack="volumes", takeover="reserve")
+
+
+def test_a_reader_does_not_make_an_older_use_of_one_that_a_slow_scan_has_seen_before_its_end():
+    def story(site):
+        one = site.nodes[0]
+        block = one.boot.kernel.block
+        seen = Use(site, Step("open", for_s=30, until="seen"))
+        sleep(1)
+        with one.conditions.under(Fault("slow-look", 4)):
+            begin(site, Step("reload"))
+            assert seen.worked()
+            block.files.append(File(block.disks()[0]))
+            sleep(5)
+        hold(site, "open")
+        assert [lease["guarantee"] for lease in site.etcd.records("res/").values()] == ["reservation"]
+
+    check(story, takeover="reserve")

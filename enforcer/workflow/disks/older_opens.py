@@ -21,6 +21,7 @@ class OlderOpens:
         self._is_open: Callable[[DevNum], bool | None] = lambda _: None
         self.begun = False
         self.doubted: set[DevNum] = set()
+        self.were_closed: set[DevNum] = set()  # cleared by the kernel, which misses no opener as a look may
         self.other_users: set[DevNum] = set()  # the last look found a user of these that has no counted file
 
     def begin(self, is_open: Callable[[DevNum], bool | None]) -> None:
@@ -31,6 +32,7 @@ class OlderOpens:
         self._is_open = is_open
         self.begun = True
         self.doubted = {dev for dev in self._catalogue.known if not self.is_closed(dev)}
+        self.were_closed = self._catalogue.known.keys() - self.doubted
 
     def is_closed(self, dev: DevNum) -> bool:
         """Tell whether the kernel says that nobody has a device open."""
@@ -40,6 +42,7 @@ class OlderOpens:
         """Tell whether a device is still doubted. The kernel is asked first."""
         if dev in self.doubted and self.is_closed(dev):
             self.doubted.discard(dev)
+            self.were_closed.add(dev)
         return dev in self.doubted
 
     def any_hidden(self, devices: Iterable[DevNum]) -> bool:

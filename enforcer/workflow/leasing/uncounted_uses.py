@@ -111,8 +111,9 @@ class UncountedUses:
         if self._counts.permitted(dev):
             return False
         waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
-        # Such a claim also hides that a counted use has ended since the look. A cleared device has no other kind.
-        waits |= dev not in self._older.doubted and self._counts.claim_ns(dev) > 0 and self._has_closed_a_file(dev)
+        # Such a claim, or a reader, hides that a counted use has ended since the look. A cleared device has no other.
+        is_clear = dev in self._older.were_closed or (dev not in self._older.doubted and self._counts.claim_ns(dev) > 0)
+        waits |= is_clear and self._has_closed_a_file(dev)
         self.wanted |= waits
         return not waits
 
