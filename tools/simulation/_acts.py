@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable
 
 from tools.simulation.conditions import Fault
-from tools.simulation.messages import EDITED, OTHER_CLUSTER
+from tools.simulation.messages import EDITED, OTHER_CLUSTER, UNATTACHED
 from tools.simulation.node import Boot
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.site import Site
@@ -79,7 +79,8 @@ def attach_late(site: Site, step: Step) -> None:
     block = boot.kernel.block
     disk = block.disks()[step.disk]
     block.remove(disk)
-    sleep(step.for_s)
+    with boot.node.conditions.under(Fault(UNATTACHED, hits=1)):
+        sleep(step.for_s)
     if boot.host.on:
         world.say(boot.id, f"{block.restore(disk).name} is attached")
         Use(site, Step("mount", step.node, 2, disk=step.disk))

@@ -12,6 +12,7 @@ from tools.simulation.block import File
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import world
+from tools.simulation.storage import Lun
 
 _MARGIN_S = 0.5  # the holder stops so much earlier than its session ends, and a taker waits so much longer
 
@@ -19,10 +20,11 @@ _MARGIN_S = 0.5  # the holder stops so much earlier than its session ends, and a
 class Promises:
     """``ousted``: the boots that a cluster manager has asked to evict, although they live."""
 
-    def __init__(self, etcd: Etcd, ttl_s: float) -> None:
+    def __init__(self, etcd: Etcd, ttl_s: float, luns: Sequence[Lun]) -> None:
         self.ousted: set[str] = set()
         self._etcd = etcd
         self._ttl_s = ttl_s
+        self._arrays = {lun.name: lun.array for lun in luns}
         self._cut: set[File] = set()
         self._leases: Mapping[str, Json] = {}
         self._writers: set[tuple[str, str]] = set()  # LUN and boot, by the rosters
@@ -70,7 +72,8 @@ class Promises:
             member = key.partition("/")[0], boot
             if member in self._writers and roles.get(member, "writer") != "writer" and boot not in self._over:
                 self._of_eviction(who, *member)
-            if key not in leases and (why := self._unproven(boot, lease["guarantee"])):
+            is_evicted = roles.get(member) == "evicted" and self._is_shut_out(*member)  # with all its leases there
+            if key not in leases and not is_evicted and (why := self._unproven(boot, lease["guarantee"])):
                 world.wrong("no-proof", f"{who} takes {key} from {boot}, {why}")
         self._leases = leases
         self._writers = {member for member, role in roles.items() if role == "writer"}
@@ -81,6 +84,11 @@ class Promises:
             world.wrong("no-proof", f"{who} bars {boot} from {lun}, although it has a session")
         if world.now < self._began_s.get(who.partition(" ")[0], 0) + self._ttl_s:
             world.wrong("no-proof", f"{who} bars {boot} from {lun}, and has itself only just come back")
+
+    def _is_shut_out(self, lun: str, boot: str) -> bool:
+        """Tell whether the storage array refuses each write of this node."""
+        array = self._arrays[lun]
+        return bool(array.type) and not any(login.startswith(f"{_node(boot)},") for login in array.keys)
 
     def _unproven(self, boot: str, guarantee: str) -> str:
         """Say why nobody else may take such a lease now. For a reservation, the storage array is the proof."""

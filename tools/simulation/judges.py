@@ -31,7 +31,7 @@ class Judges:
         self._lapsed: set[str] = set()  # see messages.LAPSE
         self._sessions: set[str] = set()
         self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
-        self._promises = Promises(etcd, setup.ttl_s)
+        self._promises = Promises(etcd, setup.ttl_s, luns)
         self.switched_off: set[str] = set()  # the boots that a fence agent has ended
 
     @property

@@ -16,7 +16,8 @@ LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use 
 OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
 UNLEASED = "unleased"  # a use from before the installation has not had its lease yet
 NO_SESSION = "no-session"
-CUT = "cut"  # the revoker has taken a disk down
+CUT = "cut"  # the revoker has taken a disk down, or deleted it
+UNATTACHED = "unattached"  # the node does not see a LUN yet
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
@@ -54,6 +55,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "has stopped, but keeps its lease while": (*_STORE, *_DISKS, "slow-look", "open"),
     "is kept: (.* could not be (written back|opened)|the partition table of .* cannot be read)": _DISKS,
     "is kept: .* could not be written back: it is down, and has dirty pages": (CUT,),
+    "promises no cut: no disk of wwn": (CUT,),
+    "no reservation is used: it has no live path": (UNATTACHED,),
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),
