@@ -54,6 +54,23 @@ def test_a_session_that_has_taken_long_to_open_gets_no_disk_cut():
     check(story, takeover="cut")
 
 
+def test_no_use_begins_under_a_session_that_is_nearly_over_when_it_opens():
+    def story(site):
+        one = site.nodes[0]
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("away", aim="record"))
+        with one.conditions.under(Fault("away", aim="record")):
+            sleep(7)
+        with one.conditions.under(Fault("away", aim="session")):  # its first renewal
+            assert until(lambda: one.name in site.etcd.records("node/"), 20, every_s=0.001)
+            use = Use(site, Step("open", for_s=1000))
+            sleep(0.5)
+        sleep(TTL_S)
+        assert use.error or writable(one) == ["sda"]
+
+    check(story, takeover="cut")
+
+
 def test_a_session_that_is_found_again_after_lost_renewals_gets_no_disk_cut(monkeypatch):
     kind = network._kind
     monkeypatch.setattr(network, "_kind", lambda body: "renewal" if "ID" in body else kind(body))

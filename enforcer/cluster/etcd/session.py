@@ -188,6 +188,8 @@ class EtcdSession:
             return False  # perhaps it was written: the next look tells
         if not answer.succeeded:
             return False  # perhaps by another copy
+        if boot_ns() - t0 > _AGAIN_S * 1e9:
+            return False  # its deadline may be close already, so it is renewed before anybody relies on it
         self._renewed_ns = t0
         self.facts, self._unused = SessionFacts(lease, answer.revision, ttl_s), 0
         return True
