@@ -239,7 +239,7 @@ class GoneDisks:
     def _is_unknown(self, dev: DevNum) -> bool:
         """Tell whether a device may have gone. A request that names such a one makes it known, but without a LUN."""
         known = self._known.get(dev)
-        return known is None or bool(known.device.problem and not known.device.resources)
+        return known is None or not (known.device.resources or self._disks.exists(dev))
 
 
 def _ties(lease: Lease) -> set[object]:

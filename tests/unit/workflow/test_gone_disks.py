@@ -112,6 +112,21 @@ def test_a_late_request_for_a_disk_that_is_being_deleted_does_not_free_its_lease
     run(scenario())
 
 
+def test_a_device_without_a_name_that_is_present_makes_no_lease_wait_for_the_deletion_of_another_disk(host):
+    async def scenario():
+        host.disk("sdb", "b")
+        host.virtual("bcache0", "252:0")
+        host.look()
+        host.count("bcache0")
+        await in_use(host, bare)
+        await restart(host)
+        host.leave_sysfs("sdb")
+        host.count("sda", 0)
+        assert await host.held() == 0
+
+    run(scenario())
+
+
 def test_the_daemons_own_loop_gives_it_back(host, monkeypatch):
     monkeypatch.setattr(releases, "ALL_S", 0.01)
 
