@@ -2,6 +2,7 @@
 """The judges for yes, and those of each lease's promise, complain when things go wrong behind the product's back."""
 
 import base64
+from types import SimpleNamespace
 
 import pytest
 from lab_site import TTL_S, away, hold
@@ -9,7 +10,7 @@ from lab_site import TTL_S, away, hold
 from enforcer.kernel import abi
 from enforcer.lost import files
 from enforcer.model.clock import boot_ns
-from tools.simulation import plans, runs
+from tools.simulation import _promises, plans, runs
 from tools.simulation._drills import SILENCES, Drill, hold_drill
 from tools.simulation._quiet import Attempt, settle
 from tools.simulation.conditions import Conditions, Fault
@@ -156,6 +157,29 @@ def test_nobody_takes_the_lease_of_a_dead_node_without_a_proof():
         _steal_leases(site)
 
     assert _judges(breaks) == ["no-proof"]
+
+
+@pytest.mark.parametrize(
+    ("roles", "keys", "is_proof"),
+    [
+        (["writer", "barred", "evicted"], ["node-1,i,0x0"], True),
+        (["writer", "barred", "evicted"], ["node-0,i,0x0"], False),
+        (["idle", "barred", "evicted"], ["node-1,i,0x0"], False),
+        (["writer", "barred", "evicted", "evicted"], ["node-1,i,0x0"], False),
+    ],
+)
+def test_only_the_eviction_of_a_writer_frees_its_lease_that_promises_nothing(monkeypatch, roles, keys, is_proof):
+    complaints = []
+    monkeypatch.setattr(_promises, "world", SimpleNamespace(now=100, wrong=lambda *said: complaints.append(said)))
+    records = {"res/": {"lun/p1/node-0": {"boot_id": "node-0.1", "guarantee": "none"}}, "node/": {}, "fenced/": {}}
+    lun = SimpleNamespace(name="lun", array=SimpleNamespace(type=7, keys=keys))
+    promises = _promises.Promises(SimpleNamespace(records=records.get), TTL_S, [lun])
+    for number, role in enumerate(roles, 1):
+        records["roster/"] = {"lun": {"members": [{"boot_id": "node-0.1", "role": role}]}}
+        if number == len(roles):
+            records["res/"] = {}
+        promises.changed("node-1 daemon 1")
+    assert [judge for judge, _ in complaints] == ([] if is_proof else ["no-proof"])
 
 
 def test_a_use_must_not_begin_while_a_write_of_the_last_holder_can_land():

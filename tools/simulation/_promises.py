@@ -28,6 +28,7 @@ class Promises:
         self._cut: set[File] = set()
         self._leases: Mapping[str, Json] = {}
         self._writers: set[tuple[str, str]] = set()  # LUN and boot, by the rosters
+        self._barred: set[tuple[str, str]] = set()  # former writers: their eviction frees all their leases of the LUN
         self._sessions: set[str] = set()
         self._ended_s: dict[str, float] = {}  # the last session of each boot
         self._began_s: dict[str, float] = {}  # the last session of each node
@@ -72,10 +73,12 @@ class Promises:
             member = key.partition("/")[0], boot
             if member in self._writers and roles.get(member, "writer") != "writer" and boot not in self._over:
                 self._of_eviction(who, *member)
-            is_evicted = roles.get(member) == "evicted" and self._is_shut_out(*member)  # with all its leases there
+                self._barred.add(member)
+            is_evicted = member in self._barred and roles.get(member) == "evicted" and self._is_shut_out(*member)
             if key not in leases and not is_evicted and (why := self._unproven(boot, lease["guarantee"])):
                 world.wrong("no-proof", f"{who} takes {key} from {boot}, {why}")
         self._leases = leases
+        self._barred = {member for member in self._barred if roles.get(member) == "barred"}
         self._writers = {member for member, role in roles.items() if role == "writer"}
         self._follow_boots()
 
