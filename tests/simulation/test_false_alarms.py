@@ -228,6 +228,19 @@ def test_a_new_daemon_on_an_evicted_node_claims_to_stop_no_uses_before_its_scan_
     check(story, stack="volumes", takeover="reserve")
 
 
+def test_a_counted_use_on_an_evicted_node_does_not_wait_for_that_scan():
+    def story(site):
+        one = site.nodes[0]
+        hold(site, "open")
+        with paused(one):
+            assert until(lambda: works(site, "open", 1), 3 * TTL_S, every_s=2)
+            one.boot.kill("daemon", 1)
+        with one.conditions.under(Fault("slow-look", 60)):
+            assert until(lambda: noted(one, "alarm"), 15)
+
+    check(story, stack="volumes", takeover="reserve")
+
+
 def test_a_reader_does_not_make_an_older_use_of_one_that_a_slow_scan_has_seen_before_its_end():
     def story(site):
         one = site.nodes[0]

@@ -148,6 +148,7 @@ class Machine:
             luns=lambda: frozenset({LUN.lun, "of-others"}),
             watched=lambda _: False,
             lost=list,
+            unseen=False,
             used_uncounted=lambda _: False,
             uses=SimpleNamespace(older=SimpleNamespace(any_hidden=lambda _: False)),
             others=SimpleNamespace(neighbours=self.neighbours),
