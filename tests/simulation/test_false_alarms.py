@@ -2,7 +2,7 @@
 """An alarm is raised if it is true, and not in the harmless case next to it. The judges fail a false one."""
 
 import pytest
-from lab_site import TTL_S, ask, away, check, end, hold, leases, paused, records, works
+from lab_site import TTL_S, ask, away, check, end, hold, leases, paused, records, works, writable
 
 from tools.simulation import runs
 from tools.simulation.block import File
@@ -11,6 +11,7 @@ from tools.simulation.play import begin
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRROR_UUID, Setup, label_btrfs
+from tools.simulation.story import hit
 from tools.simulation.uses import Use
 
 
@@ -256,3 +257,18 @@ def test_a_reader_does_not_make_an_older_use_of_one_that_a_slow_scan_has_seen_be
         assert [lease["guarantee"] for lease in site.etcd.records("res/").values()] == ["reservation"]
 
     check(story, takeover="reserve")
+
+
+def test_the_wish_of_a_migration_gets_no_warning_from_a_node_whose_lease_nothing_uses():
+    def story(site):
+        one = site.nodes[0]
+        warned = []
+        site.judges.warning = lambda _, text: warned.append(text)
+        Use(site, Step("open"))
+        hit(site, Fault("late-answers", 15, "roster"))  # it has the lease, and no writer yet
+        Use(site, Step("migrate", 1))
+        assert until(lambda: any(each["facts"].get("heir") for each in site.etcd.records("res/wishes/").values()), 3)
+        sleep(4)
+        assert not writable(one) and not [text for text in warned if "is not handed over" in text]
+
+    check(story, stack="partitions", takeover="reserve")

@@ -71,7 +71,7 @@ class Handovers:
         wishes = list(filter(None, map(GuestWish.read, self._wishes.of_others(stored))))
         await self._end(stored, {wish.handover for wish in wishes})
         for wish in wishes:
-            if self._leases.of(wish.resource) and wish.handover not in self._asking:
+            if wish.handover not in self._asking and self._may_be_written(wish.resource):
                 # a manager or a look at all processes may take long, and the caller of this has other work
                 self._asking[wish.handover] = asyncio.create_task(self._answer(wish))
 
@@ -210,6 +210,12 @@ class Handovers:
 
     def _of(self, resources: Collection[ResourceId], writers: dict[DevNum, set[int]]) -> set[int]:
         return {pid for r in resources for dev in self._devices.counted_for(r) for pid in writers.get(dev, ())}
+
+    def _may_be_written(self, resource: ResourceId) -> bool:
+        """Tell whether there may be something to hand over. A lease without a writer is released instead."""
+        if not self._leases.of(resource):
+            return False
+        return not self._counted([resource]) or bool(self._of([resource], self._leases.uses.writers()))
 
     def _counted(self, resources: Collection[ResourceId]) -> bool:
         """False if a use of these may have begun before the kernel counted."""
