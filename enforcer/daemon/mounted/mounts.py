@@ -208,6 +208,7 @@ class Mounts:
         old = (self._before or {}).get(str(block.dev))
         if before is None and old is not None and _is(old, block):
             mounter = replace(mounter, by=old.by, rule=old.rule)
+        dated = before or (old if old is not None and old.id == block.id else None)  # the two clocks drift apart
         now = GuardedMount(
             block.id,
             str(block.dev),
@@ -216,7 +217,7 @@ class Mounts:
             mounter.fstype or next((mount.fstype for mount in there), ""),
             any(mount.options.split(b",")[0] == b"ro" for mount in there) if there else mounter.read_only,
             tuple(dict.fromkeys(mount.shown_target for mount in there)) or tuple(filter(None, [mounter.target])),
-            before.since if before is not None else _time(block.since_ns),
+            dated.since if dated is not None else _time(block.since_ns),
             mounter.by,
             mounter.rule or known.guarding.rule or known.guarding.default,
         )

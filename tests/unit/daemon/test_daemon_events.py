@@ -263,7 +263,9 @@ def test_what_was_mounted_before_enforcement_began_is_told(mounting: Mounting) -
     run(scenario())
 
 
-def test_a_daemon_that_starts_anew_knows_who_has_mounted_what_and_what_has_changed(mounting: Mounting) -> None:
+def test_a_daemon_that_starts_anew_knows_who_has_mounted_what_and_what_has_changed(
+    mounting: Mounting, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         await mounting.mounts.begin()
         await mounting.mount(0xA)
@@ -271,6 +273,7 @@ def test_a_daemon_that_starts_anew_knows_who_has_mounted_what_and_what_has_chang
         (first, _), (_, www) = mounting.heard
         before = list(mounting.mounts.now())
         mounting.mounts._keep()
+        monkeypatch.setattr("enforcer.daemon.mounted.mounts._time", lambda _: "the wall clock has been set")
         mounting.start()
         mounting.attach(PART)
         del mounting.node.tables.supers[0xB]
