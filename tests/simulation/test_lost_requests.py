@@ -120,6 +120,17 @@ def test_a_write_that_was_given_up_does_not_bring_an_ended_session_back():
     check(story)
 
 
+def test_a_session_that_ends_before_its_write_is_answered_is_opened_again_without_a_warning():
+    def story(site):
+        reboot_until_its_session_ends(site)
+        hit(site, Fault("late-answers", 8, "record"))
+        sleep(0.1)
+        play(site, [Step("expire")])
+        assert until(lambda: site.nodes[0].name in site.etcd.records("node/"), 3)
+
+    check(story)
+
+
 def test_an_outage_that_loses_all_tries_of_a_read_does_not_outlast_its_end():
     def story(site):
         one = site.nodes[0]

@@ -28,7 +28,7 @@ import contextlib
 from functools import partial
 
 from enforcer.cluster.etcd.api import Etcd, get, if_created_at, put
-from enforcer.cluster.etcd.client import EtcdCaller
+from enforcer.cluster.etcd.client import EtcdCaller, EtcdRefused
 from enforcer.cluster.etcd.records import Layout, read_holder, write_node
 from enforcer.cluster.session import SLACK_S, SessionFacts
 from enforcer.model.clock import boot_ns
@@ -182,7 +182,7 @@ class EtcdSession:
             # A lost write looks like a slow one, and a fence agent waits only seconds for the session of a new boot.
             # Only one copy can succeed, and none outlives its TTL lease.
             answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
-        except StoreUnavailable:
+        except (StoreUnavailable, EtcdRefused):  # it refuses a copy whose TTL lease has ended meanwhile
             if has_failed:
                 raise  # an etcd that is full goes on answering all else, and the caller must learn why
             return False  # perhaps it was written: the next look tells
