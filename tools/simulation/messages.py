@@ -46,6 +46,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "the array has put .* behind": (REMAPPED,),
     "the lease store went back in time": (RESTORED,),
     "is not handed over to": (ANYWHERE + "migrate",),
+    "is not handed over to .*: the lease store did not answer": _HELD_UP,
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
     "^a superblock without a live lease was refused": ("older-use", LAPSE, *_STORE),
