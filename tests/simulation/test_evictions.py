@@ -196,3 +196,18 @@ def test_a_node_leaves_the_lun_with_its_last_lease_although_an_earlier_release_h
         assert site.luns[0].array.type
 
     check(story, stack="volumes", takeover="reserve")
+
+
+def test_it_leaves_the_lun_also_while_a_caller_waits_for_the_volume_of_that_release():
+    def story(site):
+        hold(site, "open").thread.wake()
+        hit(site, Fault("stuck-writes", aim="release"))
+        site.network.let_arrive("stuck-writes")
+        hold(site, "guest", 1)
+        Use(site, Step("migrate"))
+        site.nodes[1].boot.running["daemon"].stopped_until_s = world.now + 10  # it offers nothing
+        assert works(site, "open", disk=1)
+        assert until(lambda: len(site.etcd.records(f"res/{site.luns[0].name}/")) == 1, 5, every_s=0.001)
+        assert list(site.luns[0].array.keys) == ["node-1,i,0x0"]
+
+    check(story, stack="volumes", takeover="reserve")

@@ -36,6 +36,7 @@ class Held:
     kept: Kept | None = None  # why the last try to give it back has failed, although nothing seemed to use it
     forfeit: bool = False  # this node has heard of its fencing or eviction, so another node may take the lease
     after_handover: bool = False  # blocks may still be cached from a time in which another node could write too
+    release_sent: bool = False  # the store was told to release it, and it has not been live since
 
     @property
     def for_one_process(self) -> bool:
@@ -89,6 +90,7 @@ class Holdings(dict[ResourceId, Held]):
             self.pools.discard(resource)
         elif held is not None:
             held.life = life
+            held.release_sent &= not life.live
             if lease is not None:
                 fresh = Action.FRESHEN in actions
                 if (held.lease.extents, held.lease.handover) != (lease.extents, lease.handover):

@@ -328,10 +328,11 @@ class Releases:
             place.left_s = _LEAVING_S
         try:
             beside = (self._held[r] for r in self._held.on(resource.lun) if r != resource)
-            others = (each.lease for each in beside if not _is_being_released(each))
+            others = (each.lease for each in beside if not each.release_sent)  # its next use would join anew
             if not is_pool(resource.lun):
                 await self._ledger.reservations.give_up(held.lease, others)
             cause, what = Cause.STORE, _NOT_TAKEN_BACK
+            held.release_sent = True
             if self._cleans is not None:
                 await self._cleans.release(held.lease, unused=held.stale, wait_for=wait_for)
             else:
@@ -419,12 +420,6 @@ def _is_for_btrfs(facts: Mapping[str, str]) -> bool:
     """Tell whether a lease was taken for a mount of btrfs, for a tool such as mkfs.btrfs, or for an older mirror."""
     named = facts.get("fstype") == "btrfs" or "btrfs" in facts.get("comm", "")
     return named or any(pool.kind is PoolKind.BTRFS for pool in pools_in(facts))
-
-
-def _is_being_released(held: Held) -> bool:
-    """Tell whether only the store's answer is missing. Such a lease may be gone, and its next use joins anew."""
-    was_sent = held.kept is not None and held.kept.cause is Cause.STORE
-    return was_sent and held.life.phase is lifecycle.Phase.CLOSING and held.life.doubt
 
 
 def _keep(held: Held, kept: Kept) -> None:
