@@ -272,3 +272,17 @@ def test_the_wish_of_a_migration_gets_no_warning_from_a_node_whose_lease_nothing
         assert not writable(one) and not [text for text in warned if "is not handed over" in text]
 
     check(story, stack="partitions", takeover="reserve")
+
+
+def test_paths_that_do_not_answer_a_new_daemon_are_not_called_unregistered():
+    def story(site):
+        one = site.nodes[0]
+        warned = []
+        site.judges.warning = lambda _, text: warned.append(text)
+        hold(site, "open")
+        with one.conditions.under(Fault("hung-disks", aim="reserve")):
+            begin(site, Step("kill-daemon"))
+            assert until(lambda: any("no path of its map" in text for text in warned), 20)
+        assert not [text for text in warned if "is registered" in text]
+
+    check(story, stack="multipath", takeover="reserve")

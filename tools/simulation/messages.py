@@ -58,6 +58,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is kept: .* could not be written back: it is down, and has dirty pages": (CUT,),
     "promises no cut: no disk of wwn": (CUT,),
     "no reservation is used: it has no live path": (UNATTACHED,),
+    "no path of its map confirms its key": _DISKS,
     "is still open, but no disk is left below it|promises no cut: no disk of wwn": ("disk-gone",),
     "no reservation is used: (Input/output error|No such|it has no live path|it has not answered|no answer)": _DISKS,
     "the store does not know our lease|this boot of .* was confirmed fenced": (LAPSE,),

@@ -79,13 +79,13 @@ class MapPaths:
         try:
             mapped = await self._mapped(ports)
             unsure = [path for path in ports.paths() if path.dev in mapped - member.registered]
-            await asyncio.gather(*(_look_for_key(member, entry, path.dev) for path in unsure))
+            answered = await asyncio.gather(*(_look_for_key(member, entry, path.dev) for path in unsure))
             if unsure and mapped.isdisjoint(member.registered) and left_s():  # the paths may only be slow
                 with contextlib.suppress(OSError):
                     member.registered.add(await ports.first_with_key([path.dev for path in unsure], entry.key))
             unregistered = [path for path in unsure if path.dev not in member.registered]
             if unregistered and mapped.isdisjoint(member.registered):
-                return "no path of its map is registered"
+                return f"no path of its map {'is registered' if all(answered) else 'confirms its key'}"
             for path in unregistered:
                 if not await self._take_out(member, path):
                     return f"multipathd keeps {path.name} in the map, and that path cannot be registered"
@@ -290,8 +290,10 @@ async def _entry(member: Membership) -> Member | None:
     return (await member.read()).member(member.me)
 
 
-async def _look_for_key(member: Membership, entry: Member, path: DevNum) -> None:
-    """Note the path as registered if it is. A path can change its key to the same one only if it has that."""
+async def _look_for_key(member: Membership, entry: Member, path: DevNum) -> bool:
+    """Note the path as registered if it can change its key to the same one. False if it does not answer."""
     with contextlib.suppress(OSError):
         if await member.ports.rekey(path, entry.key, entry.key):
             member.registered.add(path)
+        return True
+    return False
