@@ -89,6 +89,7 @@ def test_a_holder_that_has_booted_again_is_switched_off_only_if_it_gets_no_sessi
             assert until(lambda: works(site, "open", 1), 20, every_s=1), two.refusals
         assert one.boot.host.on is not new_boot_hangs
         if not new_boot_hangs:
+            sleep(1)  # a session that has taken so long to open is renewed before its node uses it
             hold(site, "open")
             with away(one):
                 assert until(lambda: one.name not in site.etcd.records("node/"), 2 * TTL_S)
