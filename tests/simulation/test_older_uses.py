@@ -5,10 +5,13 @@ from lab_site import TTL_S, ask, end, hold, works
 
 from tools.simulation import runs
 from tools.simulation.block import File
+from tools.simulation.conditions import Fault
 from tools.simulation.play import begin
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
+from tools.simulation.story import hit
+from tools.simulation.uses import Use
 
 
 def check_older(story, stack):
@@ -58,3 +61,20 @@ def test_an_older_writer_keeps_the_lease_of_a_dead_disk_only_while_its_pages_can
         assert works(site, "mount", 1)
 
     check_older(story, "disks")
+
+
+def test_an_ended_older_use_that_a_scan_reports_lets_no_writer_in_before_the_reservation():
+    def story(site):
+        one = site.nodes[0]
+        Use(site, Step("fsck", for_s=1.4))
+        hit(site, Fault("slow-look", 25))
+        sleep(7)
+        Use(site, Step("open"))
+        with one.conditions.under(Fault("stuck-writes", aim="roster")):
+            assert until(lambda: site.etcd.records("res/"), 10)
+            for _ in range(16):  # a judge fails the first of these that can write
+                Use(site, Step("guest"))
+                sleep(1)
+
+    result = runs.run(story, Setup("multipath", "reserve", install_s=1))
+    assert not result.complaints, result.trace

@@ -16,7 +16,7 @@ from dataclasses import replace
 from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
-from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
 from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.storage.disk_access import DiskAccess
@@ -312,9 +312,15 @@ class Leases:
             held = most_specific(self._held, resource)
             if held is not None:
                 self._held[held].uncounted, self._held[held].refused = True, False
-            if held == resource:  # in use all the time, so never out of our hands
+            if held == resource and not self._is_unready(resource):  # in use all the time, so never out of our hands
                 self._held.happened(resource, lifecycle.Freshened())
         self._ledger.publish()
+
+    def _is_unready(self, resource: ResourceId) -> bool:
+        """Tell whether a new lease still lacks its checks or its reservation. A use that was found may be long over."""
+        held = self._held[resource]
+        needs_key = held.lease.guarantee is Guarantee.RESERVATION and not held.readopted
+        return bool(held.permits) or (needs_key and not self._ledger.reservations.writes(resource.lun))
 
     async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
         """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable.
