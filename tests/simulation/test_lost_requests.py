@@ -22,6 +22,13 @@ def reboot_until_its_session_ends(site):
     assert until(lambda: one.name not in site.etcd.records("node/"), 2 * site.setup.ttl_s, every_s=0.001)
 
 
+def keeps_the_disk_that_it_gets_first(site):
+    assert until(lambda: works(site, "open"), 20, every_s=0.1)
+    hold(site, "open")
+    sleep(2 * TTL_S)
+    assert writable(site.nodes[0]) == ["sda"]
+
+
 @pytest.mark.parametrize("fault", ["away", "stuck-writes", "late-answers"])
 def test_a_node_that_has_booted_again_is_not_switched_off_for_one_lost_write_of_its_session(fault):
     def story(site):
@@ -46,10 +53,7 @@ def test_a_session_that_has_taken_long_to_open_gets_no_disk_cut():
         hit(site, Fault("away", aim="record"))
         with one.conditions.under(Fault("away", aim="record")):
             sleep(7)
-        assert until(lambda: works(site, "open"), 20, every_s=0.1)
-        hold(site, "open")
-        sleep(2 * TTL_S)
-        assert writable(one) == ["sda"]
+        keeps_the_disk_that_it_gets_first(site)
 
     check(story, takeover="cut")
 
@@ -82,10 +86,7 @@ def test_a_session_that_is_found_again_after_lost_renewals_gets_no_disk_cut(monk
         with one.conditions.under(Fault("away", aim="renewal")) as outage:
             assert until(lambda: outage.hits, 10, every_s=0.01)
             sleep(6.5)
-        assert until(lambda: works(site, "open"), 20, every_s=0.1)
-        hold(site, "open")
-        sleep(2 * TTL_S)
-        assert writable(one) == ["sda"]
+        keeps_the_disk_that_it_gets_first(site)
 
     check(story, takeover="cut")
 
