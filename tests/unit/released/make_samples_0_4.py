@@ -5,7 +5,7 @@
     PYTHONPATH=/tmp/released .venv/bin/python tests/unit/released/make_samples_0_4.py /tmp/released
 
 Policy, settings and cluster.toml in samples/0.4.0/ are input. The rest is made anew. That needs etcd, sanlock, clang
-and the lab's Kubernetes.
+and the lab's Kubernetes. The scripts of later releases call ``make``.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ import os
 import shutil
 import tempfile
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 from unittest.mock import Mock
 
@@ -59,7 +61,7 @@ _GUARDS = {
     "wwn-0x5000c500a": LunGuard(Guard.ENFORCE, ((("p2",), Guard.AUDIT),)),
     "wwn-0x5000c500c": LunGuard(Guard.OFF),
 }
-_keep = partial(second.keep, place=_PLACE)
+_Adding = Callable[[Cluster, Node, Node], Awaitable[None]]
 
 
 def _write_log() -> None:
@@ -116,31 +118,32 @@ async def _added(cluster: Cluster, one: Node, two: Node) -> None:
     await notes._tell(await notes._leaving())
 
 
-async def _fill(cluster: Cluster) -> object:
-    said: Any = await first.leases(cluster, partial(_added, cluster), program)
+async def _fill(version: ModuleType, added: _Adding, cluster: Cluster) -> object:
+    said: Any = await first.leases(cluster, partial(added, cluster), version)
     assert said["states"] and said["leaving"], cluster.kind
     if cluster.kind == "etcd":
-        said["mounts"] = await program.mounts(cluster.nodes[-1].store.mount_board())
+        said["mounts"] = await version.mounts(cluster.nodes[-1].store.mount_board())
     return said
 
 
-async def _kubernetes(work: Path) -> dict[str, object]:
+async def _kubernetes(work: Path, version: ModuleType, added: _Adding) -> dict[str, object]:
     """Keep a store that is in use."""
     plane = ControlPlane(work / "plane")
     try:
         plane.start()
         plane.apply_manifest()
         cluster = KubernetesCluster("kubernetes", work, ttl_s=600, plane=plane)
-        said = await _fill(cluster)
+        said = await _fill(version, added, cluster)
         items = [item for kind in KUBERNETES_KINDS for item in cluster.admin("GET", f"{kind.lower()}s")["items"]]
-        _keep("stores/kubernetes-in-use.json", items)
+        second.keep("stores/kubernetes-in-use.json", items, first.SAMPLES / version.PLACE)
         await cluster.close()
-        return {"kubernetes": said, "kubernetes-in-use": await program.kubernetes_objects(items)}
+        return {"kubernetes": said, "kubernetes-in-use": await version.kubernetes_objects(items)}
     finally:
         plane.stop()
 
 
-def _main(work: Path) -> None:
+def make(version: ModuleType, write: Callable[[], None], added: _Adding, archives: dict[str, tuple[str, ...]]) -> None:
+    """Record a release. ``version`` is its program, ``write`` makes its files, and ``added`` fills each store."""
     assert Path(enforcer.__file__).is_relative_to(second.SOURCE), "set PYTHONPATH: this is not the released version"
     released_names.record()
     os.chdir(first.SAMPLES)
@@ -148,21 +151,29 @@ def _main(work: Path) -> None:
     time.tzset()
     this_node.look = lambda _socket: this_node.ThisNode((), None)  # not this machine's disks
     same_cluster.PATIENCE_S = 60  # its file is copied at once, also on a busy machine
+    place = first.SAMPLES / version.PLACE
+    keep = partial(second.keep, place=place)
     for folder in ("log", "stores", "node/run", "node/state"):
-        shutil.rmtree(_PLACE / folder, ignore_errors=True)
-        (_PLACE / folder).mkdir(parents=True)
+        shutil.rmtree(place / folder, ignore_errors=True)
+        (place / folder).mkdir(parents=True)
+    write()
+    with tempfile.TemporaryDirectory() as name:
+        work = Path(name)
+        keep("replies.json", asyncio.run(second.replies(work / "daemon", version.ASKING, place)))
+        answers = version.answers() | {"files": version.read_files(shutil.copytree(place / "node", work / "node"))}
+        records = asyncio.run(first.stores(place / "stores", work, partial(_fill, version, added)))
+        records |= asyncio.run(_kubernetes(work / "kubernetes", version, added))
+        keep("answers.json", {**answers, "records": records})
+        bpf.compile_object(work / "object.o")
+        keep("tables.json", {**released_tables.layout(), "tables": released_tables.tables(work / "object.o")})
+    shutil.copy(second.SOURCE / "docs/monitoring/output.schema.json", place)
+    second.pack_source(place, archives)
+
+
+def _write() -> None:
     _write_log()
     _write_files()
-    _keep("replies.json", asyncio.run(second.replies(work / "daemon", program.ASKING, _PLACE)))
-    answers = program.answers()
-    records = asyncio.run(first.stores(_PLACE / "stores", work, _fill)) | asyncio.run(_kubernetes(work / "kubernetes"))
-    _keep("answers.json", {**answers, "files": program.read_files(_NODE), "records": records})
-    bpf.compile_object(work / "object.o")
-    _keep("tables.json", {**released_tables.layout(), "tables": released_tables.tables(work / "object.o")})
-    shutil.copy(second.SOURCE / "docs/monitoring/output.schema.json", _PLACE)
-    second.pack_source(_PLACE, third._ARCHIVES)
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as work:
-        _main(Path(work))
+    make(program, _write, _added, third._ARCHIVES)
