@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from lab_asking import play
 from lab_cluster import Cluster, EtcdServer, Node
-from released_versions import V0_1, V0_2B, V0_3, V0_4, Version, each_version, still
+from released_versions import SINCE_0_3, V0_1, V0_2B, Version, each_version, still
 
 from enforcer.cluster.etcd import rebuild
 from enforcer.cluster.etcd.api import Etcd, put
@@ -53,7 +53,7 @@ def test_leases_nodes_and_fencing_facts_are_what_they_were(version: Version, own
         assert (use.node, str(use.resource), use.holders) == ("node-2", "wwn-0x5000c500a/p1", ("node-1",))
         taken = await node.must_take("wwn-0x5000c500d")
         assert taken.token > max(record["revision"] for record in records), "a fenced node's lease is taken over"
-        if version in (V0_2B, V0_3, V0_4):
+        if version in (V0_2B, *SINCE_0_3):
             clean = version.program.CLEAN
             assert (await node.must_take(str(clean.resource))).clean_before == (clean,)
 

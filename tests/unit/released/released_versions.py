@@ -16,6 +16,7 @@ import released_program_0_2
 import released_program_0_2b
 import released_program_0_3
 import released_program_0_4
+import released_program_0_5
 
 SAMPLES = Path(__file__).parent / "samples"
 
@@ -59,10 +60,12 @@ V0_2 = Version(released_program_0_2)
 V0_2B = Version(released_program_0_2b)  # the second build that calls itself 0.2.0
 V0_3 = Version(released_program_0_3)
 V0_4 = Version(released_program_0_4)
-VERSIONS = (V0_1, V0_2, V0_2B, V0_3, V0_4)
+V0_5 = Version(released_program_0_5)
+SINCE_0_3 = (V0_3, V0_4, V0_5)
+VERSIONS = (V0_1, V0_2, V0_2B, *SINCE_0_3)
 each_version = pytest.mark.parametrize("version", VERSIONS, ids=str)
-since_0_2b = pytest.mark.parametrize("version", [V0_2B, V0_3, V0_4], ids=str)
-with_commands = pytest.mark.parametrize("version", [V0_2, V0_3, V0_4], ids=str)  # V0_2B has only stored data
+since_0_2b = pytest.mark.parametrize("version", [V0_2B, *SINCE_0_3], ids=str)
+with_commands = pytest.mark.parametrize("version", [V0_2, *SINCE_0_3], ids=str)  # V0_2B has only stored data
 
 
 def still(now: object, before: object) -> object:

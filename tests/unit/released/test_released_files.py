@@ -15,6 +15,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -26,6 +27,7 @@ from released_versions import (
     SAMPLES,
     V0_1,
     V0_2,
+    V0_5,
     VERSIONS,
     Version,
     each_version,
@@ -34,8 +36,10 @@ from released_versions import (
     with_commands,
 )
 
+from enforcer import settings
 from enforcer.audit import reader
 from enforcer.cli import this_node
+from enforcer.cluster import _settling
 from enforcer.cluster.etcd.same_cluster import SameCluster
 from enforcer.cluster.etcd.session import SessionFacts
 from enforcer.cluster.external.store import ExternalStore
@@ -253,6 +257,15 @@ def test_the_files_in_the_run_directory_are_written_as_the_daemons_of_0_2_read_t
         assert still(now, before) == before, file.name
     for name in ("guarded-swap", "reserved-luns"):
         assert (tmp_path / name).read_text() == (V0_2.place / "run" / name).read_text()
+
+
+def test_the_terms_are_written_and_locked_as_the_daemons_of_0_5_expect(tmp_path: Path) -> None:
+    """A keeper of 0.5.0 may run on beside today's daemon."""
+    written = settings.parse((V0_5.place / "settings/eviction.toml").read_bytes())
+    _settling.for_daemon(replace(written, paths=replace(written.paths, run_dir=str(tmp_path))))
+    now, before = json.loads((tmp_path / "terms.json").read_text()), V0_5.load("node/run/terms.json")
+    assert still(now, before) == before
+    assert {"terms.lock", "no-lease-in-etcd"} <= {file.name for file in tmp_path.iterdir()}
 
 
 @pytest.mark.thorough

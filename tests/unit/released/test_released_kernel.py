@@ -10,14 +10,15 @@ from pathlib import Path
 import pytest
 from released_names import public_modules, recorded
 from released_tables import layout, tables
-from released_versions import V0_2, V0_2B, V0_3, V0_4, Version, still
+from released_versions import V0_2, V0_2B, V0_3, V0_4, V0_5, Version, still
 
 from enforcer.kernel import abi, upgrade
 from tools.packaging import bpf
 
 _COPIED = ("uses", "ledger")  # an upgrade copies the counts from these tables
 THEIR_STRUCTS = "config deadline guard self event missing stats super close param params use ledger"
-_each_build = pytest.mark.parametrize("version", [V0_2, V0_2B, V0_3, V0_4], ids=str)
+_ABIS = ((V0_2, 11), (V0_2B, 13), (V0_3, 14), (V0_4, 14), (V0_5, 14))
+_each_build = pytest.mark.parametrize("version", [version for version, _ in _ABIS], ids=str)
 
 
 @pytest.fixture
@@ -28,7 +29,7 @@ def source(version: Version, tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize(("version", "number"), [(V0_2, 11), (V0_2B, 13), (V0_3, 14), (V0_4, 14)], ids=str)
+@pytest.mark.parametrize(("version", "number"), _ABIS, ids=str)
 def test_the_released_tables_are_understood(version: Version, number: int) -> None:
     before = version.load("tables.json")
     assert upgrade.OLDEST_ABI <= before["abi"] == number <= abi.ABI
@@ -53,7 +54,7 @@ def test_what_both_gates_share_has_the_layout_that_it_had(version: Version) -> N
 def test_the_shared_tables_are_of_the_kind_and_size_that_they_were(tmp_path: Path) -> None:
     bpf.compile_object(tmp_path / "object.o")
     now = tables(tmp_path / "object.o")
-    for before in (version.load("tables.json") for version in (V0_2, V0_2B, V0_3, V0_4)):
+    for before in (version.load("tables.json") for version, _ in _ABIS):
         for name in (*before["shared"], *_COPIED):
             # A table that is taken over keeps its number of entries, so a new version may want another.
             assert {**now[name], "max_entries": 0} == {**before["tables"][name], "max_entries": 0}, name
@@ -70,7 +71,8 @@ def test_the_modules_of_the_released_source_are_recorded_and_its_programs_start(
 
 
 @pytest.mark.thorough
-@_each_build
-def test_the_released_source_compiles_to_its_tables(version: Version, source: Path) -> None:
+@pytest.mark.parametrize("version", [_ABIS[-1][0]], ids=str)
+def test_the_newest_released_source_compiles_to_its_tables(version: Version, source: Path) -> None:
+    """Each build takes seconds. Older archives never change, and the tests of upgrades in machines compile them."""
     bpf.compile_object(source / "object.o", source)
     assert tables(source / "object.o") == version.load("tables.json")["tables"]

@@ -12,20 +12,22 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 OPTIONS = {
-    "bench": "--json --kernel --no-curves --no-machines",
-    "chaos": "--list --proofs --san --seed --steps",
+    "bench": "--json --kernel --no-curves --no-machines --only",
+    "chaos": "--list --pair --proofs --san --seed --steps",
     "lab.kernels": "--refresh",
     "model": "--break",
     "mutants": "--list",
     "packaging": "deb rpm",
     "path_length": "--time",
     "run": "",
-    "test": "--list",
+    "simulation": "--mutant --no-shrink --seeds",
+    "test": "--list newest-python",
 }
 # These have no --help: they would begin their work.
 WITHOUT_HELP = (
     *("draw.__main__", "lab.check", "lab.day", "lab.debian_etcd", "lab.prerequisites", "lab.zfs"),
-    *("scaling.dead_luns", "scaling.kubernetes_fleet", "scaling.views", "scaling.volumes"),
+    *("scaling.dead_luns", "scaling.first_uses", "scaling.kubernetes_fleet", "scaling.views", "scaling.volumes"),
+    "site.findings",
 )
 
 
