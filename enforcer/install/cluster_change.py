@@ -63,7 +63,9 @@ def check_free(before: Settings) -> None:
 def _has_lease_in_mode_audit(tables: Tables) -> bool:
     """The watchdog's sight leaves these out, because they promise nothing."""
     entries = map(tables.guard.get, tables.guard.each_key())
-    return any(each and each.flags & GuardFlag.AUDIT and each.state == GuardState.LIVE for each in entries)
+    return any(
+        each and each.flags & GuardFlag.AUDIT and (each.state == GuardState.LIVE or each.token) for each in entries
+    )
 
 
 def move(before: Settings, written: Settings, runner: Runner | None) -> list[str]:

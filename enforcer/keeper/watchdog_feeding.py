@@ -49,7 +49,7 @@ def used(tables: Tables, cut: Callable[[], frozenset[DevNum]] = frozenset) -> bo
             continue
         if entry.flags & GuardFlag.AUDIT:
             continue
-        if entry.state == GuardState.LIVE:
+        if entry.state == GuardState.LIVE or entry.token:  # the lease is live, but admits no new use
             return True
         if counts is None or key in readers:
             continue

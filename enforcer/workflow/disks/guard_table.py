@@ -137,6 +137,7 @@ class GuardTable:
             entry.state = GuardState.CLOSING
         elif not for_lvm and self.double(known.device):
             entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
+            entry.token = max(grip.token for grip in grips)  # tells the keeper that a use may go on under a lease
         else:
             entry.state = GuardState.LIVE
             entry.token = max(grip.token for grip in grips)

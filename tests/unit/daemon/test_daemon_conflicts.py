@@ -15,6 +15,7 @@ from lab_volumes import X, resource, volume
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.view import NoCluster, Opinion, Stance, Use
+from enforcer.keeper.watchdog_feeding import used
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
 from enforcer.model.errors import StoreUnavailable
@@ -245,3 +246,11 @@ def test_what_an_earlier_daemon_posted_is_taken_back(turn: Turn) -> None:
     turn.wall.mine = (DoubleUse("node-1", "boot-1", B, "sdb is in use", ("node-2",)),)
     run(turn.go())
     assert not turn.wall.mine and turn.kinds == []
+
+
+def test_the_keeper_still_counts_the_older_use_of_a_holder_in_a_conflict(turn: Turn) -> None:
+    turn.node.used[SECOND] = MOUNTED
+    run(turn.go(2))
+    turn.wall.theirs = (NEIGHBOURS,)
+    run(turn.go())
+    assert turn.node.state(SECOND) is GuardState.FREE and used(turn.node.tables)

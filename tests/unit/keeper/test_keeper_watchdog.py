@@ -164,7 +164,7 @@ def test_an_orderly_end_stops_it_only_if_nothing_is_in_use(in_use: bool) -> None
 )
 def test_what_counts_as_a_use(state: GuardState, uses: int, unpermitted: int, flags: int, expected: bool) -> None:
     key = DevNum(8, 1).to_kernel().to_bytes(4, "little")
-    guard = {key: SimpleNamespace(state=int(state), flags=flags)}
+    guard = {key: SimpleNamespace(state=int(state), flags=flags, token=0)}
     tables = SimpleNamespace(
         guard=SimpleNamespace(each_key=lambda: iter(guard), get=guard.get),
         ledger=SimpleNamespace(get={key: SimpleNamespace(uses=uses, inflight=0, unpermitted=unpermitted)}.get),
