@@ -55,7 +55,7 @@ enum enf_guard_flag {
 	ENF_GUARD_POOL = 1024,  /* md and ZFS may open it: this node has the lease of its pool, or it needs none */
 	ENF_GUARD_LOCAL = 2048, /* UNGUARDED, and no rule needs to see its mounts; never inherited */
 	ENF_GUARD_UNSTARTED = 4096, /* UNGUARDED as an md array that did not run; it may lie on guarded disks by now */
-	ENF_GUARD_ASKS = 8192, /* LIVE, but no other node sees the lease: a program's open for writing asks all the same */
+	ENF_GUARD_ASKS = 8192, /* LIVE, but a program's open for writing asks all the same: a cluster manager has a say, or a map above is outdated */
 };
 
 enum enf_fs_handling { /* value of the fstypes table */
@@ -227,7 +227,7 @@ struct enf_guard { /* written by user space, except that the kernel forgets or c
 	__u32 flags;
 	__s32 error; /* -errno for a refusal */
 	__u32 generation;
-	__u64 token;
+	__u64 token; /* of the live lease, also in a FREE entry: a use may go on then, but no new one may begin */
 	__u64 resource; /* user space's own number of the resource, for people */
 };
 

@@ -138,6 +138,7 @@ struct bpf_link { __u32 id; };
 
 #define BPF_FS_MAGIC 0xcafe4a11 /* include/uapi/linux/magic.h */
 #define SYSFS_MAGIC 0x62656572
+#define BTRFS_SUPER_MAGIC 0x9123683e
 #define PTRACE_MODE_ATTACH 2	/* include/linux/ptrace.h */
 #define SIGHUP 1		/* include/uapi/asm-generic/signal.h */
 #define SIGINT 2

@@ -6,6 +6,13 @@
 #include "gate.h"
 #include "ledger.h"
 
+/* A btrfs has no device of its own.  While it is outdated, the guard's table has an entry under the number that it gives
+ * itself (enforcer/workflow/_outdated/watch.py). */
+static __always_inline bool is_btrfs(struct super_block *sb)
+{
+	return sb->s_magic == BTRFS_SUPER_MAGIC;
+}
+
 /* A superblock on a guarded device without a live lease is neither handed out nor attached. */
 static __always_inline int check_superblock(struct super_block *sb)
 {
@@ -13,9 +20,9 @@ static __always_inline int check_superblock(struct super_block *sb)
 	struct enf_guard *g;
 	__u32 dev;
 
-	if (!bdev || !enforcing())
+	if ((!bdev && !is_btrfs(sb)) || !enforcing())
 		return 0; /* no device of its own: the gate has judged it */
-	dev = bdev->bd_dev;
+	dev = bdev ? bdev->bd_dev : sb->s_dev;
 	g = bpf_map_lookup_elem(&guard, &dev);
 	if (!g || g->state == ENF_UNGUARDED || g->state == ENF_UNKNOWN || g->flags & ENF_GUARD_AUDIT || live(g, dev))
 		return 0; /* unguarded, only watched, or ours; an unknown one could not have been opened */
@@ -140,8 +147,10 @@ int BPF_PROG(note_super_gone, struct super_block *sb)
 {
 	__u64 key = (__u64)sb;
 	struct enf_super *s = bpf_map_lookup_elem(&supers, &key);
-	__u32 dev;
+	__u32 dev = sb->s_dev;
 
+	if (is_btrfs(sb))
+		bpf_map_delete_elem(&guard, &dev); /* the next filesystem may get that number */
 	if (!s)
 		return 0; /* never mounted, or without a device */
 	dev = s->dev;
