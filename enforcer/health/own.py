@@ -12,6 +12,7 @@ from enforcer.model.plural import counted
 
 Status = Mapping[str, object]
 SENTENCE = 1024
+_COMMAND = 440  # two of them fit into a sentence
 #: The lists whose entries have a ``subject`` and a ``message``, and the code of each.
 _LISTS = {
     "conflicts": "two-writers",
@@ -30,6 +31,7 @@ def of_status(status: Status) -> list[Finding]:
     )
     return [
         *listed,
+        *map(_outdated, mappings(status, "outdated")),
         *_modes(status),
         *_session(status),
         *_store(status),
@@ -39,6 +41,16 @@ def of_status(status: Status) -> list[Finding]:
         *_leases(status),
         *_gate(status),
     ]
+
+
+def _outdated(stack: Status) -> Finding:
+    """A command that is cut short could do harm, so a long one is left to the JSON."""
+    stop, discard = (text(stack, key, _COMMAND + 1) for key in ("stop", "discard"))
+    if max(len(stop), len(discard)) > _COMMAND:
+        stop, discard = (f"see outdated[].{key} of enforcer status --json" for key in ("stop", "discard"))
+    loss = "reset this node, which loses all its" if stack.get("discard_resets") else "lose its"
+    remedy = f"stop it before its next use: {stop}; or, to write least, {loss} unwritten data: {discard}"
+    return finding("outdated-stack", text(stack, "stack"), text(stack, "message", SENTENCE), remedy)
 
 
 def _modes(status: Status) -> Iterator[Finding]:

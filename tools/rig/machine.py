@@ -207,6 +207,14 @@ class Machine:
             (place / "devices").mkdir(exist_ok=True)
             self._link(place / "devices" / member, self.dirs[member])
 
+    def ext4(self, name: str, *, mounted: bool) -> None:
+        """List a mounted ext4, or end that. As in sysfs, the next directory gets another inode."""
+        place = self.root / "sys/fs/ext4" / name
+        if mounted:
+            place.mkdir(parents=True, exist_ok=True)
+        elif place.exists():
+            place.rename(self.root / f"unmounted-{place.stat().st_ino}")
+
     def unlist(self, name: str) -> list[DevNum]:
         """Do the first half of a deletion: a device and its partitions go, and its hardware stays.
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Device-mapper, for maps of one linear or multipath target (include/uapi/linux/dm-ioctl.h)."""
+"""Device-mapper, for maps of one target (include/uapi/linux/dm-ioctl.h)."""
 
 from __future__ import annotations
 
@@ -37,11 +37,12 @@ class Mapper(OpenDisk):
         self.names: dict[DevNum, tuple[str, str]] = {}  # name and uuid
         self.linear: dict[DevNum, Linear] = {}
         self.multipath: dict[DevNum, list[DevNum]] = {}  # the paths
+        self.others: dict[DevNum, str] = {}  # the type of any other target
         self.opens: dict[DevNum, int] = {}
         self.failed: set[DevNum] = set()  # paths that their map has given up
 
     def remove(self, dev: DevNum) -> None:
-        for maps in (self.names, self.linear, self.multipath, self.opens):
+        for maps in (self.names, self.linear, self.multipath, self.others, self.opens):
             maps.pop(dev, None)
 
     def ioctl(self, request: int, argument: Any = 0) -> Any:
@@ -61,6 +62,8 @@ class Mapper(OpenDisk):
             paths = self.multipath[dev]
             states = (f"{path} {'F' if path in self.failed else 'A'} 0" for path in paths)
             return _multipath(paths if table else states)
+        if dev in self.others:
+            return _spec(_MULTIPATH_SECTORS, self.others[dev].encode(), "")
         return _linear(self.linear[dev]) if dev in self.linear else b""
 
 

@@ -23,6 +23,7 @@ from enforcer.storage.given_names import find_names
 from enforcer.storage.identity import Identities
 from enforcer.storage.map_memory import MapMemory
 from enforcer.storage.system import SystemSearch
+from enforcer.workflow.disks._outdated_stacks import OutdatedStacks
 from enforcer.workflow.disks.cut_recovery import WayBack
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.local_disks import LocalDisks
@@ -35,7 +36,7 @@ class Disks(Feature):
     local: LocalDisks | None = None
 
 
-async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
+async def find_devices(base: Base, kernel: Gate, outdated: OutdatedStacks | None = None) -> tuple[Devices, DiskNaming]:
     """Put every device of this node into the kernel's tables, before anything is enforced."""
     paths, store = base.settings.paths, base.settings.store
     own = [paths.state_dir, paths.run_dir, paths.log_dir]
@@ -52,6 +53,7 @@ async def find_devices(base: Base, kernel: Gate) -> tuple[Devices, DiskNaming]:
         deadline=store.renews,
         run_dir=base.run_dir,
         alone=store.kind is StoreKind.SQLITE,
+        outdated=outdated,
     )
     devices.table.asks = devices.alone and base.settings.cluster.view is not ViewKind.NONE
     maps = PassiveMaps(devices, base.policy, base.disks)

@@ -23,7 +23,9 @@ from enforcer.model.escape import from_bytes
 from enforcer.model.intent import DENIED, Caller, Effect, Intent, Judged, Source, Verdict
 from enforcer.model.lease import HeldLease, Liveness
 from enforcer.model.resource import DevNum, UseKind
+from enforcer.workflow._outdated.watch import OutdatedWatch
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._outdated_stacks import REMEDY, Outdated
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests import callers
@@ -64,6 +66,7 @@ class Reactions:
         *,
         late: Callable[[int], Verdict | None] = lambda _: None,
         adopted: Callable[[], bool] = lambda: True,
+        outdated: OutdatedWatch | None = None,
     ) -> None:
         """``look_soon(dev)``: a device has come or changed. ``late(number)``: why a request was left to the kernel.
 
@@ -71,6 +74,7 @@ class Reactions:
         """
         self._adopted = adopted
         self._late = late
+        self._outdated = outdated
         self._devices, self._leases, self._policy = devices, leases, policy
         self._recorder, self._store, self._look_soon = recorder, store_name, look_soon
         self._protection = ProtectionRecords(recorder)
@@ -99,6 +103,8 @@ class Reactions:
                     Effect.PERMIT, 0, Source.POLICY, "an umount is never refused for want of an answer"
                 )
                 self._recorder.verdict(self._intent(event, UseKind.UMOUNT), verdict)
+            case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and (layer := self._under(event.dev)):
+                self._refused_superblock(event, layer)
             case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and self._came_too_early(event.dev):
                 sentence = f"a further mount of {event.dev} came before its lease was re-adopted, and must be repeated"
                 self._recorder.notice("adopt", sentence)
@@ -125,7 +131,7 @@ class Reactions:
             reason = f"{why}, and the device is not guarded or is leased here{failed}"
             verdict = self._verdict(Effect.PERMIT, 0, Source.FAIL_MODE, reason)
             self._record(replace(unanswered, dev=event.dev), verdict, event)
-        elif EventFlag.JOINED in event.flags and not event.error:
+        elif EventFlag.JOINED in event.flags and not event.error and not self._is_barred(event.dev):
             numbered = self._intent(event, UseKind.MOUNT)
             self._recorder.verdict(
                 numbered,
@@ -163,6 +169,8 @@ class Reactions:
             reason = self._leases.kept.explain(claims.refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
             reason += ", and an ioctl(2) of a 32-bit program cannot ask for one"
+        layer = None if blocking else self._under(event.dev)
+        reason = str(layer or reason)
         fail_mode = EventFlag.FAIL_MODE in event.flags
         silence, remedy = self._silence(event) if fail_mode else ("", "")
         if fail_mode:
@@ -185,10 +193,36 @@ class Reactions:
             )
         if for_pool and not fail_mode and not blocking:
             verdict = replace(verdict, remedy=_POOL_REMEDY)
+        if layer is not None:
+            verdict = replace(verdict, remedy=REMEDY)
         if for_pool and self._hidden_from_zfs and event.at_ns - self._hidden_from_zfs[0] < _ZFS_OPENS_NS:
             hidden = self._hidden_from_zfs[1]  # ZFS opens disks in threads of its own, so no number ties them to it
             verdict = replace(verdict, reason=f"{verdict.reason}; {hidden.reason}", remedy=hidden.remedy)
         self._record(intent, verdict, event)
+
+    def _under(self, dev: DevNum) -> Outdated | None:
+        """Find the outdated layer below a device, or the outdated btrfs that has this number."""
+        stacks = self._outdated.review() if self._outdated else None
+        if not stacks:
+            return None
+        known = self._devices.known.get(dev)
+        return stacks.under(known.device) if known else next((x for x in stacks if x.running.superblock == dev), None)
+
+    def _is_barred(self, dev: DevNum) -> bool:
+        """Tell whether the kernel refuses a further mount of an outdated stack, after it has reported that as done."""
+        layer = self._under(dev)
+        own = map(self._devices.known.get, (dev, *layer.running.devices)) if layer else ()
+        return any(each and each.guarding.guarded and not each.guarding.audit for each in own)
+
+    def _refused_superblock(self, event: KernelEvent, layer: Outdated) -> None:
+        """Record the refusal of a further mount or of a remount. The kernel asks nobody about those."""
+        self.counts["guard_refusals"] += 1
+        dev = event.dev if event.dev.major else layer.running.devices[0]
+        known = self._devices.known.get(dev)
+        error = (known.guarding.errno if known else 0) or errno.EBUSY
+        verdict = self._verdict(Effect.REFUSE, error, Source.GUARD, str(layer))
+        verdict = replace(verdict, remedy=REMEDY, rule=known.guarding.rule if known else "")
+        self._recorder.verdict(self._intent(replace(event, dev=dev), UseKind.MOUNT), verdict)
 
     def _hidden(self, number: int) -> Verdict | None:
         """The reason why a request was left to the kernel, if that is the caller's memory (``hidden_memory.py``)."""

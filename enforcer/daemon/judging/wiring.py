@@ -17,11 +17,13 @@ from enforcer.daemon.lvm.volumes import Volumes
 from enforcer.daemon.reporting import status
 from enforcer.model.intent import Verdict
 from enforcer.model.resource import DevNum
+from enforcer.workflow._outdated.watch import OutdatedWatch
 from enforcer.workflow.disks.passive_maps import PassiveMaps
 from enforcer.workflow.leasing.fencing import Fences
 from enforcer.workflow.leasing.manager_fencings import ManagerFencings
 from enforcer.workflow.pools.watch import PoolWatch
 from enforcer.workflow.requests._early_reads import EarlyReads
+from enforcer.workflow.requests._outdated_stage import refuse_outdated
 from enforcer.workflow.requests._shared_luks import SharedLuks
 from enforcer.workflow.requests.agreement import Agreement
 from enforcer.workflow.requests.answer_in_time import AnswerInTime
@@ -62,6 +64,7 @@ def _make_judge(
     volumes: Volumes,
     pods: PodStages,
     pools: PoolWatch,
+    outdated: OutdatedWatch | None = None,
 ) -> PoolJudge:
     """Join all stages. The unit tests of the workflow call this too, so that a new stage meets every old test."""
     settings, policy, recorder, disks = base.settings, base.policy, base.recorder, base.disks
@@ -87,6 +90,7 @@ def _make_judge(
         early=EarlyReads(devices, leases, disks),
         under_lease=consent.under_lease,
         luks=SharedLuks(PassiveMaps(devices, policy, disks), consent).judge,
+        outdated=partial(refuse_outdated, outdated, devices.table),
     )
 
     def record(request: Request, verdict: Verdict) -> None:
@@ -110,6 +114,7 @@ async def wired(
     look_soon: Callable[[DevNum], None],
     pods: PodStages,
     pools: PoolWatch | None = None,
+    outdated: OutdatedWatch | None = None,
 ) -> AsyncIterator[Judging]:
     """Stop the work for callers that still wait at the end. ``look_soon(dev)``: a device has come or changed."""
     policy, recorder = base.policy, base.recorder
@@ -124,6 +129,7 @@ async def wired(
         volumes=volumes,
         pods=pods,
         pools=pools or PoolWatch(devices, leases, base.disks, policy, base.store_state),
+        outdated=outdated,
     )
     letting_go = LettingGo(devices, leases, volumes.wishes)
     in_time = AnswerInTime(with_pools, preparation, policy, devices, base.store.name, core.leases.covered)
@@ -138,6 +144,7 @@ async def wired(
         look_soon,
         late=requests.late.get,
         adopted=lambda: base.store_state.adopted,
+        outdated=outdated,
     )
     try:
         yield Judging(

@@ -27,7 +27,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
 from enforcer.workflow.leasing._binding import Binding
-from enforcer.workflow.leasing._grant_checks import GrantChecks
+from enforcer.workflow.leasing._grant_checks import GrantChecks, RefusalListener
 from enforcer.workflow.leasing._mirrors import other_members
 from enforcer.workflow.leasing._peer_uses import PeerUses
 from enforcer.workflow.leasing._remembered_cluster import RememberedCluster
@@ -51,7 +51,12 @@ class Leasing(Feature):
 
 
 def wire(
-    base: Base, tables: Tables, devices: Devices, view: ClusterView, change: Callable[[], Change | None] = lambda: None
+    base: Base,
+    tables: Tables,
+    devices: Devices,
+    view: ClusterView,
+    change: Callable[[], Change | None] = lambda: None,
+    hear_refusal: RefusalListener | None = None,
 ) -> Leasing:
     """Make this node's leases, which complete the core. ``change()``: of the cluster, if the settings ask for one."""
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
@@ -83,7 +88,7 @@ def wire(
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
     peer_uses = PeerUses(store, me, devices)
-    checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state)
+    checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding, checks=checks)
     watch = Watch(
         reservations,

@@ -21,6 +21,7 @@ from enforcer.storage.map_memory import DeadMaps
 from enforcer.storage.system import SystemDevices
 from enforcer.storage.usage import Usage
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._outdated_stacks import OutdatedStacks
 from enforcer.workflow.disks.catalogue import Catalogue
 from enforcer.workflow.disks.classifier import Classifier
 from enforcer.workflow.disks.copies import Copies
@@ -76,12 +77,13 @@ class Devices:
         deadline: bool,
         run_dir: Path | None = None,
         alone: bool = False,
+        outdated: OutdatedStacks | None = None,
     ) -> None:
         """``system(guarded=...)`` finds what the node itself lives on (``system_devices``).
 
         ``deadline``: leases hang on a session. ``alone``: the lease store is for this node only.
         """
-        self.table = GuardTable(tables, policy, deadline=deadline)
+        self.table = GuardTable(tables, policy, deadline=deadline, outdated=outdated)
         self.catalogue = Catalogue()
         self.known = self.catalogue.known
         self.copies = Copies(self.catalogue, policy)

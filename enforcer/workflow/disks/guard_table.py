@@ -14,6 +14,7 @@ from enforcer.model.volumes import METADATA, inside
 from enforcer.policy.match import rules_about_device
 from enforcer.policy.prepare import must_see_mounts
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._outdated_stacks import OutdatedStacks
 from enforcer.workflow.disks.grips import Grip, Hold, most_specific, reaches
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.disks.pool_members import PoolMembers
@@ -27,7 +28,10 @@ _NEAR = frozenset({"local"})  # not SAS: an array can put another LUN behind a d
 class GuardTable:
     """``deadline``: leases hang on a session."""
 
-    def __init__(self, tables: Tables, policy: CurrentPolicy, *, deadline: bool) -> None:
+    def __init__(
+        self, tables: Tables, policy: CurrentPolicy, *, deadline: bool, outdated: OutdatedStacks | None = None
+    ) -> None:
+        self._outdated = outdated
         self._tables, self._policy, self._deadline = tables, policy, deadline
         self.scratch = Scratch()
         self.grips: dict[ResourceId, Grip] = {}
@@ -135,7 +139,7 @@ class GuardTable:
             entry.state = GuardState.FREE
         elif any(grip.hold is Hold.CLOSING for grip in grips):
             entry.state = GuardState.CLOSING
-        elif not for_lvm and self.double(known.device):
+        elif (not for_lvm and self.double(known.device)) or (self._outdated and self._outdated.under(known.device)):
             entry.state = GuardState.FREE  # so that whoever comes asks, and hears of it
             entry.token = max(grip.token for grip in grips)  # tells the keeper that a use may go on under a lease
         else:
@@ -144,7 +148,8 @@ class GuardTable:
             entry.flags |= GuardFlag.CLUSTER if any(grip.shared for grip in grips) else 0
             entry.flags |= _waiver(known.device, grips) if self._deadline else 0
             entry.flags |= GuardFlag.POOL if self.pools.admits(known.device) else 0
-            entry.flags |= GuardFlag.ASKS if self.asks else 0
+            asks = self.asks or (self._outdated and self._outdated.in_group_on(known.device.dev))
+            entry.flags |= GuardFlag.ASKS if asks else 0
         return entry
 
     def covering(self, device: Device) -> list[Grip]:

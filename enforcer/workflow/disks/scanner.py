@@ -175,7 +175,7 @@ class Scanner:
     def _only(self, there: Collection[DevNum]) -> None:
         """Forget what is not there any more. ``there``: what was a moment ago; more may have come since."""
         for dev in (self._catalogue.known.keys() | self._tables.devices()) - set(there):
-            if self._identities.generation(dev) is None:
+            if dev.major and self._identities.generation(dev) is None:  # the others are entries of outdated btrfs
                 self._classifier.forget(dev)
 
     def resolve(self, dev: DevNum) -> Device:

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 
-from enforcer.model.lease import Denied
+from enforcer.model.lease import Denied, HeldLease
 from enforcer.model.resource import Device, Mode, ResourceId
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.use_counts import Uses
@@ -15,6 +15,9 @@ from enforcer.workflow.leasing._remembered_cluster import RememberedCluster
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.lease_need import Need
 from enforcer.workflow.leasing.store_state import StoreState
+
+#: Hears which leases were in the way of a device, before another try can be made.
+RefusalListener = Callable[[Device, Collection[HeldLease]], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +28,7 @@ class GrantChecks:
     cluster: RememberedCluster
     uses: Uses
     store: StoreState
+    hear_refusal: RefusalListener | None
 
     def new_in(self, need: Need, held: Mapping[ResourceId, Held]) -> list[ResourceId]:
         """Select the resources that this node may not use in the wanted way yet."""

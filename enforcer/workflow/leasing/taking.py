@@ -106,6 +106,8 @@ class Taking:
                 outcome = await self._ask_and_evict(disks, need, asked_ns, budget_s)
                 if isinstance(outcome, Denied):
                     self._learn(outcome)
+                    if outcome.blocking and self._checks and self._checks.hear_refusal:
+                        await self._checks.hear_refusal(need.device, outcome.blocking)
                 else:
                     outcome = await self._granted(outcome, need, budget_s, pool_turn)
             if need.want.read_under and isinstance(outcome, Denied) and not outcome.blocking:

@@ -75,10 +75,12 @@ class Judge:
         early: EarlyReads | None = None,
         under_lease: Stage = _go_on,
         luks: Stage = _go_on,
+        outdated: Stage = _go_on,
     ) -> None:
         pods = pods or PodStages()
         self._resolver = resolver
         self._early = early
+        self._outdated = outdated
 
         async def lease(request: Request) -> Verdict:
             return await volumes.use(request) or await agreement.reach(request)
@@ -112,6 +114,8 @@ class Judge:
             "policy": (
                 # What does the policy say?
                 (policy.decide, "the policy"),
+                # Would it use a stack that has missed another node's writes? A grant is checked again
+                (outdated, "the check for an outdated stack"),
                 # Is it leased already, so that only the cluster manager can object?
                 (under_lease, "the cluster manager"),
                 # Does a kubelet only look whether its node still uses the disk?
@@ -172,6 +176,8 @@ class Judge:
                 if steps is not None:
                     steps.begin(task, (words, request.found.dev))
                 if (verdict := await stage(request)) is not None:
+                    if verdict.token:  # a refusal on the way may have shown the other node's lease
+                        verdict = await self._outdated(request) or verdict
                     if self._early is not None and request.found.fstype == "btrfs":
                         verdict = await self._early.check(request, verdict)
                     carrier = verdict.carrier or request.found.no_use or request.volume is not None
