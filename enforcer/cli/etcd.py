@@ -48,7 +48,7 @@ _PASSING = ("tmp", "var/tmp", "run", "dev", "proc")  # a file there is gone afte
 _JOIN_S = 180.0
 _LEASES_S = 20.0
 _RELOAD: Command = ("systemctl", "reload", "enforcer-keeper", "enforcerd")
-_OF_USES = ("two-writers", "unleased-use", "no-takeover")  # the findings about disks that were in use already
+_OF_USES = ("two-writers", "unleased-use", "outdated-stack", "no-takeover")  # about disks that were in use already
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.cluster import _settling
+from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
 from enforcer.daemon.control import Answer, Control
 from enforcer.daemon.core import Base, opened_base
@@ -108,13 +109,17 @@ async def put_together(
     base = stack.enter_context(opened_base(start, configuration, Guarantees(promises), judged))
     outside.push_async_callback(base.store.close)
     kernel = await stack.enter_async_context(gate)
-    devices, naming = await disks_wiring.find_devices(base, kernel)
+    outdated_stacks = outdated_wiring.recall(base)
+    devices, naming = await disks_wiring.find_devices(base, kernel, outdated_stacks)
+    outdated = outdated_wiring.wire(base, kernel.tables, devices, outdated_stacks)
     stack.push_async_callback(tasks.close)  # if the start fails before the other loops begin
     await open_store(base.store, base.store_state, Path(base.settings.paths.state_dir), tasks)
     view = make_view(base.settings, devices.resolve, base.recorder.notice, base.disks)
     outside.push_async_callback(view.close)
     files = Files(base.settings, lambda: configuration.taken, audit_only=start.audit_only)
-    leasing = leasing_wiring.wire(base, kernel.tables, devices, view, lambda: unconfirmed(files.found.settings))
+    leasing = leasing_wiring.wire(
+        base, kernel.tables, devices, view, lambda: unconfirmed(files.found.settings), outdated.watch.hear_refusal
+    )
     fencing = await stack.enter_async_context(fencing_wiring.wired(base, view, leasing.peer_uses))
     core = leasing.core
     disks = stack.enter_context(disks_wiring.wired(base, core, naming))
@@ -143,6 +148,7 @@ async def put_together(
             look_soon=disks.hotplug.look_soon,
             pods=kubernetes.stages,
             pools=pools.watch,
+            outdated=outdated.watch,
         )
     )
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
@@ -157,6 +163,7 @@ async def put_together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
     memory = Remembering(base.settings, lambda: configuration.taken.settings)
+    features = together(outdated, features)  # first: a listener that fails ends the round
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
     features = together(features, warnings, Feature(status=(pending.status,), loops=(files.run,)))

@@ -98,6 +98,11 @@ CODES: dict[str, Code] = {
         "a disk was found in use here without a lease",
         "end that use, or let the store grant its lease; to see who has it: enforcer who",
     ),
+    "outdated-stack": _critical(
+        Verdict.AT_RISK,
+        "a stack here has missed another node's writes",
+        "stop it, and start it again; to see the commands on that node: enforcer status",
+    ),
     "wrong-path": _critical(
         Verdict.AT_RISK,
         "a path leads to another LUN than the kernel thinks",

@@ -121,12 +121,13 @@ FOLDERS = {
         "sanlock": {"etcd"},  # how facts and times are written
     },
     "workflow": {
+        "_outdated": {"disks"},
         "disks": set(),
         "inspection": set(),
         "leasing": {"disks", "reservations"},
         "pools": {"disks", "leasing"},
         "preparing": set(),
-        "requests": {"disks", "leasing", "pools", "preparing", "reservations", "volumes"},
+        "requests": {"_outdated", "disks", "leasing", "pools", "preparing", "reservations", "volumes"},
         "reservations": {"disks"},
         "volumes": {"disks", "leasing"},
     },
