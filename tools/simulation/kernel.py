@@ -203,6 +203,7 @@ class Kernel:
     def _note_super(self, superblock: Superblock) -> None:
         if superblock not in self.superblocks:
             self.superblocks.append(superblock)
+            self.machine.ext4(superblock.files[0].device.name, mounted=superblock.fstype == "ext4")
         for file in superblock.files:
             self.gate.count_writer(file)
             self.gate.note_mounted(file, superblock.key)
@@ -243,6 +244,7 @@ class Kernel:
             self.gate.report(EventKind.UMOUNT, superblock.dev, intent=next(world.numbers), fstype=name)
         if not superblock.mounts:
             self.superblocks.remove(superblock)
+            self.machine.ext4(superblock.files[0].device.name, mounted=False)
             for file in reversed(superblock.files):
                 self.close(file)
             if self.gate.tables.supers.delete(superblock.key):
