@@ -39,6 +39,10 @@ class Boot:
         """A line with noauto is started all the same if another line or a service requires it."""
         return line if _starts_itself(line) else self._started.get(line)
 
+    def uses_unasked(self, line: Line) -> bool:
+        """Tell whether a line is started at boot, or by the first access to its automount."""
+        return bool(self.starter(line)) or "x-systemd.automount" in line.options
+
     def waiting(self, lines: Iterable[Line]) -> set[Line]:
         """Find all that waits if these lines do. An order has an effect only if both lines are started."""
         first = [*lines]

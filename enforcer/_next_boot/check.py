@@ -7,16 +7,16 @@ import contextlib
 import glob
 import os
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-from enforcer._next_boot import tables
+from enforcer._next_boot import layers, tables
 from enforcer._next_boot.boot import Boot, is_set
 from enforcer._next_boot.tables import Bond, Line
 from enforcer.linux import mountinfo
 from enforcer.model.findings import Finding, finding
-from enforcer.model.resource import Device
+from enforcer.model.resource import Device, DevNum
 from enforcer.policy import spellings
 from enforcer.policy.engine import Guarding
 from enforcer.policy.rules import Policy
@@ -26,6 +26,7 @@ from enforcer.storage import nodes
 Counts = Callable[[Device, Line], bool]
 COMMAND = "enforcer setup --fstab"
 _MOST_LINKS = 40
+_ABSENT = Device(DevNum(0, 0), "", (), ())
 _AFTER_PACEMAKER = frozenset(f"x-systemd.{order}=pacemaker.service" for order in ("after", "requires", "wants"))
 
 
@@ -40,6 +41,7 @@ class EarlyUse:
     fails_with: str  # the place of a line that requires it, and without which the boot stops; else ""
     by_hand: str  # the remedy if the option would not help; else ""
     fault: str
+    needs_start: bool = False  # it lies on a held stack
 
     @property
     def target(self) -> str:
@@ -76,17 +78,40 @@ class Site:
 
 
 def early_uses(
-    root: Path, site: Site, devices: Sequence[Device], counts: Counts, resolve: Callable[[str], str] | None = None
+    root: Path,
+    site: Site,
+    devices: Sequence[Device],
+    counts: Counts,
+    resolve: Callable[[str], str] | None = None,
+    held: layers.ByDevice | None = None,
 ) -> list[EarlyUse]:
-    """List the early uses that count. Without ``resolve``, no mounted filesystem is touched. Raises OSError."""
+    """List the early uses that count, and those of held stacks. Raises OSError.
+
+    Without ``resolve``, no mounted filesystem is touched. Without ``held``, the hold counts as it is.
+    """
     if site.local_store and not site.pacemaker:
         return []  # the daemon grants these leases by itself, as soon as it runs
-    boot = Boot(root, resolve or _RootLinks(root).resolve)
-    finder = _Finder(root, devices)
+    boot = read_boot(root, resolve)
+    finder = Finder(root, devices)
     disks = {line: device for line in boot.lines if line.disk and (device := finder.find(line.disk))}
     counted = {line: device for line, device in disks.items() if counts(device, line)}
-    if not counted:
-        return []
+    found = {use.line: use for use in (_of_leases(boot, site, disks, counted) if counted else ())}
+    held = layers.read(root) if held is None else held
+    for line in boot.lines:
+        stacks = [layer for layer in held.get(line.disk, ()) if not layer.is_plain]
+        if stacks and line not in boot.moved and boot.uses_unasked(line):
+            use = _too_early(boot, line, disks.get(line, _ABSENT), site, None)
+            fault = f"{use.place} needs the {stacks[0]}, which the hold keeps from starting by itself"
+            found[line] = replace(use, fault=fault, needs_start=True)
+    return [found[line] for line in boot.lines if line in found]
+
+
+def read_boot(root: Path, resolve: Callable[[str], str] | None = None) -> Boot:
+    """Read the lines and units. Without ``resolve``, no mounted filesystem is touched. Raises OSError."""
+    return Boot(root, resolve or _RootLinks(root).resolve)
+
+
+def _of_leases(boot: Boot, site: Site, disks: dict[Line, Device], counted: dict[Line, Device]) -> list[EarlyUse]:
     absent = dict.fromkeys(line for line in boot.lines if line.disk and line not in disks)
     if site.pacemaker:
         waiting = boot.waiting(
@@ -174,7 +199,7 @@ class _RootLinks:
         return str(Path("/", *parts))
 
 
-class _Finder:
+class Finder:
     """Finds devices by their paths, in constant time for each."""
 
     def __init__(self, root: Path, devices: Sequence[Device]) -> None:

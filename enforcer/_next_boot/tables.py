@@ -340,6 +340,12 @@ def _starts_early(unit: str, seen: tuple[str, ...] = ()) -> bool:
     return False
 
 
+def system_disks(lines: Sequence[Line], prefix: str) -> list[str]:
+    """List the devices of the lines that start the system, of /boot, and of all that these need."""
+    first = (line for line in lines if starts_the_system(line, prefix) or line.target in ("/boot", "/boot/efi"))
+    return sorted({line.disk for line in dependencies(first, lines, Bond.FOLLOWS)} - {""})
+
+
 def starts_the_system(line: Line, prefix: str) -> str:
     """Say why the system or the daemon cannot start without a line, or "" if they can."""
     early = (*_NEEDED_EARLY, *_NEEDED_BY_SYSINIT, prefix)

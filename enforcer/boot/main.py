@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from enforcer._control_client import Client
 from enforcer._next_boot import tables
 from enforcer.boot import _pacemaker
+from enforcer.boot._stack import Stack
 from enforcer.boot.check import check
 from enforcer.boot.pools import Importing, Pool, pool_name
 from enforcer.boot.systemd import Systemd
@@ -74,7 +75,10 @@ def run(arguments: Sequence[str], lines: Sequence[Line], client: Client, systemd
             if generator.trouble(line, lines, sys.prefix):
                 waiting.run_steps()  # the network may be waiting for this mount
             else:
-                waiting.until_ready_with_retries()
+                # The rule's steps come first, because they may bring the disks. But one may need a held layer.
+                stack = Stack(line, client, waiting, output)
+                waiting.until_ready_with_retries(stack.try_now)
+                stack.start()
             status = Exit.OK
     finally:
         if status:

@@ -105,9 +105,14 @@ class Waiting:
                 why = f"the daemon: {error}"
             self.pause(why)
 
-    def until_ready_with_retries(self) -> None:
+    def until_ready_with_retries(self, after_failure: Callable[[], None] = lambda: None) -> None:
         """Like ``until_ready``, but a boot tries failed steps again: after a power cut, the SAN may come late."""
-        self._patience.with_retries(self.until_ready, self.give_up)
+
+        def take_back() -> None:
+            self.give_up()
+            after_failure()
+
+        self._patience.with_retries(self.until_ready, take_back)
 
     def run_steps(self) -> None:
         """Wait for the steps of the line's rule. Raises EnforcerError."""

@@ -369,7 +369,10 @@ def _setup(parser: Parser) -> None:
     parser.add_argument("--audit", action="store_true", help="with --kubernetes: begin in mode audit, refuse nothing")
     parser.add_argument("--fstab", action="store_true", help="only add x-enforcer to the lines that need it")
     parser.add_argument("--dir", type=path, action="append", metavar="DIR", help="with --fstab: use this policy")
-    parser.add_argument("--yes", action="store_true", help="with --boot-option, --fstab or --pair: do not ask")
+    hold = parser.add_mutually_exclusive_group()
+    hold.add_argument("--hold", action="store_true", help="only keep the boot from starting stacks on enforced disks")
+    hold.add_argument("--no-hold", action="store_true", help="only undo --hold")
+    parser.add_argument("--yes", action="store_true", help="with --boot-option, --fstab, --hold or --pair: do not ask")
     parser.add_argument("--json", action="store_true", help="print JSON")
     etcd = parser.add_argument_group("leases in etcd")
     etcd.add_argument("--etcd", nargs="+", action="extend", metavar="URL", help="only join a cluster at these members")
@@ -381,7 +384,7 @@ def _setup(parser: Parser) -> None:
     etcd.add_argument("--server-name", metavar="NAME", help="the name in the members' certificates, if not their hosts")
     etcd.add_argument("--username", metavar="USER", help="the etcd user, if etcd requires a login")
     etcd.add_argument("--password-file", type=path, metavar="FILE", help="a private file with that user's password")
-    etcd.add_argument("--dry-run", action="store_true", help="only show what would change; also with --fstab")
+    etcd.add_argument("--dry-run", action="store_true", help="only show what would change; also with --fstab, --hold")
 
 
 def _doctor(parser: Parser) -> None:

@@ -19,7 +19,7 @@ from enforcer._control_client import Client
 from enforcer._planning import this_node
 from enforcer._planning.survey import Survey
 from enforcer.audit.loose import mapping, mappings, text, texts
-from enforcer.cli import confirm_cluster, etcd_checks, starting
+from enforcer.cli import _hold, confirm_cluster, etcd_checks, starting
 from enforcer.cli.output import Output
 from enforcer.cli.verbs import selftest
 from enforcer.health import answers
@@ -289,6 +289,8 @@ def _tell_uses(client: Client, report: _Report) -> None:
     for found in answers.findings(starting.status(client)):
         if found.code in _OF_USES:
             report.tell("note", f"{found.message}; {found.remedy}")
+    for note in _hold.offer(client, in_audit=True):
+        report.tell("note", note)
 
 
 def _without_lease(who: Mapping[str, object]) -> list[str]:

@@ -17,7 +17,7 @@ from enforcer._control_client import Client
 from enforcer._next_boot import tables
 from enforcer._planning import _boot_check, this_node
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import confirm_cluster, starting
+from enforcer.cli import _hold, confirm_cluster, starting
 from enforcer.cli.output import Output
 from enforcer.cli.redaction import LEFT_OUT, Redaction
 from enforcer.install import units
@@ -129,6 +129,8 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             Services(node.runner).run(command)
             tell("ran", shlex.join(command))
         starting.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_S)
+        for note in _hold.offer(client, in_audit=True):
+            tell("note", note)
     else:
         tell("note", _NO_SYSTEMD)
     if options.json:

@@ -20,7 +20,7 @@ from enforcer import settings
 from enforcer._control_client import Client
 from enforcer._planning import _boot_check, find_device, this_node
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import _sanlock_checks, confirm_cluster
+from enforcer.cli import _hold, _sanlock_checks, confirm_cluster
 from enforcer.cli.output import Output
 from enforcer.install.pair import disk, settings_file
 from enforcer.install.pair.services import START_OURS, Command, Services
@@ -83,6 +83,8 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     shown.line(f"All steps are done. This node joins now, which takes {takes}.", at_once=True)
     has_joined = partial(_has_joined, Client(options.socket))
     _wait(JOIN_S + 12 * io_timeout_s, has_joined, "this node has not joined", "enforcer status")
+    for note in _hold.offer(Client(options.socket), in_audit=True):
+        shown.line(f"Warning: {for_terminal(note, 2048)}")
     if options.json:
         output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})
         return Exit.OK

@@ -18,7 +18,7 @@ from enforcer.audit.line import decoder
 from enforcer.audit.loose import number, text
 from enforcer.audit.reading import Reading
 from enforcer.audit.unread import status
-from enforcer.cli import node_down, promote_all
+from enforcer.cli import _hold, node_down, promote_all
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import answers, choice, views
 from enforcer.cli.viewer.page import Block, Words, counted
@@ -134,6 +134,9 @@ def _promote(options: Namespace, output: Output) -> int:
             said = f"Policy generation {generation} is in force here. Do the same on the other nodes."
             if text(told, "digest") != _load(None).digest:
                 said = "But enforcerd runs another policy, or only records: enforcer status"
+            for warning in _hold.offer(Client(options.socket, timeout=60)):
+                choice.remark(f"warning: {warning}")
+                warnings.append(warning)
     except NotRunning as error:
         said = f"It is not in force yet: {error}"
     if options.json:

@@ -17,6 +17,7 @@ from enforcer.audit import reader
 from enforcer.audit.line import Line, decoder
 from enforcer.audit.loose import mappings, number, text
 from enforcer.audit.reading import Reading
+from enforcer.cli import _hold
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice
 from enforcer.history.readiness import Trials
@@ -53,6 +54,9 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
             output.line(for_terminal(line, 2048))
     digest = parse.load(options.dir or settings.load(fencing=False).paths.policy_dirs).digest
     generation, error = (0, None) if options.dir else _reload(options.socket, digest)
+    for warning in _hold.offer(Client(options.socket, timeout=_WAIT_S)) if generation else ():
+        choice.remark(f"warning: {warning}")
+        warnings.append(warning)
     differing = _nodes_with_another(who, digest)
     if options.json:
         done = {key: value for key, value in asdict(plan).items() if key != "contents"}

@@ -25,6 +25,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from enforcer.cluster import _settling
+from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
 from enforcer.daemon.backends import Guarantees, OfName, make_view
 from enforcer.daemon.control import Answer, Control
@@ -96,6 +97,7 @@ async def put_together(
         return {key: value for section in features.status for key, value in section().items()}
 
     async def status(request: Mapping[str, object]) -> Answer:
+        await hold.look()  # the check of the next boot reads what this writes
         await asyncio.gather(files.look(), warnings.look())
         return await Status(view, sections).answer(request)
 
@@ -154,7 +156,8 @@ async def put_together(
     reserving = await stack.enter_async_context(reserving_wiring.wired(base, core))
     mounted = mounted_wiring.wire(base, core)
     warnings = health_wiring.wire_warnings(base, core, lambda: configuration.taken.settings.store)
-    report = health_wiring.make_report(base, core, sections, accept, warnings.findings)
+    hold = hold_wiring.wire(base, core)
+    report = health_wiring.make_report(base, core, sections, accept, lambda: [*warnings.findings(), *hold.findings()])
     rounds = rounds_wiring.wire(
         base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report, leasing.peer_uses
     )
@@ -166,7 +169,7 @@ async def put_together(
     features = together(outdated, features)  # first: a listener that fails ends the round
     features = together(features, Feature(status=(memory.status,), on_look=(memory.hear,), early_loops=(memory.run,)))
     pending = Pending(base.settings, files, core.session, policy_given=start.policy_given)
-    features = together(features, warnings, Feature(status=(pending.status,), loops=(files.run,)))
+    features = together(features, warnings, hold, Feature(status=(pending.status,), loops=(files.run,)))
 
     # The parts that stand in front of all features.
     reconciler = rounds.reconciler_for(features)

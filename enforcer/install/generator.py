@@ -21,16 +21,19 @@ if __name__ == "__main__":  # python -I does not look beside a script
 from enforcer._next_boot.tables import (
     CRYPTTAB,
     FSTAB,
+    LONGEST_UNIT,
     OPTION,
     PREPARE,
     Bond,
     Line,
     below,
+    dependencies,
     dependents,
     direct_dependencies,
     parse,
     read,
     read_crypttab,
+    system_disks,
     trouble,
     troubles,
     unit_name,
@@ -55,6 +58,7 @@ __all__ = [
 
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"
+_HOLD = "udev/enforcer-hold.conf"
 _NO_DEFAULTS = ("[Unit]", "DefaultDependencies=no", "Conflicts=umount.target", "Before=umount.target")
 _WITHOUT_CRYPTTAB = re.compile(r"luks(\.crypttab)?=(no|0|false|off)|luks\.(uuid|name)=.*")
 
@@ -165,6 +169,20 @@ def _free_early_targets(waiting: set[Line], directory: Path) -> None:
             drop_in(directory, line.unit, "late", *_NO_DEFAULTS, after)
 
 
+def _keep_trying(lines: Sequence[Line], directory: Path) -> None:
+    """Take the start limit from all that an automount starts.
+
+    An automount ends for good when its mount hits that limit, and files then land on the filesystem below.
+    """
+    automounts = [line for line in lines if "x-systemd.automount" in line.options]
+    on_disks = dependents((line for line in lines if line.disk), lines, Bond.REQUIRES) if automounts else {}
+    for line in dependencies((each for each in automounts if each in on_disks), lines, Bond.REQUIRES):
+        tools = ("fsck", "makefs") if line.device else ()
+        for unit in (line.unit, *(f"systemd-{tool}@{unit_name(line.device)}.service" for tool in tools)):
+            if line.target != "/" and len(f"{unit}.d") <= LONGEST_UNIT:
+                drop_in(directory, unit, "retry", "[Unit]", "StartLimitIntervalSec=0")
+
+
 def generate(
     lines: Sequence[Line], normal: Path, early: Path, prefix: str, switches: Sequence[str], etc: Path = ungated.ETC
 ) -> Iterator[str]:
@@ -175,7 +193,10 @@ def generate(
     if {"fstab=no", "fstab=0", "fstab=false", "fstab=off"} & set(switches):
         lines = [line for line in lines if line.unlocks]
     try:
+        if (etc / _HOLD).exists():  # the hold lets these through, even if its list is older than their lines
+            (normal / "enforcer.needed").write_bytes(os.fsencode(" ".join(system_disks(lines, prefix)) + "\n"))
         yield from _order_all(lines, normal, early, prefix, switches)
+        _keep_trying(lines, normal)
     finally:  # a failure above must not make a second writer
         if switch := ungated.switch_in(switches):
             yield from ungated.bar(lines, early, prefix, switch, etc)

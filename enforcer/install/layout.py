@@ -38,6 +38,15 @@ _BESIDE_UNITS = {
     "tmpfiles.conf": "/usr/lib/tmpfiles.d/mount-enforcer.conf",
     "logrotate.conf": LOGROTATE,
 }
+_DRACUT = "/usr/lib/dracut/modules.d/90enforcer-hold"
+_OF_HOLD = {
+    "hold": "/usr/lib/enforcer/hold",
+    "64-enforcer-hold.rules": "/usr/lib/udev/rules.d/64-enforcer-hold.rules",
+    "98-enforcer-hold.rules": "/usr/lib/udev/rules.d/98-enforcer-hold.rules",
+    "initramfs-tools-hook": "/usr/share/initramfs-tools/hooks/enforcer-hold",
+    "dracut-module": f"{_DRACUT}/module-setup.sh",
+    "dracut-hook": f"{_DRACUT}/enforcer-hold.sh",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +72,10 @@ def shipped(prefix: Path) -> dict[str, File]:
         "/usr/lib/enforcer/start": filled(_SOURCES / "tools/shipped/systemd/start", 0o755),
         GENERATOR: filled(_SOURCES / "tools/shipped/systemd/fstab-generator", 0o755),
         **{f"/usr/lib/enforcer/early/enforcer/{name}": filled(_PACKAGE / name) for name in _COPIED},
+        **{
+            path: filled(_SOURCES / "tools/shipped/hold" / name, 0o644 if name.endswith(".rules") else 0o755)
+            for name, path in _OF_HOLD.items()
+        },
         MANIFEST: filled(_SOURCES / "tools/shipped/kubernetes/mount-enforcer.yaml"),
         "/usr/lib/ocf/resource.d/enforcer/lease": filled(_SOURCES / "tools/shipped/ocf/lease", 0o755),
         **{f"/usr/share/man/man{page.suffix[1:]}/{page.name}": filled(page) for page in pages},

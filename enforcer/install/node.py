@@ -10,6 +10,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from enforcer._hold import udev
 from enforcer.install import layout
 from enforcer.install.layout import File
 from enforcer.linux import atomic_file, mountinfo
@@ -77,6 +78,8 @@ class Root:
             self._run("systemd-sysusers", "mount-enforcer.conf")
             self._run("systemd-tmpfiles", "--create", "mount-enforcer.conf")
         if self.live and Path("/run/systemd/system").is_dir():
+            if udev.runs(self._top) and not (self._top / udev.RUN).exists():
+                udev.release(self._top)  # this boot began without the hold, and a list from earlier must not begin it
             self._run("systemctl", "daemon-reload")
 
     def _run(self, *command: str) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer import settings
+from enforcer._hold import switch
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
@@ -173,6 +174,8 @@ def remove() -> None:
     """Before the files go. Raises EnforcerError while the node has leases or a reservation, and OSError."""
     if has_systemd():
         _end_enforcement()
+    if switch.turn_off(Path("/")):
+        _say("the hold is off: from the next boot on, udev starts every stack that this node sees")
     if labelled := unlabel(settings.for_repair()):
         _say(labelled)
     with contextlib.suppress(FileNotFoundError):

@@ -192,6 +192,7 @@ CODES: dict[str, Code] = {
     ),
     "no-quorum": _critical(Verdict.BUT, "the cluster manager reports no quorum", "crm_mon -1", published=False),
     "boot-fails": _critical(Verdict.BUT, "the next boot may end in emergency mode", "enforcer setup --fstab"),
+    "boot-starts-stack": _warning(Verdict.BUT, "the next boot may start a shared stack", "enforcer setup --hold"),
     "certificate-expires": _warning(Verdict.BUT, "a certificate of the store expires soon", "renew it"),
     "boot-unmounted": _warning(Verdict.BUT, "the next boot may go on without a disk", "enforcer setup --fstab"),
     "endpoint-down": _warning(

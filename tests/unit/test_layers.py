@@ -37,6 +37,7 @@ MAY = {
     "kernel": {"model", "policy", "settings"},
     "storage": {"model", "policy", "settings"},
     "_next_boot": {"model", "policy", "settings", "storage"},
+    "_hold": {"model", "policy", "storage", "_next_boot"},
     "_control_client": {"model", "audit"},
     "_planning": {
         "model",
@@ -69,6 +70,7 @@ MAY = {
         "health",
         "ways_out",
         "_next_boot",
+        "_hold",
     },
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
     "install": {
@@ -83,10 +85,11 @@ MAY = {
         "storage",
         "ways_out",
         "_next_boot",
+        "_hold",
         "daemon",
     },
     "revoker": {"", "model", "settings", "lost"},
-    "boot": {"model", "audit", "install", "cli", "_next_boot", "_control_client"},
+    "boot": {"model", "audit", "install", "cli", "_next_boot", "_hold", "_control_client"},
     "chart": {"model", "policy", "settings", "cluster", "kernel", "install", "cli", "_next_boot", "_control_client"},
     "cli": {
         "",
@@ -108,6 +111,7 @@ MAY = {
         "_control_client",
         "ways_out",
         "_next_boot",
+        "_hold",
     },
 }
 # What each folder of a part may import of the others. The files beside them serve all folders, and import none.

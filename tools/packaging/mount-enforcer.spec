@@ -51,7 +51,7 @@ systemctl daemon-reload || :
 # @DOWNGRADE@
 if [ "$1" = 0 ]; then
     # These would stay active until the next boot. Their files are gone, so the stop runs no command.
-    systemctl stop enforcer-drain.service enforcer-lock-space.service enforcer-unlabel.service 2> /dev/null || :
+    systemctl stop enforcer-drain.service enforcer-hold.service enforcer-lock-space.service enforcer-unlabel.service 2> /dev/null || :
     systemctl reset-failed enforcerd.service 'enforcer-*.service' 2> /dev/null || :
 elif next=$(%{our_python} -I -c 'import enforcer; print(enforcer.__version__)'); then
     warn_of_downgrade "$next"
@@ -63,6 +63,7 @@ fi
 %config(noreplace) /etc/logrotate.d/mount-enforcer
 /usr/sbin/enforcer*
 /usr/sbin/fence_enforcer
+/usr/lib/dracut/modules.d/90enforcer-hold
 /usr/lib/enforcer
 /usr/lib/ocf/resource.d/enforcer
 %{our_prefix}
@@ -70,6 +71,8 @@ fi
 /usr/lib/systemd/system-generators/*
 /usr/lib/sysusers.d/*
 /usr/lib/tmpfiles.d/*
+/usr/lib/udev/rules.d/*
+/usr/share/initramfs-tools/hooks/enforcer-hold
 /usr/share/bash-completion/completions/*
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*

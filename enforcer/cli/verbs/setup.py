@@ -32,7 +32,13 @@ After an upgrade:
 
 def run(options: Namespace, output: Output) -> int:
     """Returns the exit code. Raises EnforcerError."""
-    if getattr(options, "fstab", False):  # a caller of 0.2.0 passes none of these options
+    if getattr(options, "hold", False) or getattr(options, "no_hold", False):  # older callers lack these options
+        from enforcer.cli import _hold
+
+        _refuse_stray_options(options)
+        _refuse_options_of_etcd(Namespace(**{**vars(options), "dry_run": False}))
+        return _hold.run(options, output)
+    if getattr(options, "fstab", False):
         from enforcer.cli import _fstab
 
         _refuse_stray_options(options)
@@ -58,7 +64,8 @@ def run(options: Namespace, output: Output) -> int:
     if getattr(options, "boot_option", False):
         return boot_option.run(options, output)
     if getattr(options, "yes", False):
-        raise UsageError("--yes needs --boot-option, --fstab or --pair", hint="leave it out: nothing else is asked")
+        said = "--yes needs --boot-option, --fstab, --hold or --pair"
+        raise UsageError(said, hint="leave it out: nothing else is asked")
     return _put_files(options, output)
 
 

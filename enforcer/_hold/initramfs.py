@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the initramfs of each installed kernel, and reads files from it.
+
+Format: Documentation/driver-api/early-userspace/buffer-format.rst of Linux. An image is a row of cpio archives, of
+which the last may be compressed. The tools of the distributions would unpack all of it to a disk.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+import stat
+import subprocess
+from pathlib import Path
+from typing import IO, NamedTuple
+
+from enforcer.linux import priority
+from enforcer.model.errors import EnforcerError
+
+_NAMES = ("initrd.img-{}", "initramfs-{}.img", "initrd-{}", "*/{}/initrd*")  # Debian, Red Hat, SUSE, systemd-boot
+_PACKERS = {
+    b"\x1f\x8b": "gzip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\xfd7zXZ": "xz",
+    b"\x5d\x00\x00": "xz",
+    b"\x02\x21\x4c\x18": "lz4",
+    b"BZh": "bzip2",
+    b"\x89LZO": "lzop",
+}
+_HEADER = re.compile(rb"07070[12][0-9A-Fa-f]{104}")
+_MOST_BYTES = 4 << 20  # of a wanted file
+_CHUNK = 1 << 20
+
+
+class BadImage(EnforcerError):
+    """An initramfs cannot be read."""
+
+
+class Image(NamedTuple):
+    path: Path
+    kernel: str
+
+
+def find(root: Path) -> list[Image]:
+    """List the images. Any of them may be the next to boot."""
+    kernels = sorted({each.name for top in ("lib", "usr/lib") for each in root.glob(f"{top}/modules/*")})
+    boot = root / "boot"
+    return [Image(path, kernel) for kernel in kernels for name in _NAMES for path in boot.glob(name.format(kernel))]
+
+
+def read(image: Path, wanted: re.Pattern[str]) -> dict[str, bytes]:
+    """Return the wanted files by their paths. A link counts as an empty file. Raises BadImage."""
+    found: dict[str, bytes] = {}
+    try:
+        with image.open("rb") as file:
+            if rest := _archives(file, wanted, found):
+                _compressed(file, rest, wanted, found)
+    except OSError as error:
+        raise BadImage(f"{error.filename or image}: {error.strerror}") from None
+    return found
+
+
+def _compressed(file: io.BufferedReader, start: bytes, wanted: re.Pattern[str], found: dict[str, bytes]) -> None:
+    program = next((name for magic, name in _PACKERS.items() if start.startswith(magic)), "")
+    if not program:
+        if b"#BOOTCONFIG\n" in start + file.read(_CHUNK):
+            return
+        raise BadImage("its format is unknown")
+    os.lseek(file.fileno(), file.tell() - len(start), os.SEEK_SET)
+    with priority.ordinary():
+        child = subprocess.Popen([program, "-dc"], stdin=file, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+    with child:
+        assert isinstance(child.stdout, io.BufferedReader)
+        if not child.stdout.peek(1) or _archives(child.stdout, wanted, found):
+            raise BadImage(f"{program} finds no archive in it")
+
+
+def _archives(stream: IO[bytes], wanted: re.Pattern[str], found: dict[str, bytes]) -> bytes:
+    """Read archives up to the end, or up to something else. Returns the first bytes of that."""
+    is_whole = True
+    while head := stream.read(4):
+        if head == bytes(len(head)):
+            continue
+        head += stream.read(106)
+        if not _HEADER.fullmatch(head):
+            break
+        mode, size, name_size = (int(head[at : at + 8], 16) for at in (14, 54, 94))
+        name = _take(stream, name_size + -(110 + name_size) % 4, keep=True).partition(b"\0")[0]
+        path = os.fsdecode(name).removeprefix("./").lstrip("/")
+        is_wanted = not stat.S_ISDIR(mode) and bool(wanted.fullmatch(path))
+        data = _take(stream, size + -size % 4, keep=is_wanted)[:size]
+        if is_wanted:
+            found[path] = data if stat.S_ISREG(mode) else b""
+        is_whole = name == b"TRAILER!!!"
+    if not is_whole:
+        raise BadImage("it is cut short")
+    return head
+
+
+def _take(stream: IO[bytes], size: int, *, keep: bool) -> bytes:
+    if keep and size > _MOST_BYTES:
+        raise BadImage(f"it has a name or a setting of more than {_MOST_BYTES >> 20} MiB")
+    data = b""
+    while size:
+        if not (chunk := stream.read(min(size, _CHUNK))):
+            raise BadImage("it is cut short")
+        data += chunk if keep else b""
+        size -= len(chunk)
+    return data

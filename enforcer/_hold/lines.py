@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Finds the held layers below the device of a line: from the running stack, or else from the device's name."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
+
+from enforcer._hold import udev
+from enforcer._hold.listing import Listing, Verdict, dashed
+from enforcer._hold.md_settings import digits
+from enforcer._hold.members import Kind
+from enforcer._hold.plan import array_uuid
+from enforcer._hold.survey import Stack, Survey
+from enforcer._next_boot.layers import BCACHE, MD, VOLUME, ByDevice, Layer
+from enforcer.model.resource import Device, DevNum
+from enforcer.policy import spellings
+
+_ARRAY = re.compile(r"/dev/(?:md/(?:.*:)?|md|disk/by-id/md-name-(?:.*:)?|disk/by-id/md-uuid-)(.+)")
+
+
+class Lines:
+    """``arrays``: the UUID for each path that mdadm.conf names."""
+
+    def __init__(self, survey: Survey, listing: Listing, arrays: Mapping[str, str]) -> None:
+        self._survey, self._listing, self._arrays = survey, listing, arrays
+        self._groups = {stack.name: stack for stack in survey.stacks if stack.metadata}
+
+    def layers(self, paths: Iterable[str], before: ByDevice) -> ByDevice:
+        """Leave out each device of which nothing is known."""
+        found = {}
+        for path in sorted(paths):
+            if device := self._survey.finder.find(path):
+                found[path] = tuple(self._below(device, path))
+            elif (layers := tuple(self._named(path)) or before.get(path)) is not None:
+                found[path] = layers
+        return found
+
+    def _below(self, top: Device, path: str) -> Iterator[Layer]:
+        survey = self._survey
+        stack = [top, *(survey.devices[dev].device for dev in top.below if dev in survey.devices)]
+        if all(self._listing.verdict(survey.place(each.dev)) is Verdict.FREE for each in stack):
+            return
+        stack = sorted((each for each in stack if each.dev not in survey.exempt), key=lambda each: len(each.below))
+        if any(each.name.startswith("drbd") or survey.dm_uuid(each.dev).startswith("CRYPT-") for each in stack):
+            return  # that layer is started by its own line or service, and udev then starts the rest
+        volumes = [each for each in stack if survey.dm_uuid(each.dev).startswith("LVM-")]
+        parts = {dev for each in volumes for dev in each.below if self._group(dev) == self._group(each.dev)}
+        for device in stack:
+            if uuid := array_uuid(survey, device.dev):
+                name = udev.record(survey.root, device.dev).properties.get("MD_DEVNAME")
+                yield Layer(MD, f"/dev/md/{name}" if name else device.path, uuid)
+            elif re.fullmatch(r"bcache\d+", device.name):
+                yield from (Layer(BCACHE, device.path, uuid) for uuid in udev.bcache_members(survey.root, device.dev))
+            elif device.dev not in parts and (volume := survey.volume(device.dev)):
+                name = next((each[3:] for each in device.aliases if each.startswith("lv:")), "")
+                uuid = "" if f"lv:{name}" in spellings.around(path) else dashed(volume.lv)
+                yield Layer(VOLUME, name, uuid, self._follows_gate(name))
+
+    def _group(self, dev: DevNum) -> str:
+        return self._survey.dm_uuid(dev)[:36]
+
+    def _follows_gate(self, name: str) -> bool:
+        group, _, volume = name.partition("/")
+        stack = self._groups.get(group)
+        if stack is None or stack.metadata is None or (found := stack.metadata.group.volumes.get(volume)) is None:
+            return False
+        is_whole = is_leased_whole(self._survey, self._listing, stack)
+        return found in stack.exempt or (stack.metadata.is_plain(found) and not is_whole)
+
+    def _named(self, path: str) -> Iterator[Layer]:
+        if array := _ARRAY.fullmatch(path):
+            wanted = {array[1], f"md{array[1]}", digits(array[1]), digits(self._arrays.get(path, ""))}
+            for stack in (each for each in self._survey.stacks if each.kind is Kind.MD):
+                uuid = next(iter(stack.members.values())).uuid
+                if wanted & {stack.name, digits(uuid)}:
+                    yield Layer(MD, f"/dev/md/{stack.name}" if path.startswith("/dev/disk/") else path, uuid)
+                    return
+        for name in {each[3:] for each in spellings.around(path) if each.startswith("lv:")}:
+            if name.partition("/")[0] in self._groups:
+                yield Layer(VOLUME, name, is_plain=self._follows_gate(name))
+
+
+def is_leased_whole(survey: Survey, listing: Listing, stack: Stack) -> bool:
+    """Tell whether even the plain volumes of a group stay down."""
+    is_stacked = any(survey.devices[dev].device.start is None for dev in stack.members)
+    return is_stacked or any(fnmatchcase(stack.name, mask) for mask in listing.whole)

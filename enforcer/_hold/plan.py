@@ -1,0 +1,209 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Makes the list of the hold. It has the policy's masks, and before them all that the daemon has seen to differ.
+
+A disk that is absent keeps its entries, because the daemon starts before the network brings its disks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Mapping, Set
+from dataclasses import asdict, dataclass, replace
+from typing import Any, NamedTuple
+
+from enforcer._hold import masks
+from enforcer._hold.listing import Listing, Place, Verdict, dashed, pattern
+from enforcer._hold.survey import Stack, Survey, as_device
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.policy.engine import Facts
+from enforcer.storage import sysfs
+from enforcer.storage.pools import md
+
+FREE, HOLD, HIDE = Verdict.FREE, Verdict.HOLD, Verdict.HIDE
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """The memory of one disk: how the rules see it, and its share of the list."""
+
+    lun: str
+    names: tuple[str, ...]
+    volume_names: tuple[str, ...]  # of an enforced volume on it
+    entries: Listing
+
+
+class Memory(NamedTuple):
+    """The shares of the list that outlast the absence of a device."""
+
+    disks: Mapping[str, Disk]  # by the key of the whole disk
+    own: Mapping[str, Listing]  # by the path of a device that the system needs
+
+    def as_json(self) -> dict[str, object]:
+        def short(entries: Listing) -> dict[str, object]:
+            return {name: value for name, value in asdict(entries).items() if value}
+
+        disks = {key: {**asdict(disk), "entries": short(disk.entries)} for key, disk in self.disks.items()}
+        return {"disks": disks, "own": {path: short(entries) for path, entries in self.own.items()}}
+
+
+def memory_from(stored: Mapping[str, Any]) -> Memory:
+    """Read what ``Memory.as_json`` has written. If that is damaged, the daemon learns anew what it can see."""
+
+    def words(found: Iterable[object]) -> tuple[str, ...]:
+        return tuple(map(str, found))
+
+    def entries(found: Mapping[str, Any]) -> Listing:
+        return Listing(**{name: words(found.get(name, ())) for name in asdict(Listing())})
+
+    try:
+        disks = {
+            key: Disk(str(each["lun"]), words(each["names"]), words(each["volume_names"]), entries(each["entries"]))
+            for key, each in stored["disks"].items()
+        }
+        return Memory(disks, {path: entries(each) for path, each in stored["own"].items()})
+    except (LookupError, TypeError, AttributeError):
+        return Memory({}, {})
+
+
+def joined(parts: Iterable[Listing]) -> Listing:
+    parts = [*parts]
+    return Listing(
+        **{name: tuple(dict.fromkeys(x for each in parts for x in getattr(each, name))) for name in asdict(Listing())}
+    )
+
+
+class Plan:
+    """``listing`` and ``memory`` are the result. ``seen_by``: LUN -> the other nodes that see it."""
+
+    def __init__(self, survey: Survey, before: Memory, seen_by: Mapping[str, frozenset[str]]) -> None:
+        self._survey, self._seen_by = survey, seen_by
+        self._masks = Listing(tuple(masks.rules_of(survey.policy)))
+        own = {path: before.own[path] for path in survey.own_paths if path in before.own}
+        own |= {path: self._of_system({device.dev, *device.below}, path) for path, device in survey.own.items()}
+        system = joined([*own.values(), self._of_system(survey.exempt)])
+        on_disk: dict[str, list[Device]] = {}
+        for device in survey.on_disks:
+            if key := survey.keys[device.dev]:
+                on_disk.setdefault(_whole(key), []).append(device)
+        disks = {key: self._present(key, devices) for key, devices in on_disk.items()}
+        self._by_disk = joined([system, *(disk.entries for disk in disks.values()), self._masks])
+        of_stacks = self._add_stacks(disks)
+        for key, disk in before.disks.items():
+            if key not in disks:
+                disks[key] = self._absent(key, disk)
+            elif any(device.dev in survey.unread for device in on_disk[key]):
+                disks[key] = _with(disks[key], _of_content(disk.entries), disk.volume_names)
+        disks = {key: disk for key, disk in sorted(disks.items()) if disk.entries.rules}
+        self.memory = Memory(disks, dict(sorted(own.items())))
+        self.listing = joined([system, *(disk.entries for disk in disks.values()), *of_stacks, self._masks])
+
+    def _verdict(self, device: Device) -> Verdict:
+        survey = self._survey
+        return HOLD if device.dev not in survey.exempt and survey.enforces(*survey.devices[device.dev]) else FREE
+
+    def _present(self, key: str, devices: list[Device]) -> Disk:
+        """The verdict for a whole disk also covers the partitions that another node may add."""
+        whole = min(devices, key=lambda device: device.start or 0)
+        default = HOLD if self._survey.enforces(*self._survey.devices[whole.dev]) else FREE
+        wanted = {self._survey.keys[device.dev]: HOLD for device in devices}
+        # Disks may share one identity, and then the system's must win.
+        wanted |= {self._survey.keys[device.dev]: FREE for device in devices if self._verdict(device) is FREE}
+        rules = self._default(key, default)
+        differing = (
+            f"{verdict}:{_exactly(each)}"
+            for each, verdict in sorted(wanted.items())
+            if verdict is not (default if rules else self._masks.verdict(Place(each)))
+        )
+        rules = (*differing, *rules)
+        names = tuple(name for name in whole.aliases if name != whole.name and not name.startswith("/dev/"))
+        return Disk(whole.resources[0].lun if whole.resources else "", names, (), Listing(rules))
+
+    def _default(self, key: str, verdict: Verdict) -> tuple[str, ...]:
+        is_needed = verdict is not self._masks.verdict(Place(key))
+        return (f"{verdict}:{pattern(key.rsplit('/', 2)[0])}/*/*",) if is_needed else ()
+
+    def _absent(self, key: str, disk: Disk) -> Disk:
+        """Judge it by today's policy, so that it leaves the list with its rule."""
+        transport, facts = key.rpartition("/")[2], Facts(self._seen_by.get(disk.lun, frozenset()))
+        device = Device(DevNum(0, 0), "", (ResourceId(disk.lun),), disk.names, attached_by=transport)
+        default = HOLD if self._survey.enforces(device, facts) else FREE
+        has_volumes = disk.volume_names and self._survey.enforces(replace(device, aliases=disk.volume_names), facts)
+        if default is FREE and not has_volumes:
+            return replace(disk, entries=Listing(self._default(key, FREE)))
+        kept = tuple(rule for rule in disk.entries.rules if not rule.endswith("/*/*"))
+        return replace(disk, entries=replace(disk.entries, rules=(*kept, *self._default(key, default))))
+
+    def _add_stacks(self, disks: dict[str, Disk]) -> list[Listing]:
+        """Give the disks the entries of their stacks, and return all of those."""
+        found = []
+        for stack in self._survey.stacks:
+            found.append(entries := self._of_stack(stack))
+            for dev in stack.members:
+                if (key := _whole(self._survey.keys.get(dev, ""))) in disks and entries.rules:
+                    device = self._survey.devices[dev].device
+                    names = (as_device(device, stack.name, each).aliases for each in stack.enforced)
+                    disks[key] = _with(disks[key], entries, next(names, ()))
+        return found
+
+    def _of_stack(self, stack: Stack) -> Listing:
+        """A stack needs entries only if the verdicts of its disks do not say it all."""
+        survey = self._survey
+        places = {dev: survey.place(dev) for dev in stack.members if not survey.volume(dev)}
+        if not stack.exempt and all(self._by_disk.verdict(each) is HOLD for each in places.values()):
+            return Listing()
+        verdict = HIDE if stack.exempt else HOLD
+        rules = tuple(dict.fromkeys(f"{verdict}:uuid/{pattern(each.uuid)}" for each in places.values()))
+        if stack.metadata is None:
+            return Listing(rules)
+        group = stack.metadata.group
+        free = (f"{FREE}:lvm/{pattern(group.uuid + each.uuid)}*" for each in stack.exempt)
+        own = {each.lv for each in survey.own_volumes}
+        return Listing(
+            (*rules, *free, f"{HOLD}:lvm/{pattern(group.uuid)}*"),
+            exempt=tuple(dashed(each.uuid) for each in stack.exempt if each.uuid not in own),
+            groups=(dashed(group.uuid),) if stack.exempt else (),
+        )
+
+    def _of_system(self, devices: Set[DevNum], *known: str) -> Listing:
+        """Name the system's stacks by their UUIDs too, so that they start also with a disk that they get later."""
+        survey = self._survey
+        present = [dev for dev in devices if dev in survey.devices]
+        volumes = sorted(filter(None, map(survey.volume, present)))
+        patterns = {
+            *(_exactly(key) for dev in present if (key := survey.keys.get(dev))),
+            *(f"uuid/{uuid}" for dev in present if (uuid := array_uuid(survey, dev))),
+            *(f"lvm/{pattern(each.vg + each.lv)}*" for each in volumes),
+        }
+        return Listing(
+            tuple(f"{FREE}:{each}" for each in sorted(patterns)),
+            system=tuple(dashed(each.lv) for each in volumes),
+            groups=tuple(dashed(each.vg) for each in volumes),
+            known=known,
+        )
+
+
+def array_uuid(survey: Survey, dev: DevNum) -> str:
+    """Return the UUID of a running md array as blkid prints it for the members, or ""."""
+    with contextlib.suppress(sysfs.Unreadable, ValueError):
+        if survey.devices[dev].device.name.startswith("md") and (
+            array := md.array_in(survey.root / f"sys/dev/block/{dev}/md")
+        ):
+            return "-".join((array.id[:8], array.id[8:12], array.id[12:16], array.id[16:20], array.id[20:]))
+    return ""
+
+
+def _exactly(key: str) -> str:
+    name, partition, _ = key.rsplit("/", 2)
+    return f"{pattern(name)}/{partition}/*"
+
+
+def _whole(key: str) -> str:
+    return "{0}/0/{2}".format(*key.rsplit("/", 2)) if key else ""
+
+
+def _of_content(entries: Listing) -> Listing:
+    return replace(entries, rules=tuple(rule for rule in entries.rules if rule[5:].startswith(("uuid/", "lvm/"))))
+
+
+def _with(disk: Disk, entries: Listing, volume_names: tuple[str, ...]) -> Disk:
+    return replace(disk, volume_names=disk.volume_names or volume_names, entries=joined([disk.entries, entries]))

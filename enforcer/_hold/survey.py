@@ -1,0 +1,170 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""One look at the node for the hold: which devices are enforced or exempt, and which stacks lie on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from enforcer._hold import udev
+from enforcer._hold.listing import Place
+from enforcer._hold.members import Kind, Member, Metadata
+from enforcer._next_boot.check import Finder
+from enforcer.model.findings import some
+from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.policy.engine import Facts, Guarding, guards
+from enforcer.policy.rules import Policy
+from enforcer.storage import names, sysfs
+from enforcer.storage.lvm.metadata import Volume
+
+
+class Seen(NamedTuple):
+    """A device, and what the cluster knows of it."""
+
+    device: Device
+    facts: Facts
+
+
+@dataclass(frozen=True, slots=True)
+class Stack:
+    """An md array, a member of bcache or a volume group, of which something is enforced."""
+
+    kind: Kind
+    name: str
+    members: Mapping[DevNum, Member]
+    metadata: Metadata | None = None
+    enforced: tuple[Volume, ...] = ()
+    exempt: tuple[Volume, ...] = ()  # all other visible volumes
+
+    @property
+    def active(self) -> list[Volume]:
+        """The enforced volumes that have metadata of their own, and write it once they run."""
+        return [each for each in self.enforced if self.metadata and not self.metadata.is_plain(each)]
+
+    def describe(self, volumes: Iterable[Volume] = ()) -> str:
+        if self.kind is not Kind.LVM:
+            return f"the {'md array' if self.kind is Kind.MD else 'bcache member'} {self.name}"
+        return some([f"{self.name}/{each.name}" for each in volumes])
+
+
+class Survey:
+    """It reads sysfs and udev's records, and no disk. Not for the loop."""
+
+    def __init__(
+        self,
+        root: Path,
+        policy: Policy,
+        devices: Mapping[DevNum, Seen],
+        own_paths: Iterable[str],
+        *,
+        with_audit: bool = False,
+    ) -> None:
+        """``own_paths``: devices that the system needs. ``with_audit`` takes mode audit for enforce."""
+        self.root, self.policy, self.devices = root, policy, devices
+        self._with_audit = with_audit
+        self.finder = Finder(root, [each.device for each in devices.values()])
+        self.own_paths = [*own_paths]
+        self.own = {path: found for path in self.own_paths if (found := self.finder.find(path))}
+        self.exempt = {dev for dev, each in devices.items() if each.device.system}
+        self.exempt.update(dev for device in self.own.values() for dev in (device.dev, *device.below))
+        self.members: dict[DevNum, Member] = {}  # the caller reads the labels of ``to_read``
+        self.unread: set[DevNum] = set()
+
+    def enforces(self, device: Device, facts: Facts) -> bool:
+        """Tell whether the policy would enforce on a device if it were not the system's."""
+        return self._is_enforced(guards(self.policy, replace(device, system=""), facts))
+
+    def _is_enforced(self, guarding: Guarding) -> bool:
+        return guarding.guarded and (self._with_audit or not guarding.audit) and guarding.default != "unknown"
+
+    @cached_property
+    def on_disks(self) -> list[Device]:
+        """The disks and their partitions. A LUN with a multipath map is seen through that."""
+        paths = {dev for dev, (device, _) in self.devices.items() if device.carrier and not device.below}
+        return [
+            device
+            for device, _ in self.devices.values()
+            if device.start is not None and device.size_bytes and not device.problem
+            if device.name.startswith("dm-") or paths.isdisjoint((device.dev, *device.below))
+        ]
+
+    @cached_property
+    def keys(self) -> dict[DevNum, str]:
+        return {device.dev: udev.disk_key(self.root, device.dev) for device in self.on_disks}
+
+    def place(self, dev: DevNum) -> Place:
+        return Place(self.keys.get(dev, ""), member.uuid if (member := self.members.get(dev)) else "")
+
+    def dm_uuid(self, dev: DevNum) -> str:
+        try:
+            return sysfs.read_text(f"{sysfs.link_of(self.root, dev)}/dm/uuid") or ""
+        except sysfs.Unreadable:
+            return ""
+
+    def volume(self, dev: DevNum) -> names.LvmUuid | None:
+        """Identify a logical volume, unless it is one of the layers that LVM adds to it."""
+        found = names.lvm_uuid(self.dm_uuid(dev)) if self.devices[dev].device.name.startswith("dm-") else None
+        return found if found and not found.layer else None
+
+    @cached_property
+    def own_volumes(self) -> set[names.LvmUuid]:
+        return {found for dev in self.exempt if dev in self.devices and (found := self.volume(dev))}
+
+    def to_read(self) -> list[Device]:
+        """List the devices whose labels matter. Others are left alone, so that a local disk may sleep."""
+        below_own = (self.devices[dev].device for dev in sorted(self.exempt & self.devices.keys()))
+        stacked = [each for each in below_own if each.start is None and udev.holds_volumes(self.root, each.dev)]
+        audit_too = Survey(self.root, self.policy, {}, (), with_audit=True)
+        guarded = {dev for dev, each in self.devices.items() if each.facts.seen_by or audit_too.enforces(*each)}
+        guarded.update(lower for dev in tuple(guarded) for lower in self.devices[dev].device.below)
+        return [each for each in (*self.on_disks, *stacked) if each.dev in guarded]
+
+    def members_on_volumes(self) -> dict[DevNum, Member]:
+        """Ask udev for these, because an open of a volume would make its deactivation fail."""
+        found = {}
+        for dev in filter(self.volume, self.devices):
+            told = udev.record(self.root, dev).properties
+            if told.get("ID_FS_TYPE") in (Kind.MD, Kind.BCACHE):
+                name = told.get("ID_FS_LABEL", "").rpartition(":")[2]
+                found[dev] = Member(Kind(told["ID_FS_TYPE"]), told.get("ID_FS_UUID_ENC", ""), name)
+        return found
+
+    @cached_property
+    def stacks(self) -> list[Stack]:
+        together: dict[str, dict[DevNum, Member]] = {}
+        for dev, member in sorted(self.members.items()):
+            together.setdefault(member.metadata.group.uuid if member.metadata else member.uuid, {})[dev] = member
+        return sorted(filter(None, map(self._stack, together.values())), key=lambda stack: (stack.kind, stack.name))
+
+    def _stack(self, members: dict[DevNum, Member]) -> Stack | None:
+        first = next(iter(members.values()))
+        enforced = [dev for dev in members if self.enforces(*self.devices[dev])]
+        if first.kind is not Kind.LVM:
+            is_held = enforced and self.exempt.isdisjoint(members)
+            return Stack(first.kind, first.name or first.uuid, members) if is_held else None
+        states = [each.metadata for each in members.values() if each.metadata]
+        if not states:
+            return None
+        newest = max(states, key=lambda each: each.group.seqno)
+        group, disk = newest.group, self.devices[[*enforced, *members][0]]
+        own = {each.lv for each in self.own_volumes if each.vg == group.uuid}
+        own.update(part.uuid for uuid in own & group.by_uuid.keys() for part in group.parts(group.by_uuid[uuid]))
+        held, exempt = list[Volume](), list[Volume]()
+        for volume in (each for each in group.volumes.values() if each.visible):
+            guarding = guards(self.policy, as_device(disk.device, group.name, volume), disk.facts)
+            is_held = self._is_enforced(guarding) or (bool(enforced) and not guarding.rule)
+            (held if is_held and volume.uuid not in own else exempt).append(volume)
+        if not (held or enforced):
+            return None
+        return Stack(Kind.LVM, group.name, members, newest, tuple(held), tuple(exempt))
+
+
+def as_device(disk: Device, group: str, volume: Volume) -> Device:
+    """Describe a volume as the rules would see it if it were active."""
+    resources = tuple(ResourceId(each.lun, (*each.path, f"lv-{volume.uuid}")) for each in disk.resources)
+    name = "-".join(each.replace("-", "--") for each in (group, volume.name))
+    aliases = (*map(str, resources), *names.of_map(name, f"LVM-{volume.uuid:0>64}"))
+    return replace(disk, resources=resources, aliases=aliases, system="", carrier=False)

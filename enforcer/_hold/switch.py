@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Writes and removes the files of the hold. The hold is on while its list exists. All functions raise OSError."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from enforcer._hold import udev
+from enforcer._hold.listing import LIST, Listing
+from enforcer._next_boot import layers
+from enforcer.linux import atomic_file
+from enforcer.linux.distribution import text_of
+
+
+def is_on(root: Path) -> bool:
+    return (root / LIST).exists()
+
+
+def write(root: Path, listing: Listing, memory: Mapping[str, object], *, turn_on: bool = False) -> None:
+    """Replace the files that differ, if the hold is on."""
+    with _locked(root):
+        if turn_on or is_on(root):
+            texts = {layers.FILE: json.dumps({"schema": 1, **memory}, indent=1) + "\n", LIST: listing.text()}
+            for name, text in texts.items():
+                if text_of(root / name) != text:
+                    atomic_file.write(root / name, text, mode=0o644, durable=True)
+
+
+def turn_off(root: Path) -> bool:
+    """Remove the files, and give systemd the disks that still wait. Returns whether the hold was on."""
+    if not is_on(root):
+        return False
+    with _locked(root):
+        for name in (LIST, layers.FILE):
+            (root / name).unlink(missing_ok=True)
+    if udev.runs(root):
+        udev.release(root)
+    return True
+
+
+@contextlib.contextmanager
+def _locked(root: Path) -> Iterator[None]:
+    """Keep the daemon from writing a list that a command is just removing."""
+    directory = os.open((root / LIST).parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(directory)

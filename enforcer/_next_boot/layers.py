@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The held layers below the device of each line. The daemon stores them, because a stopped stack hides its UUIDs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+FILE = "etc/udev/enforcer-hold.json"  # it exists only while the hold is on
+MD, VOLUME, BCACHE = "md array", "volume", "bcache device"
+
+
+class Layer(NamedTuple):
+    """One thing to start."""
+
+    kind: str
+    name: str  # ``GROUP/VOLUME``, or the path of a device
+    uuid: str = ""  # a volume without one is found by its name
+    is_plain: bool = False  # a volume that follows the gate by itself
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
+ByDevice = Mapping[str, tuple[Layer, ...]]  # the lowest layer first
+
+
+def stored(root: Path) -> dict[str, Any]:
+    """Read the daemon's file. If it is damaged, the daemon learns anew what it can see."""
+    try:
+        return dict(json.loads((root / FILE).read_bytes()))
+    except (OSError, ValueError, TypeError):
+        return {}
+
+
+def read(root: Path) -> ByDevice:
+    try:
+        return {path: from_json(found) for path, found in stored(root).get("lines", {}).items()}
+    except (AttributeError, TypeError, ValueError):
+        return {}
+
+
+def from_json(found: Any) -> tuple[Layer, ...]:
+    """Raises TypeError, ValueError."""
+    return tuple(Layer(str(kind), str(name), str(uuid), bool(is_plain)) for kind, name, uuid, is_plain, *_ in found)
