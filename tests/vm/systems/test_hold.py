@@ -1,0 +1,219 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Two Debian 13 nodes see stacks of LVM and md from power-on, and boot with Debian's own initramfs.
+
+The cases run in their order. The storage's log is the judge of who has written.
+"""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tools.lab import pace
+from tools.lab.disk import SharedDisk
+from tools.lab.stack_site import stack_site
+
+pytestmark = pytest.mark.timeout(0)  # each step has its own limit
+WWN = 0x5000C50015EA7200
+PARTITION = {"partitions": ",\n"}
+SHAPES = {
+    "plain": {"paths": 2},
+    "thin": {"paths": 2, **PARTITION},
+    **{name: {} for name in ("snap", "raid0", "raid1", "onmd", "whole", "vault")},
+    **dict.fromkeys(("md0", "md1", "fs"), PARTITION),
+}
+DISKS = [SharedDisk(name, 128 << 20, WWN + number, **shape) for number, (name, shape) in enumerate(SHAPES.items())]
+AT = {disk.name: f"/dev/disk/by-id/wwn-{disk.wwn:#x}{'-part1' * bool(disk.partitions)}" for disk in DISKS}
+USED = {
+    **{name: f"/dev/{name}/v" for name in ("plain", "thin", "snap", "raid", "onmd", "whole")},
+    "md": "/dev/md/data",
+    "vault": "/dev/mapper/vault",
+    "fs": AT["fs"],
+}
+CREATE = """
+vgcreate plain {plain}; lvcreate -y -n v -L 48m plain
+lvcreate -y -n idle -L 8m --setautoactivation n plain
+vgcreate thin {thin}; lvcreate -y -n v -V 48m -L 80m -T thin/pool; lvcreate -y -n flat -L 8m thin
+vgcreate snap {snap}; lvcreate -y -n v -L 48m snap; lvcreate -y -s -n s -L 56m snap/v
+vgcreate raid {raid0} {raid1}; lvcreate -y -n v -L 48m --type raid1 -m 1 raid
+vgcreate whole {whole}; lvcreate -y -n v -L 48m whole
+mdadm --create /dev/md/data --run -l 1 -n 2 -z 48M --bitmap=internal --homehost=any {md0} {md1}
+mdadm --create /dev/md/low --run -l 1 -n 1 --force --bitmap=internal --homehost=any {onmd}
+vgcreate onmd /dev/md/low; lvcreate -y -n v -L 48m --setautoactivation n onmd
+vgcreate safe {vault}; lvcreate -y -n v -V 48m -L 80m -T safe/pool
+cryptsetup -q luksFormat --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --offset 4096 /dev/safe/v /etc/key
+cryptsetup open -d /etc/key /dev/safe/v vault
+""".format(**AT)
+STOP = f"""
+cd /srv; for each in {" ".join(USED)}; do ! mountpoint -q $each || umount $each; done
+[ ! -e /dev/mapper/vault ] || cryptsetup close vault
+vgchange -an thin snap raid whole safe
+[ ! -e /dev/md/low ] || {{ vgchange -an onmd; udevadm settle; mdadm --stop /dev/md/low; }}
+[ ! -e /dev/md/data ] || mdadm --stop /dev/md/data
+"""
+START = f"""
+mdadm --assemble --scan; udevadm settle; vgchange -ay plain thin snap raid whole safe onmd
+cryptsetup open -d /etc/key /dev/safe/v vault
+{"; ".join(f"mount {device} /srv/{name}" for name, device in USED.items())}
+"""
+WRITER = f"""
+while [ ! -e /run/stop ]; do for each in {" ".join(USED)}; do head -c 3000 /dev/urandom >> /srv/$each/f; done
+sync; sleep 3; done
+"""
+SUMS = f"cd /srv; md5sum {' '.join(f'{name}/f' for name in USED)}"
+FILES = {
+    "/etc/key": "only-for-this-test",
+    "/etc/multipath.conf": "defaults {\n find_multipaths strict\n}\n",
+    "/etc/multipath/wwids": f"/3{WWN:x}/\n/3{WWN + 1:x}/\n",
+}
+STACKS = {"thin", "snap", "raid", "safe", "data", "low"}
+PLAIN = "ls /dev/plain/v /dev/thin/flat /dev/disk/by-id/lvm-pv-uuid-* && ! ls /dev/plain/idle && ! ls /dev/whole/v"
+DRACUT = "rd.auto=1"
+
+
+def set_up(site):
+    """Protect a running site by the commands of getting-started.md. Returns what they have said on the standby."""
+    one, two = site.nodes
+
+    def prepare(node):
+        for path, text in FILES.items():
+            node.put(path, text)
+        site.sh(node, f"multipathd reconfigure; sleep 5; udevadm settle; cd /srv; mkdir {' '.join(USED)}")
+        site.sh(node, """sed -i 's/^# whole_groups = .*/whole_groups = ["whole"]/' /etc/enforcer/enforcer.toml""")
+
+    site.on_all(prepare)
+    site.sh(one, CREATE + "".join(f"mkfs.ext4 -q {at}; mount {at} /srv/{name}\n" for name, at in USED.items()))
+    site.sh(one, f"cd /srv; touch {' '.join(f'{name}/f' for name in USED)}; mdadm --wait /dev/md/data || true")
+    site.on_all(lambda node: site.rebuild(node, "initramfs-tools"))
+    setup = f"enforcer setup --cluster lab --etcd {site.lab.etcd_urls[0]}"
+    site.sh(one, f"{setup} --new")
+    said = [site.sh(two, setup)]
+    pace.until(120, lambda: "node-2" in site.sh(one, "enforcer node list"), "node-1 does not see node-2")
+    site.sh(one, "enforcer policy promote --all")
+    return [*said, site.sh(two, "enforcer policy promote --all")]
+
+
+@pytest.fixture(scope="module")
+def site(request):
+    with stack_site(request.config.getoption("--kernel"), DISKS) as made:
+        made.offers = set_up(made)
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def diagnosis(request, site):
+    failed = request.session.testsfailed
+    yield
+    if request.session.testsfailed > failed:
+        print(site.diagnosis())
+
+
+def findings(site, node, code="boot-starts-stack"):
+    status = json.loads(node.run("enforcer status --json", 120).out)
+    return {each["subject"]: each for each in status["findings"] if each["code"] == code}
+
+
+def await_findings(site, node, subjects, code="boot-starts-stack"):
+    pace.until(
+        120, lambda: findings(site, node, code).keys() == subjects, lambda: findings(site, node, code), every_s=2
+    )
+    return findings(site, node, code)
+
+
+def all_leases_are_free(site):
+    pace.until(120, lambda: not site.lab.etcd.leases(), site.lab.etcd.leases, every_s=1)
+
+
+def boots_without_a_write(site, node, switches="", state="running"):
+    if node.alive:
+        site.switch_off(node)
+    with site.writes_of(node) as written:
+        assert site.boot(node, switches) == state
+        assert site.stacks(node) == set()
+    assert written == {}
+
+
+def reboots_beside_the_writer_and_takes_over(site, holder, standby, switches=""):
+    holder.put("/root/writer", WRITER)
+    writer = holder.spawn("rm -f /run/stop; sh /root/writer")
+    with site.writes_of(holder) as written:
+        boots_without_a_write(site, standby, switches)
+    assert written.keys() == SHAPES.keys()
+    site.sh(standby, PLAIN)
+    site.sh(holder, "touch /run/stop")
+    assert writer.wait(120) == 0
+    sums = site.sh(holder, SUMS)
+    site.sh(holder, STOP)
+    site.sh(standby, START)
+    assert site.sh(standby, SUMS) == sums
+
+
+def test_set_up_promote_and_status_warn_before_the_first_reboot(site):
+    assert all("enforcer setup --hold" in said for said in site.offers)
+    for node in site.nodes:
+        assert {each["remedy"] for each in await_findings(site, node, STACKS).values()} == {"enforcer setup --hold"}
+
+
+def test_the_command_names_the_stacks_and_refuses_while_a_line_relies_on_one(site):
+    _, two = site.nodes
+    two.put("/etc/fstab", "/dev/thin/v /srv/thin ext4 nofail 0 0\n")
+    said = site.sh(two, "! enforcer setup --hold --yes && ! test -e /etc/udev/enforcer-hold.conf")
+    assert all(name in said for name in ("thin/pool", "snap/s", "raid/v", "whole/v", "md array data"))
+    assert "plain/v" not in said and "add the option x-enforcer to /etc/fstab:1" in said
+    two.put("/etc/fstab", "")
+
+
+def test_one_command_ends_the_finding_and_takes_no_disk_from_systemd(site):
+    _, two = site.nodes
+    devices = "udevadm trigger -w -s block; systemctl list-units --plain --no-legend 'dev-disk-by*wwn*.device'"
+    before = site.sh(two, devices)
+    assert "update-initramfs" in site.sh(two, "enforcer setup --hold --yes")
+    await_findings(site, two, set())
+    assert json.loads(two.run("enforcer setup --hold --yes --json", 300).out)["changed"] is False
+    site.sh(two, "systemctl stop enforcerd; enforcerd --detach")
+    assert site.sh(two, devices) == before
+    site.sh(two, "systemctl start enforcerd")
+
+
+def test_with_initramfs_tools_the_standby_reboots_without_a_write_and_each_stack_then_moves(site):
+    one, two = site.nodes
+    reboots_beside_the_writer_and_takes_over(site, one, two)
+    records = map(json.loads, site.sh(two, "grep '\"hold\"' /var/log/enforcer/audit.jsonl").splitlines())
+    of_this_boot = [each for each in records if each["boot_id"].replace("-", "") == two.boot_id.replace("-", "")]
+    assert {lun for each in of_this_boot for lun in each["facts"]["disks"]} == {f"wwn-{x.wwn:#x}" for x in DISKS}
+
+
+def test_with_dracut_the_standby_reboots_without_a_write_and_each_stack_then_moves(site):
+    one, two = site.nodes
+    site.rebuild(one, "dracut")
+    assert "dracut --force" in site.sh(one, "enforcer setup --hold --yes")
+    reboots_beside_the_writer_and_takes_over(site, two, one, DRACUT)
+
+
+def test_a_boot_that_waits_for_a_device_starts_no_stack_whose_leases_are_free(site):
+    one, two = site.nodes
+    site.sh(one, STOP)
+    all_leases_are_free(site)
+    boots_without_a_write(site, two, "resume=/dev/disk/by-id/late")
+    assert "Gave up waiting for suspend/resume device" in two.console.read_text(errors="replace")
+
+
+def test_disks_that_arrive_while_their_leases_are_free_start_only_their_plain_volumes(site):
+    _, two = site.nodes
+    late = [disk for disk in DISKS if disk.name not in ("plain", "thin")]
+    site.switch_off(two)
+    all_disks, two.disks = two.disks, tuple(disk for disk in DISKS if disk not in late)
+    site.boot(two)
+    assert site.sh(two, "cat /etc/udev/enforcer-hold.conf").count("hold:") >= 1
+    site.switch_off(two)
+    two.disks = all_disks
+    boots_without_a_write(site, two)
+    with site.writes_of(two) as written:
+        for disk in late:
+            two.unplug(disk, 120)
+        for disk in late:
+            two.plug(disk, 120)
+        site.sh(two, f"udevadm wait --settle {' '.join(AT.values())}; sleep 35")  # md's last resort comes after 30 s
+        assert site.stacks(two) == set()
+    assert written == {} and not site.lab.etcd.leases()
