@@ -78,6 +78,7 @@ CLUSTERS = (  # what only some virtual machines and the real clusters need
     "fence-agents-ipmilan",
     "fuse2fs",
     "gfs2-utils",
+    "initramfs-tools-core",
     "ipmitool",
     "lvm2",
     "mdadm",

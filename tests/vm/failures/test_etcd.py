@@ -102,7 +102,6 @@ def test_a_lost_leader_costs_no_lease(
     cluster.wait_free(two, free)
 
 
-@pytest.mark.ci
 def test_without_a_quorum_mounts_are_refused_and_the_kernel_stops_by_itself(
     live: str, story: Story, etcd: EtcdServer, cluster: Cluster, one: Node, two: Node
 ) -> None:
