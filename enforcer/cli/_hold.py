@@ -182,10 +182,10 @@ def _findings(answer: Mapping[str, object]) -> list[Finding]:
     return ranked(answers.findings(answer), settings.for_repair().findings.accept)
 
 
-def offer(client: Client, *, in_audit: bool = False) -> list[str]:
+def offer(socket: Path | str, *, in_audit: bool = False) -> list[str]:
     """Return a note if the next boot could start a stack. ``in_audit`` counts the disks that are not enforced yet."""
     with contextlib.suppress(EnforcerError):  # a lone node, or an older daemon
-        found = _findings(client.ask("hold", {"with_audit": in_audit}))
+        found = _findings(Client(socket, timeout=_WAIT_S).ask("hold", {"with_audit": in_audit}))
         if stacks := [each.subject for each in found if each.code == CODE and not each.accepted]:
             remedy = next(each.remedy for each in found if each.code == CODE and not each.accepted)
             when = "once their disks are enforced" if in_audit and remedy == COMMAND else "to prevent that"

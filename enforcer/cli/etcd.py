@@ -114,6 +114,8 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             raise EnforcerError(f"this node is set up, but the gate has a hole: {some(holes)}", hint=hint)
         report.tell("checked", "the self-test finds no hole in the gate")
         _tell_uses(client, report)
+        for note in _hold.offer(options.socket, in_audit=True):
+            report.tell("note", note)
     if options.json:
         output.json({"schema": 1, "changed": plan.changes, "dry_run": options.dry_run, "done": report.done})
     else:
@@ -289,8 +291,6 @@ def _tell_uses(client: Client, report: _Report) -> None:
     for found in answers.findings(starting.status(client)):
         if found.code in _OF_USES:
             report.tell("note", f"{found.message}; {found.remedy}")
-    for note in _hold.offer(client, in_audit=True):
-        report.tell("note", note)
 
 
 def _without_lease(who: Mapping[str, object]) -> list[str]:

@@ -129,7 +129,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
             Services(node.runner).run(command)
             tell("ran", shlex.join(command))
         starting.wait_until_joined(client, StoreKind.KUBERNETES, JOIN_S)
-        for note in _hold.offer(client, in_audit=True):
+        for note in _hold.offer(options.socket, in_audit=True):
             tell("note", note)
     else:
         tell("note", _NO_SYSTEMD)

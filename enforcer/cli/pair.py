@@ -83,7 +83,7 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     shown.line(f"All steps are done. This node joins now, which takes {takes}.", at_once=True)
     has_joined = partial(_has_joined, Client(options.socket))
     _wait(JOIN_S + 12 * io_timeout_s, has_joined, "this node has not joined", "enforcer status")
-    for note in _hold.offer(Client(options.socket), in_audit=True):
+    for note in _hold.offer(options.socket, in_audit=True):
         shown.line(f"Warning: {for_terminal(note, 2048)}")
     if options.json:
         output.json({"schema": 1, "done": [{"did": _DONE[step.verb], "what": step.what} for step in steps]})

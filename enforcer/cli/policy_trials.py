@@ -134,7 +134,7 @@ def _promote(options: Namespace, output: Output) -> int:
             said = f"Policy generation {generation} is in force here. Do the same on the other nodes."
             if text(told, "digest") != _load(None).digest:
                 said = "But enforcerd runs another policy, or only records: enforcer status"
-            for warning in _hold.offer(Client(options.socket, timeout=60)):
+            for warning in _hold.offer(options.socket):
                 choice.remark(f"warning: {warning}")
                 warnings.append(warning)
     except NotRunning as error:

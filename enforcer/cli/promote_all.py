@@ -54,7 +54,7 @@ def run(options: Namespace, output: Output, policy: Policy) -> int:
             output.line(for_terminal(line, 2048))
     digest = parse.load(options.dir or settings.load(fencing=False).paths.policy_dirs).digest
     generation, error = (0, None) if options.dir else _reload(options.socket, digest)
-    for warning in _hold.offer(Client(options.socket, timeout=_WAIT_S)) if generation else ():
+    for warning in _hold.offer(options.socket) if generation else ():
         choice.remark(f"warning: {warning}")
         warnings.append(warning)
     differing = _nodes_with_another(who, digest)

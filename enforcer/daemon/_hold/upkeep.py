@@ -33,6 +33,7 @@ _AGAIN_S = 630.0  # for a look although nothing has changed here
 _WAIT_S = 1.5  # a disk may hang
 _STOP_S = 5.0
 _MOST_DISKS = 1000  # in one record of the audit log
+_FILES = ("boot", "etc/fstab", "etc/crypttab", "etc/mdadm/mdadm.conf", "etc/mdadm.conf", "etc/lvm/lvm.conf", LIST)
 Notice = Callable[[str, str, Mapping[str, object]], None]
 
 
@@ -72,24 +73,31 @@ class Upkeep:
             self._is_used = True
 
     async def run(self) -> None:
-        """Look whenever somebody wants it."""
+        """Look when somebody wants it. While nothing has changed here, that takes a tenth of the time at most."""
+        clock, before, fresh_until_s = asyncio.get_running_loop().time, None, 0.0
         while self._is_used:
             await self._wanted.wait()
             self._wanted.clear()
             done, self._done = self._done, asyncio.Event()
-            await self._update()
+            if (now := await self._inputs()) != before or clock() >= fresh_until_s:
+                before, began_s = now, clock()
+                await self._update()
+                fresh_until_s = began_s + 10 * (clock() - began_s)
             done.set()
 
     async def watch(self) -> None:
         """Ask for a look when something has changed."""
         clock, before, again_s = asyncio.get_running_loop().time, None, 0.0
         while self._is_used:
-            files = await asyncio.to_thread(_versions, self._root)
-            now = files, self._policy.now.generation, self._devices.changes, self._devices.catalogue.judgements
-            if now != before or clock() >= again_s:
+            if (now := await self._inputs()) != before or clock() >= again_s:
                 before, again_s = now, clock() + _AGAIN_S
                 await self._next_look()
             await tick(_EVERY_S if self._is_on else _WITHOUT_HOLD_S)
+
+    async def _inputs(self) -> tuple[object, ...]:
+        devices = self._devices
+        files = await asyncio.to_thread(_versions, self._root)
+        return files, self._policy.now.generation, devices.changes, devices.catalogue.judgements, devices.seen_unknown()
 
     async def look(self) -> None:
         """Bring the files and ``found`` up to date, unless that takes long."""
@@ -220,7 +228,7 @@ class Upkeep:
 
 def _versions(root: Path) -> list[int]:
     found = []
-    for name in ("etc/fstab", "etc/crypttab", "boot", LIST):
+    for name in _FILES:
         with contextlib.suppress(OSError):
             found.append((root / name).stat().st_ctime_ns)
     return found
