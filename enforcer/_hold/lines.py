@@ -31,8 +31,10 @@ class Lines:
         """Leave out each device of which nothing is known."""
         found = {}
         for path in sorted(paths):
-            if device := self._survey.finder.find(path):
-                found[path] = tuple(self._below(device, path))
+            device = self._survey.finder.find(path)
+            below = tuple(self._below(device, path)) if device else ()
+            if device and (self._survey.root / f"sys/dev/block/{device.dev}").exists():  # it may just have stopped
+                found[path] = below
             elif (layers := tuple(self._named(path)) or before.get(path)) is not None:
                 found[path] = layers
         return found
