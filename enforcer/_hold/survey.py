@@ -9,10 +9,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from enforcer._hold import udev
-from enforcer._hold.listing import Place
+from enforcer._hold import listing, udev
+from enforcer._hold.listing import LIST, Place, Verdict
 from enforcer._hold.members import Kind, Member, Metadata
 from enforcer._next_boot.check import Finder
+from enforcer.linux.distribution import text_of
 from enforcer.model.findings import some
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts, Guarding, guards
@@ -120,7 +121,14 @@ class Survey:
         audit_too = Survey(self.root, self.policy, {}, (), with_audit=True)
         guarded = {dev for dev, each in self.devices.items() if each.facts.seen_by or audit_too.enforces(*each)}
         guarded.update(lower for dev in tuple(guarded) for lower in self.devices[dev].device.below)
-        return [each for each in (*self.on_disks, *stacked) if each.dev in guarded]
+        listed = listing.parse(text_of(self.root / LIST))
+
+        def is_listed(dev: DevNum) -> bool:
+            """A rule for volumes fits no device while they are down, and the other nodes may be down too."""
+            uuid = udev.record(self.root, dev).properties.get("ID_FS_UUID_ENC", "") if listed.rules else ""
+            return listed.verdict(Place(uuid=uuid)) is not Verdict.FREE
+
+        return [each for each in (*self.on_disks, *stacked) if each.dev in guarded or is_listed(each.dev)]
 
     def members_on_volumes(self) -> dict[DevNum, Member]:
         """Ask udev for these, because an open of a volume would make its deactivation fail."""
