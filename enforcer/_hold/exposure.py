@@ -10,7 +10,7 @@ from pathlib import Path
 
 from enforcer._hold import initramfs, stages, udev
 from enforcer._hold.initramfs import BadImage
-from enforcer._hold.listing import COMMAND, SCRIPT, Verdict
+from enforcer._hold.listing import COMMAND, SCRIPT, Verdict, dashed
 from enforcer._hold.members import Kind
 from enforcer._hold.stages import Stage
 from enforcer._hold.survey import Stack, Survey
@@ -44,6 +44,7 @@ class Exposure:
         self.real_root = stages.of_root(survey.root, self._host)
 
     def findings(self) -> list[Finding]:
+        self.real_root = stages.of_root(self._root, self._host)  # the daemon may have written a new list since
         return [found for stack in self._survey.stacks if (found := next(self._against(stack), None))]
 
     def would_start(self, stack: Stack, volumes: list[Volume]) -> str:
@@ -79,6 +80,8 @@ class Exposure:
     def _is_held(self, stage: Stage, stack: Stack) -> bool:
         if stage.hold is None or HOLD_OFF in self._switches or (stack.kind is Kind.LVM and stage.lvm_passes_hold):
             return False
+        if not {*stage.hold.system, *stage.hold.exempt}.isdisjoint(dashed(each.uuid) for each in stack.active):
+            return False  # the list is older than the rule that enforces this volume
         survey = self._survey
         places = (  # a member on a volume is held with the disks below
             [survey.place(each) for each in (dev, *survey.devices[dev].device.below)] for dev in stack.members
