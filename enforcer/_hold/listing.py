@@ -15,7 +15,7 @@ LIST = "etc/udev/enforcer-hold.conf"  # not in /etc/enforcer, which may be mount
 SCRIPT = "usr/lib/enforcer/hold"
 COMMAND = "enforcer setup --hold"
 _HEAD = f"# The hold of mount-enforcer. enforcerd rewrites this file. To put it into the initramfs: {COMMAND}\n"
-_VARIABLE = re.compile(r"^(\w+)=((?:'[^']*'|\"'\"|[^\s'\"])*)$", re.MULTILINE)
+_VARIABLE = re.compile(r"^(\w+)=((?:'[^']*'|\"'\"|[^\s'\"\\])*)$", re.MULTILINE)
 
 
 class Verdict(StrEnum):

@@ -53,7 +53,8 @@ def memory_from(stored: Mapping[str, Any]) -> Memory:
         return tuple(map(str, found))
 
     def entries(found: Mapping[str, Any]) -> Listing:
-        return Listing(**{name: words(found.get(name, ())) for name in asdict(Listing())})
+        read = Listing(**{name: words(found.get(name, ())) for name in asdict(Listing())})
+        return replace(read, rules=tuple(rule for rule in read.rules if rule.partition(":")[0] in (FREE, HOLD, HIDE)))
 
     try:
         disks = {
