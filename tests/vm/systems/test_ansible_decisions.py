@@ -274,6 +274,54 @@ def test_fstab_is_edited_on_request_before_the_new_policy_is_checked(site: Site)
         assert line in site.output
 
 
+def test_without_its_variable_the_hold_is_only_offered(site: Site) -> None:
+    site.tell("node-1", findings=fault("boot-starts-stack", severity="warning", remedy="run it"))
+    assert site.play("--limit=node-1", enforce=True) and site.ran(".*hold") == []
+    assert "run it; or set mount_enforcer_hold" in site.output
+
+
+def test_the_hold_follows_fstab_and_the_promotion_and_counts_as_a_change_only_if_it_says_so(site: Site) -> None:
+    for node in NODES:
+        site.leave_cluster(node)
+    site.answer("node-1", "setup --hold", changed=True, stacks=["md array data"], notes=["rebuild kdump"])
+    site.answer("node-2", "setup --hold", changed=False)
+    assert site.play(enforce=True, fstab=True, hold=True)
+    steps = re.findall("^node-1 .*(--fstab|promote|--hold --yes)", (site.place / "calls").read_text(), re.MULTILINE)
+    assert steps == ["--fstab", "promote", "--hold --yes"]
+    assert re.findall(r"^(node-.) +: ok=\d+ +changed=(\d+)", site.output, re.MULTILINE) == [
+        *zip(NODES, "10", strict=True)
+    ]
+    assert "by itself with the hold: md array data" in site.output and "note: rebuild kdump" in site.output
+
+
+def test_the_hold_waits_for_the_end_of_the_trial(site: Site) -> None:
+    site.tell("node-1", guarded={"enforce": 0, "audit": 1})
+    assert site.play(hold=True) and site.ran("enforcer setup --hold") == ["node-2"]
+    assert "takes effect once this node enforces" in site.output
+
+
+def test_a_hold_that_is_refused_or_breaks_off_fails_the_play_with_the_reason(site: Site) -> None:
+    site.answer("node-1", "setup --hold", 1, left=[{"message": "fstab:2 needs it", "remedy": "add x-enforcer"}])
+    site.put("node-2", "answer setup --hold", "echo dracut has failed >&2; exit 1")
+    assert not site.play(hold=True)
+    assert re.search(r'fatal: .node-1.*\n *"msg": "fstab:2 needs it; add x-enforcer', site.output)
+    assert re.search(r'fatal: .node-2.*\n *"msg": " *dracut has failed', site.output)
+
+
+def test_a_package_without_the_hold_is_called_too_old(site: Site) -> None:
+    said = "enforcer setup: error: there is no option '--hold'"  # as 0.5.0 does
+    site.put("node-1", "answer setup --hold", f'echo "{said}" >&2; exit 2')
+    assert not site.play("--limit=node-1", hold=True) and "too old for mount_enforcer_hold" in site.output
+
+
+@pytest.mark.parametrize("fstab", [False, True])
+def test_check_mode_only_tries_the_hold_and_passes_a_line_that_the_play_would_edit(site: Site, fstab: bool) -> None:
+    site.answer("node-1", "setup --hold", 1, left=[{"message": "fstab:2 needs it", "remedy": "add x-enforcer"}])
+    assert site.play("--check", "--limit=node-1", hold=True, fstab=fstab) == fstab
+    assert site.ran("enforcer setup --hold --dry-run") and site.ran(".*--yes") == []
+    assert "fstab:2 needs it; add x-enforcer" in site.output
+
+
 def test_a_lost_login_replaces_no_settings(site: Site) -> None:
     old = 'kind = "etcd"\nendpoints = ["https://127.0.0.1:1"]\nca = "/ca"\nusername = "node"\npassword_file = "/word"\n'
     for node in NODES:

@@ -23,3 +23,4 @@ mount_enforcer_policy: []
 mount_enforcer_enforce: false
 mount_enforcer_add_luns: false
 mount_enforcer_fstab: false
+mount_enforcer_hold: false

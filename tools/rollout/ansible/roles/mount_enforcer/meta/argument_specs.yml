@@ -82,3 +82,7 @@ argument_specs:
         description: Whether x-enforcer is added to the lines of fstab and crypttab that use a guarded disk at boot.
         type: raw
         default: false
+      mount_enforcer_hold:
+        description: Whether the boot is kept from starting stacks on enforced disks. False does not switch the hold off.
+        type: raw
+        default: false

@@ -81,6 +81,15 @@
         and 'audit' in (_mount_enforcer_shown.stdout | from_json).rules | map(attribute='mode')
       when: ansible_check_mode and not _mount_enforcer_is_early
 
+- name: Keep the boot from starting stacks
+  ansible.builtin.include_tasks: hold.yml
+  when: _mount_enforcer_given.hold and _mount_enforcer_may_hold
+
+- name: Report that the hold is not on yet
+  ansible.builtin.debug:
+    msg: mount_enforcer_hold takes effect once this node enforces.
+  when: _mount_enforcer_given.hold and not _mount_enforcer_may_hold
+
 - name: Report what needs attention
   when: _mount_enforcer_runs or not ansible_check_mode
   block:

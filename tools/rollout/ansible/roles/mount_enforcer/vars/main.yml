@@ -12,7 +12,7 @@ _mount_enforcer_newline: "\n"
 _mount_enforcer_content: '(?m)^\s*[^#\s]'
 _mount_enforcer_rule: '(?m)^[^#\w\n]*rule\W*(\]\]|=\s*\[\s*[^\]\s])'
 
-_mount_enforcer_switches: [purge, unsigned, enforce, add_luns, fstab]
+_mount_enforcer_switches: [purge, unsigned, enforce, add_luns, fstab, hold]
 _mount_enforcer_yes: ["true", "yes", "on", "1", "y", "t"]
 _mount_enforcer_no: ["false", "no", "off", "0", "n", "f", ""]
 # The way through JSON decrypts each !vault. A section or key without a value is left out.
@@ -46,6 +46,10 @@ _mount_enforcer_is_early: "{{ not (_mount_enforcer_given.policy or _mount_enforc
 _mount_enforcer_not_promoted: >-
   The rules of a new node stay in mode audit with serial or --limit, because other nodes may not have joined.
   Run the play again once they have.
+# During the trial, the command has no disk by which to judge the lines of fstab. A later promotion could break the boot.
+_mount_enforcer_may_hold: >-
+  {{ (_mount_enforcer_runs or not ansible_check_mode)
+     and (_mount_enforcer_enforces or _mount_enforcer_policy_enforces or (_mount_enforcer_given.enforce and not _mount_enforcer_is_early)) }}
 _mount_enforcer_failed: >-
   {{ ansible_play_batch | map('extract', hostvars) | selectattr('_mount_enforcer_has_failed', 'true')
      | map(attribute='inventory_hostname') | list + ansible_play_hosts_all | difference(ansible_play_hosts) }}
