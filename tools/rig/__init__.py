@@ -7,7 +7,8 @@ uevents.py     the socket of the kernel's uevents
 machine.py     /sys and /proc
 disks.py       the disks, for whatever takes a ``DiskAccess``
 mapper.py      device-mapper
-labels.py      the bytes of LVM, md, btrfs, ext4 and a partition table
+labels.py      the bytes of LVM, md, bcache, btrfs, ext4 and a partition table
+initramfs.py   the bytes of an initramfs
 array.py       a storage array with persistent reservations
 many_luns.py   a whole machine with many LUNs
 group.py       a whole machine with a volume group

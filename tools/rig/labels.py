@@ -4,19 +4,22 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from enforcer.storage.lvm.label import crc
 from tools.rig.machine import VG
 
 MBR_AT = 446  # bytes
 MD_AT = 4096  # version 1.2
+BCACHE_AT = 4096
 BTRFS_AT = 65536
 FIRST = 2048  # the sector where the extents of a volume group begin
 EXTENT = 8  # sectors
 _PV = "P" * 32
 _AREA_AT = 4096  # bytes
 _AREA_BYTES = FIRST * 512 - _AREA_AT
+_PARTS = {"thin-pool": ("metadata", "pool"), "thin": ("thin_pool",), "snapshot": ("origin", "cow_store")}
 
 
 def mbr(*partitions: tuple[int, int], kind: int = 0x83) -> bytes:
@@ -28,6 +31,11 @@ def mbr(*partitions: tuple[int, int], kind: int = 0x83) -> bytes:
 def md_label(uuid: bytes, name: bytes = b"any:books", at: int = MD_AT, *, events: int = 0, created: int = 0) -> bytes:
     """A superblock of version 1, for that place in bytes."""
     return struct.pack("<II8x16s32sQ72xQ48xQ", 0xA92B4EFC, 1, uuid, name, created, at // 512, events)
+
+
+def bcache_label(uuid: bytes) -> bytes:
+    """A superblock, for ``BCACHE_AT``."""
+    return bytes(24) + bytes.fromhex("c68573f64e1a45ca8265f57f48ba6d81") + uuid
 
 
 def btrfs_label(fsid: bytes, devices: int, devid: int = 0, *, generation: int = 0, uuid: bytes = b"") -> bytes:
@@ -56,17 +64,47 @@ def lvm_head(extents: Mapping[int, int], *, seqno: int = 1, group: str = "vg") -
         f'start_extent = 0\nextent_count = 1\ntype = "striped"\nstripes = ["pv0", {extent}]\n}}\n}}\n'
         for volume, extent in extents.items()
     )
+    return _lvm_head(group, VG, _PV, f"seqno = {seqno}\n", volumes)
+
+
+class Volume(NamedTuple):
+    """A volume of :func:`group_head`. One with an underscore in its name is a hidden part of another."""
+
+    name: str
+    kind: str = "striped"
+    made_of: tuple[str, ...] = ()
+    settings: str = ""  # more lines of its section
+
+
+def lvm_id(name: str) -> str:
+    """The UUID, without dashes, that :func:`group_head` gives to a group, a volume or a disk of this name."""
+    return "".join(filter(str.isalnum, name)).ljust(32, "x")
+
+
+def group_head(group: str, volumes: Sequence[Volume], disk: str, settings: str = "") -> bytes:
+    """The beginning of the only disk of a group with any kinds of volumes. The third volume has extent 2."""
+    text = ""
+    for extent, (name, kind, made_of, more) in enumerate(volumes):
+        on = "".join(f'{key} = "{part}"\n' for key, part in zip(_PARTS.get(kind, ()), made_of, strict=True))
+        on = on or f'stripes = ["pv0", {extent}]\n'
+        status = '"READ", "WRITE"' + ', "VISIBLE"' * ("_" not in name)
+        segment = f'segment1 {{\nstart_extent = 0\nextent_count = 1\ntype = "{kind}"\n{on}}}'
+        text += f'{name} {{\nid = "{lvm_id(name)}"\nstatus = [{status}]\n{more}\n{segment}\n}}\n'
+    return _lvm_head(group, lvm_id(group), lvm_id(disk), f"seqno = 1\n{settings}\n", text)
+
+
+def _lvm_head(group: str, uuid: str, disk: str, settings: str, volumes: str) -> bytes:
     text = (
-        f'{group} {{\nid = "{VG}"\nseqno = {seqno}\nextent_size = {EXTENT}\nphysical_volumes {{\n'
-        f'pv0 {{\nid = "{_PV}"\npe_start = {FIRST}\n}}\n}}\nlogical_volumes {{\n{volumes}}}\n}}\n'
+        f'{group} {{\nid = "{uuid}"\n{settings}extent_size = {EXTENT}\nphysical_volumes {{\n'
+        f'pv0 {{\nid = "{disk}"\npe_start = {FIRST}\n}}\n}}\nlogical_volumes {{\n{volumes}}}\n}}\n'
     ).encode()
     fields = b" LVM2 x[5A%r0N*>", 1, _AREA_AT, _AREA_BYTES, 512, len(text), crc(text)
     summed = struct.pack("<16sIQQQQI", *fields).ljust(508, b"\0")
-    return _lvm_label().ljust(_AREA_AT, b"\0") + struct.pack("<I", crc(summed)) + summed + text
+    return _lvm_label(disk).ljust(_AREA_AT, b"\0") + struct.pack("<I", crc(summed)) + summed + text
 
 
-def _lvm_label() -> bytes:
+def _lvm_label(disk: str) -> bytes:
     """The first two sectors. ``enforcer/storage/lvm/label.py`` describes them."""
     areas = struct.pack("<8Q", FIRST * 512, 0, 0, 0, _AREA_AT, _AREA_BYTES, 0, 0)
-    summed = (struct.pack("<I8s32sQ", 32, b"LVM2 001", _PV.encode(), 1 << 30) + areas).ljust(492, b"\0")
+    summed = (struct.pack("<I8s32sQ", 32, b"LVM2 001", disk.encode(), 1 << 30) + areas).ljust(492, b"\0")
     return bytes(512) + struct.pack("<8sQI", b"LABELONE", 1, crc(summed)) + summed

@@ -193,6 +193,11 @@ class Machine:
         self.show_mdstat()
         return DevNum(9, number)
 
+    def udev(self, name: str, *links: str, **properties: str) -> None:
+        """Write udev's record of a device. ``links`` are relative to /dev."""
+        lines = [*(f"S:{link}\n" for link in links), *(f"E:{key}={value}\n" for key, value in properties.items())]
+        self.write(f"run/udev/data/b{self.number(name)}", "".join(lines))
+
     def show_mdstat(self) -> None:
         """Write the list of the arrays. It is there as soon as the driver is loaded."""
         self.write("proc/mdstat", "Personalities : [raid1]\n" + "".join(self._arrays.values()))
