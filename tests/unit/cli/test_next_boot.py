@@ -21,7 +21,7 @@ from lab_machine import C, three_luns
 from test_promote_all import MOUNT_UNIT, Site
 from test_written_by_all import rule
 
-from enforcer._next_boot import tables
+from enforcer._next_boot import layers, tables
 from enforcer._next_boot.edit import with_option
 from enforcer._planning import _boot_check
 from enforcer.cli import disk_checks
@@ -130,6 +130,17 @@ def test_a_reader_that_needs_no_lease_is_no_finding(node):
     node.policy(rule("san", "enforce", C) + "read_beside_writer = true\n")
     assert node.has("/dev/sdc1 /srv xfs ro,norecovery").findings() == []
     assert node.has(PLAIN).findings()
+
+
+@pytest.mark.parametrize(("options", "code"), [("defaults", "boot-fails"), ("nofail", "boot-unmounted")])
+def test_a_line_on_a_held_stack_is_a_finding_although_it_needs_no_lease(node, options, code):
+    node.has(f"/dev/sdd1 /srv xfs {options}")
+    for is_plain in (True, False):
+        node.write(
+            layers.FILE, json.dumps({"lines": {"/dev/sdd1": [layers.Layer(layers.VOLUME, "a/b", "", is_plain)]}})
+        )
+        assert node.findings() == [(code, "/srv")] * (not is_plain)
+    assert node.fix("--yes").code == 0 and node.findings() == []
 
 
 def test_a_lone_node_has_no_finding_unless_it_asks_pacemaker_or_is_about_to_share_a_store(node):

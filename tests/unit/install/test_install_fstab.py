@@ -6,6 +6,7 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +27,43 @@ def test_no_name_in_fstab_breaks_the_generator_or_adds_a_setting(names: list[tup
         written = [line for file in Path(place).glob("*/60-*") for line in file.read_text().split("\n")]
     known = ("#", "[", "Requires=", "After=", "ExecStart=", "Syslog", "SourcePath=", f"Environment={PREPARED_FOR}=")
     assert all(line.startswith(known) for line in written if line)
+
+
+def generated(place: Path, fstab: str) -> Path:
+    """Run the generator with ``place`` for /etc. Returns the directory of its units."""
+    (units := place / "units").mkdir()
+    list(generator.generate(list(generator.parse(fstab.encode())), units, units, "/usr", (), place))
+    return units
+
+
+@pytest.mark.parametrize(
+    ("fstab", "units"),
+    [
+        ("/dev/a /a xfs _netdev,x-enforcer,x-systemd.automount 0 2", "a.mount fsck@dev-a makefs@dev-a"),
+        ("/dev/r / xfs\n/dev/a /a xfs x-systemd.automount", "a.mount fsck@dev-a makefs@dev-a"),
+        ("/dev/a /a xfs noauto\n/a/b /b none bind,x-systemd.automount", "a.mount b.mount fsck@dev-a makefs@dev-a"),
+        ("/dev/a /a xfs _netdev,x-enforcer 0 2", ""),
+        ("server:/a /a nfs x-systemd.automount", ""),
+    ],
+    ids=range(5),
+)
+def test_all_that_the_automount_of_a_disk_starts_has_no_start_limit(tmp_path: Path, fstab: str, units: str) -> None:
+    files = (file for file in generated(tmp_path, fstab).glob("*.d/*") if file.is_file())
+    found = (file.parent.stem for file in files if "[Unit]\nStartLimitIntervalSec=0" in file.read_text())
+    assert sorted(name.removeprefix("systemd-").removesuffix(".service") for name in found) == units.split()
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+def test_the_hold_is_told_the_devices_of_the_lines_that_start_the_system(tmp_path: Path, is_held: bool) -> None:
+    if is_held:
+        (tmp_path / "udev").mkdir()
+        (tmp_path / "udev/enforcer-hold.conf").touch()
+    fstab = (
+        "/dev/r / xfs\nLABEL=a\\040b /var xfs\n/dev/b /boot xfs\n/dev/i /i xfs x-initrd.mount\n"
+        "/dev/t /t xfs\n/t/tmp /tmp none bind\n/dev/data /srv xfs\n/dev/db /var/lib/db xfs"
+    )
+    told = [file.read_text() for file in generated(tmp_path, fstab).glob("enforcer.needed")]
+    assert told == ["/dev/b /dev/disk/by-label/a\\x20b /dev/i /dev/r /dev/t\n"] * is_held
 
 
 def doctor(root: Path, fstab: str) -> list[tuple[bool, str]]:

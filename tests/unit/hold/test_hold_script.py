@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The script that udev runs and the hook of initramfs-tools, in a real shell on a made-up machine."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+
+import pytest
+from lab_hold import SHIPPED
+
+from enforcer._hold import listing, udev
+from enforcer._hold.listing import LIST, Listing, Place, pattern
+from tools.rig.labels import lvm_id
+
+ALL = Listing(("hold:naa.*",))
+REAL_ROOT = {"run/systemd/system/some": ""}
+NEEDED = "run/systemd/generator/enforcer.needed"
+NAA = "naa.6" + "a" * 31
+
+
+def listed(host, entries=ALL):
+    return host.has({LIST: entries.text()})
+
+
+@pytest.mark.parametrize("shell", [("sh",), ("bash",), ("busybox", "sh")], ids=" ".join)
+def test_the_script_and_the_daemon_make_the_same_key_for_each_kind_of_disk(host, shell):
+    if not shutil.which(shell[0]):
+        pytest.skip(f"{shell[0]} is not installed")
+    whole = host.multipath(host.disk("sda"), host.disk("sdb", lun="sda"))
+    host.scsi("sdc", "8:32", wire="session1", wwid="t10.ACME  a/b $(c) [*]\\ü ")
+    host.scsi("sdd", "8:48", wire="end_device-0:0", wwid="eui.1")
+    host.plain("nvme0n1", "259:0", "pci0/nvme0", wwid="eui.2\n", device__transport="pcie\n")
+    host.plain("nvme1n1", "259:1", "virtual/nvme-subsys1", wwid="uuid.3\n", device__nvme1__transport="tcp\n")
+    host.plain("vda", "254:0", serial="data\0\0")
+    host.plain("rbd0", "252:0", "rbd/0", device__image_id="ab\n", device__pool_id="2\n")
+    keys = {
+        "sda": f"{NAA}/0/fc",
+        whole: f"{NAA}/0/fc",
+        host.kpartx(whole, 2): f"{NAA}/2/fc",
+        "sdc": "t10.ACME  a/b $(c) [*]\\\xc3\xbc/0/iscsi",
+        host.partition("sdd", 1): "eui.1/1/sas",
+        "nvme0n1": "eui.2/0/local",
+        "nvme1n1": "uuid.3/0/nvme-fabrics",
+        "vda": "virtio.data/0/local",
+        "rbd0": "rbd.2.ab/0/rbd",
+    }
+    for name, key in keys.items():
+        assert udev.disk_key(host.root, host.number(name)) == key
+        entries = Listing((f"hold:{pattern(key)}",))
+        assert listed(host, entries).event(name, shell=shell)["HOLD"] == entries.verdict(Place(key)) == "hold", name
+
+
+def test_both_take_the_first_rule_that_fits_and_the_content_before_the_disk(host):
+    host.disk("sda")
+    for rules, verdict in {
+        "": "free",
+        "hold:naa.6b*": "free",
+        "hold:naa.6[!b]?a*/*/fc": "hold",
+        "free:naa.*/0/* hold:*/*/*": "free",
+        "free:naa.*/1/* hold:*/*/*": "hold",
+        "hold:naa.* hide:uuid/1": "hide",
+        "hold:naa.* free:uuid/1": "free",
+        "free:naa.* hold:uuid/1": "hold",
+    }.items():
+        entries = Listing((*rules.split(),))
+        said = listed(host, entries).event("sda", ID_FS_UUID_ENC="1")["HOLD"]
+        assert said == entries.verdict(Place(f"{NAA}/0/fc", "1")) == verdict, rules
+
+
+def test_the_hold_passes_up_through_volumes_but_not_through_a_layer_that_needs_a_lease(host):
+    host.group(host.disk("sda"))
+    plain, thin = host.activate("plain"), host.activate_thin()
+    others = host.map("c", "CRYPT-LUKS2-1-c", "sda"), host.assemble(host.disk("sdb"))
+    assert listed(host).verdicts(plain, thin, *others) == "hold hold free free"
+    listed(host, Listing((f"free:lvm/{lvm_id('vg')}{lvm_id('plain')}*", *ALL.rules)))
+    assert host.verdicts(plain, thin) == "free hold"
+
+
+def test_a_disk_waits_for_the_gate_once_for_each_boot(host):
+    uevent = host.dirs[host.disk("sda")] / "uevent"
+    assert "WAITS" not in listed(host).event("sda")  # the initramfs has no gate to wait for
+    assert "WAITS" not in host.has(REAL_ROOT).event("sda", DM_MULTIPATH_DEVICE_PATH="1")
+    assert host.event("sda")["WAITS"] == "1"
+    host.event(host.disk("sdb")), host.remove("sdb")
+    udev.release(host.root)
+    assert uevent.read_text() == "add"
+    for name in ("sda", host.disk("sdc")):
+        assert host.event(name) == {"HOLD": "hold", "NO_SCAN": "1"}
+    uevent.write_text("")
+    udev.release(host.root)
+    assert uevent.read_text() == ""
+
+
+def test_only_one_switch_of_the_kernel_ends_the_hold_and_one_ends_the_wait(host):
+    listed(host).has(REAL_ROOT).disk("sda")
+    for switches, expected in {
+        "enforcer=off": ("hold", None),
+        'ro enforcer="off" quiet': ("hold", None),
+        "enforcer=audit": ("hold", "1"),
+        "enforcer.hold=offline xenforcer=off": ("hold", "1"),
+        "ro enforcer.hold=off": (None, None),
+    }.items():
+        found = host.has({"proc/cmdline": f"{switches}\n"}).event("sda")
+        assert (found.get("HOLD"), found.get("WAITS")) == expected, switches
+
+
+def test_without_a_list_nothing_is_held(host):
+    assert host.has(REAL_ROOT).event(host.disk("sda")) == {}
+
+
+def test_a_line_that_starts_the_system_is_exempt_although_it_is_newer_than_the_list(host):
+    host.disk("sda"), host.mirror(host.disk("sdb"))
+    listed(host).has({**REAL_ROOT, NEEDED: "/dev/disk/by-uuid/1 /dev/md/books\n"})
+    assert host.event("sda", DEVLINKS="/dev/a /dev/disk/by-uuid/1") == host.event("sdb") == {"HOLD": "free"}
+    assert host.event("sda", DEVLINKS="/dev/disk/by-uuid/12")["HOLD"] == "hold"
+    # The list knows the system's array, so this is another one of the same name.
+    assert listed(host, Listing(ALL.rules, known=("/dev/md/books",))).verdicts("sdb") == "hold"
+
+
+def test_the_end_of_dracut_hides_only_the_held_devices_from_systemd(host):
+    host.udev(host.disk("sda"), ENFORCER_HOLD="hold"), host.udev(host.disk("sdb"), ENFORCER_HOLD="hide")
+    listed(host).script("leave")
+    assert [udev.record(host.root, host.number(x)).properties.get("SYSTEMD_READY") for x in host.dirs] == ["0", None]
+
+
+def activations(host, entries, verdict):
+    """Tell an lvm that only takes notes of a disk of the group vg. Returns the arguments of each lvchange."""
+    answers = f"pvscan) echo \"LVM_VG_NAME_COMPLETE='vg'\" ;; pvs) echo '  VG' ;; *) echo \"$*\" >> {host.root}/log"
+    listed(host, entries).has({"log": "", "usr/sbin/lvm": f"#!/bin/sh\ncase $1 in {answers} ;; esac\n"})
+    (host.root / "usr/sbin/lvm").chmod(0o755)
+    host.script("volumes", "/dev/sda", verdict, "1")
+    return (host.root / "log").read_text().split("lvchange ")[1:]
+
+
+def test_plain_volumes_follow_the_gate_except_in_a_group_that_is_leased_whole(host):
+    assert activations(host, ALL, "hold") == activations(host.has(REAL_ROOT), ALL, "hold") == []
+    udev.release(host.root)
+    (said,) = activations(host, ALL, "hold")
+    assert said.startswith("-aay") and "lv_layout=[linear]" in said and said.endswith(" vg\n")
+    assert activations(host, Listing(whole=("v*",)), "hold") == []
+
+
+@pytest.mark.parametrize("verdict", ["hide", "hold"], ids=["listed", "added later"])
+def test_before_the_gate_a_disk_of_the_system_group_starts_only_the_exempt_volumes(host, verdict):
+    own, exempt = activations(host, Listing(system=("A", "B"), exempt=("C",), groups=("VG",)), verdict)
+    assert " -ay " in own and own.endswith('lv_uuid="A" || lv_uuid="B"\n')
+    assert " -aay " in exempt and exempt.endswith('--select lv_uuid="C"\n')
+
+
+def hook(host, conf):
+    """Run the hook with this machine's files in the place of /etc and /usr. Returns the image's directory."""
+    image = host.root / "image"
+    host.has({"image/scripts/local-block/mdadm": "", "image/etc/mdadm/mdadm.conf": conf, listing.SCRIPT: ""})
+    host.has({f"usr/lib/udev/rules.d/{file.name}": "" for file in SHIPPED.glob("*.rules")})
+    (same := image / host.root.relative_to("/")).parent.mkdir(parents=True)
+    same.symlink_to(image)
+    text = re.sub(r"(?<=[ =])(?=/(etc|usr)/)", str(host.root), (SHIPPED / "initramfs-tools-hook").read_text())
+    subprocess.run(["sh", "-c", text], env={"DESTDIR": str(image), "PATH": "/usr/bin:/bin"}, check=True)
+    return image
+
+
+@pytest.mark.parametrize(
+    ("devices", "scanned"),
+    [
+        ("", ["sdb", "sdc"]),
+        ("DEVICE partitions containers\n", ["sdb", "sdc"]),
+        ("DEVICE /dev/sd[ab] # /dev/sdc\n", ["sdb"]),
+        ("dev '/dev/sda'\n# remark\n\t\"/dev/sdc\"\nDEVICE /dev/vd*\n", ["sdc"]),
+    ],
+    ids=range(4),
+)
+def test_the_scan_of_mdadm_sees_what_the_site_permits_but_no_held_disk(host, devices, scanned):
+    others = "ARRAY /dev/md0\n  devices=/dev/sdb\nAUTO -all\n"
+    image = hook(listed(host, Listing(("hold:naa.6a*",))), f"HOMEHOST a\n{devices}{others}")
+    conf = (image / "etc/mdadm/mdadm.conf").read_text()
+    assert conf == f"HOMEHOST a\n{others}DEVICE containers /dev/enforcer-free/*\n"
+    copy = (image / LIST).read_text()
+    assert listing.parse(copy) == Listing(("hold:naa.6a*",))
+    host.has({LIST: copy})
+    assert [name for name in ("sda", "sdb", "sdc") if "NO_SCAN" not in host.event(host.disk(name))] == scanned
+
+
+def test_without_a_list_the_hook_leaves_the_initramfs_as_it_is(host):
+    image = hook(host, "DEVICE /dev/sda\n")
+    assert (image / "etc/mdadm/mdadm.conf").read_text() == "DEVICE /dev/sda\n" and not (image / "usr").exists()

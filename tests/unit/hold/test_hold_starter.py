@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""``enforcer-prepare@`` starts the held layers below a line, with scripted tools and a clock that its pauses move."""
+
+from __future__ import annotations
+
+import io
+from types import SimpleNamespace
+
+import pytest
+from lab_hold import ARRAY, CACHED, Host
+
+from enforcer._hold.listing import LIST
+from enforcer._next_boot import tables
+from enforcer._next_boot.layers import BCACHE, MD, VOLUME, Layer
+from enforcer.boot import _stack
+from enforcer.cli.output import Output
+from enforcer.model.errors import EnforcerError
+
+MIRROR, THIN = Layer(MD, "/dev/md/books", str(ARRAY)), Layer(VOLUME, "vg/thin", "ID")
+ASSEMBLE = f"mdadm --assemble --run /dev/md/books --uuid={ARRAY}"
+
+
+class Boot(Host):
+    """Stands for the daemon, the waiting and the tools. ``later``: what happens at which second."""
+
+    def __init__(self, root):
+        super().__init__(root)
+        self.write(LIST, "")
+        self.now_s, self.later, self.refusals, self.volumes = 0, {}, 0, "Vwi---tz--"
+        self.done = []
+
+    def start(self, *layers):
+        self.layers = layers or None
+        (line,) = tables.parse(b"UUID=1 /srv xfs x-enforcer")
+        _stack.Stack(line, self, self, Output(io.StringIO()), self._tool, self.root).start()
+        return self.done
+
+    def ask(self, *_):
+        return {"layers": self.layers}
+
+    def pause(self, _why):
+        self.now_s += 10
+        self.later.pop(self.now_s, self.keep)()
+
+    def keep(self):
+        pass
+
+    def until_ready(self):
+        self.now_s += 1000
+
+    def _tool(self, command):
+        if command[0] == "udevadm" or {"lvs", "--examine"} & {*command}:
+            return 0, self.volumes if "lvs" in command else "MD_DEVICES=2\n"
+        self.done.append((self.now_s, " ".join(command)))
+        return int(len(self.done) <= self.refusals), ""
+
+
+@pytest.fixture
+def boot(tmp_path, monkeypatch):
+    made = Boot(tmp_path)
+    monkeypatch.setattr(_stack, "time", SimpleNamespace(monotonic=lambda: made.now_s))
+    return made
+
+
+def test_the_layers_start_from_below_as_soon_as_all_members_are_there(boot):
+    boot.later = {10: lambda: boot.mirror(boot.disk("sda")), 30: lambda: boot.mirror(boot.disk("sdb"))}
+    array, (at_s, volume) = boot.start(MIRROR, THIN)
+    assert array == (30, f"{ASSEMBLE} /dev/sda /dev/sdb")
+    assert at_s == 30 and volume.startswith("lvm lvchange") and volume.endswith('--select lv_uuid="ID"')
+
+
+def test_an_array_starts_degraded_after_a_while_and_never_on_a_path_of_a_multipath_map(boot):
+    boot.mirror(boot.multipath(boot.disk("sda")))
+    boot.udev("sda", ID_FS_UUID_ENC=str(ARRAY), DM_MULTIPATH_DEVICE_PATH="1")
+    assert boot.start(MIRROR) == [(_stack.DEGRADED_S, f"{ASSEMBLE} /dev/dm-0")]
+
+
+def test_a_layer_that_runs_is_not_started_again(boot):
+    boot.assemble(boot.disk("sda"))
+    assert [command[:3] for _, command in boot.start(MIRROR, THIN)] == ["lvm"]
+
+
+def test_a_member_of_bcache_is_registered_once(boot):
+    boot.bcache(boot.disk("sda"))
+    layer = Layer(BCACHE, "/dev/bcache0", str(CACHED))
+    ((_, command),) = boot.start(layer)
+    boot.write(boot.dirs["sda"] / "bcache/state", "")
+    assert "/sys/fs/bcache/register" in command and command.endswith("/dev/sda") and len(boot.start(layer)) == 1
+
+
+def test_nothing_starts_without_the_hold_or_if_the_device_is_there(boot):
+    with boot.having({"dev/disk/by-uuid/1": ""}):
+        assert boot.start(THIN) == []
+    (boot.root / LIST).unlink()
+    assert boot.start(THIN) == []
+
+
+@pytest.mark.parametrize(
+    ("layers", "volumes", "said"),
+    [
+        ((), "", "in vain for /dev/disk/by-uuid/1"),
+        ((MIRROR, THIN), "Vwi---tz--", "in vain for the disks of the md array"),
+        ((THIN,), "", "in vain for the disks of the volume vg/thin"),
+        ((THIN,), "rwi---r-p-", "in vain for the disks of the volume vg/thin"),
+        ((Layer(VOLUME, "vg/thin"),), "Vwi---tz--\nVwi---tz--", "two volumes are called vg/thin"),
+    ],
+    ids=range(5),
+)
+def test_a_layer_that_is_unknown_incomplete_or_ambiguous_stays_down(boot, layers, volumes, said):
+    boot.volumes = volumes
+    with pytest.raises(EnforcerError, match=said):
+        boot.start(*layers)
+    assert boot.done == [] and boot.now_s <= 90
+
+
+def test_a_standby_gives_up_at_the_refused_layer(boot):
+    boot.mirror(boot.disk("sda"), boot.disk("sdb"))
+    boot.refusals = 100
+    with pytest.raises(EnforcerError, match="/srv stays down: the md array"):
+        boot.start(MIRROR, THIN)
+    assert [command[:5] for _, command in boot.done] == ["mdadm"] * _stack.TRIES
+
+
+def test_after_a_refusal_the_wait_for_the_store_does_not_count_as_one_for_the_disks(boot):
+    boot.mirror(boot.disk("sda"), boot.disk("sdb"))
+    boot.refusals, boot.volumes, boot.later = 1, "", {1050: lambda: setattr(boot, "volumes", "Vwi---tz--")}
+    assert [(at_s, command[:3]) for at_s, command in boot.start(MIRROR, THIN)] == [
+        (0, "mda"),
+        (1010, "mda"),
+        (1050, "lvm"),
+    ]
