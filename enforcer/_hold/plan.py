@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from enforcer._hold import masks
 from enforcer._hold.listing import Listing, Place, Verdict, dashed, pattern
+from enforcer._hold.members import Kind
 from enforcer._hold.survey import Stack, Survey, as_device
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts
@@ -79,7 +80,7 @@ class Plan:
     def __init__(self, survey: Survey, before: Memory, seen_by: Mapping[str, frozenset[str]]) -> None:
         self._survey, self._seen_by = survey, seen_by
         self._masks = Listing(tuple(masks.rules_of(survey.policy)))
-        own = {path: before.own[path] for path in survey.own_paths if path in before.own}
+        own = {key: entries for key, entries in before.own.items() if survey.still_needs(key)}
         own |= {path: self._of_system({device.dev, *device.below}, path) for path, device in survey.own.items()}
         system = joined([*own.values(), self._of_system(survey.exempt)])
         on_disk: dict[str, list[Device]] = {}
@@ -147,13 +148,15 @@ class Plan:
         return found
 
     def _of_stack(self, stack: Stack) -> Listing:
-        """A stack needs entries only if the verdicts of its disks do not say it all."""
+        """A stack needs entries only if the verdicts of its disks do not say it all. md can start on any member."""
         survey = self._survey
-        places = {dev: survey.place(dev) for dev in stack.members if not survey.volume(dev)}
-        if not stack.exempt and all(self._by_disk.verdict(each) is HOLD for each in places.values()):
+        places = [survey.place(dev) for dev in stack.members if not survey.volume(dev)]
+        uuids = {each.uuid for each in places}
+        unseen = {*map(dashed, stack.metadata.group.disks)} - uuids if stack.metadata else set()
+        is_covered = all(self._by_disk.verdict(each) is HOLD for each in places)
+        if is_covered and not (stack.kind is Kind.MD or stack.exempt or unseen):
             return Listing()
-        verdict = HIDE if stack.exempt else HOLD
-        rules = tuple(dict.fromkeys(f"{verdict}:uuid/{pattern(each.uuid)}" for each in places.values()))
+        rules = tuple(f"{HIDE if stack.exempt else HOLD}:uuid/{pattern(uuid)}" for uuid in sorted(uuids | unseen))
         if stack.metadata is None:
             return Listing(rules)
         group = stack.metadata.group

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -17,7 +19,7 @@ from enforcer.linux.distribution import text_of
 from enforcer.model.findings import some
 from enforcer.model.resource import Device, DevNum, ResourceId
 from enforcer.policy.engine import Facts, Guarding, guards
-from enforcer.policy.rules import Policy
+from enforcer.policy.rules import Policy, RuleMode
 from enforcer.storage import names, sysfs
 from enforcer.storage.lvm.metadata import Volume
 
@@ -64,15 +66,36 @@ class Survey:
         with_audit: bool = False,
     ) -> None:
         """``own_paths``: devices that the system needs. ``with_audit`` takes mode audit for enforce."""
+        # The daemon may not have heard yet that a device has gone. It would replace what is remembered of it.
+        devices = {dev: each for dev, each in devices.items() if os.access(sysfs.link_of(root, dev), os.F_OK)}
         self.root, self.policy, self.devices = root, policy, devices
         self._with_audit = with_audit
         self.finder = Finder(root, [each.device for each in devices.values()])
         self.own_paths = [*own_paths]
         self.own = {path: found for path in self.own_paths if (found := self.finder.find(path))}
+        self.arrays = [device for device, _ in devices.values() if re.fullmatch(r"md\w+", device.name) and device.below]
+        self.own |= {_off_key(rule, array): array for array in self.arrays if (rule := self._off_rule(array))}
         self.exempt = {dev for dev, each in devices.items() if each.device.system}
         self.exempt.update(dev for device in self.own.values() for dev in (device.dev, *device.below))
         self.members: dict[DevNum, Member] = {}  # the caller reads the labels of ``to_read``
         self.unread: set[DevNum] = set()
+
+    def still_needs(self, key: str) -> bool:
+        """Tell whether a key of an earlier ``own`` still counts, although its device may be absent."""
+        if not key.startswith("off:"):
+            return key in self.own_paths
+        name = key.split(":")[1]
+        is_off = (rule := self.policy.rule(name)) is not None and rule.mode is RuleMode.OFF
+        return is_off and all(_off_key(name, array) != key for array in self.arrays)
+
+    def _off_rule(self, array: Device) -> str:
+        """Name the rule in mode off that fits an md array, or else all that runs on it."""
+        above = [each for each in self.devices.values() if array.dev in each.device.below]
+        for group in ([self.devices[array.dev]], above):
+            rules = [None if (x := guards(self.policy, *each)).guarded else self.policy.rule(x.rule) for each in group]
+            if rules and all(rule and rule.mode is RuleMode.OFF for rule in rules):
+                return rules[0].id if rules[0] else ""
+        return ""
 
     def enforces(self, device: Device, facts: Facts) -> bool:
         """Tell whether the policy would enforce on a device if it were not the system's."""
@@ -168,6 +191,10 @@ class Survey:
         if not (held or enforced):
             return None
         return Stack(Kind.LVM, group.name, members, newest, tuple(held), tuple(exempt))
+
+
+def _off_key(rule: str, array: Device) -> str:
+    return f"off:{rule}:{min(array.resources, default='')}"
 
 
 def as_device(disk: Device, group: str, volume: Volume) -> Device:

@@ -132,7 +132,7 @@ def test_a_line_whose_stack_has_never_run_here_is_a_finding(node):
 
 def test_set_up_and_promote_offer_the_hold_and_leave_it_off(node):
     def offer(**how):
-        return node.beside_daemon(_hold.offer, Client(node.socket), **how)
+        return node.beside_daemon(_hold.offer, node.socket, **how)
 
     with_stacks(node).policy(rule("audit", "wwn-*"))
     assert offer() == [] and f"once their disks are enforced: {COMMAND}" in offer(in_audit=True)[0]

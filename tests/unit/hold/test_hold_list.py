@@ -151,9 +151,17 @@ def test_a_rule_for_a_group_holds_its_disk_also_while_no_volume_runs_and_no_othe
     assert node.verdicts("sda") == "free"
 
 
-def test_an_array_is_held_with_all_its_shared_members_if_one_is_enforced(node):
+def test_an_array_that_a_rule_in_mode_off_names_is_exempt_also_while_it_is_stopped_and_as_long_as_the_rule(node):
+    node.assemble(node.disk("sda"), node.disk("sdb"))
+    node.policy(rule("off", "/dev/md0"), SAN).hold().remove("md0")
+    node.start().findings()
+    assert node.verdicts("sda", "sdb", node.disk("sdc")) == "free free hold"
+    node.policy(SAN).findings()
+    assert node.verdicts("sda", "sdb") == "hold hold"
+
+
+def test_an_array_is_held_with_all_its_members_if_one_is_enforced(node):
     node.mirror(node.disk("sda"), node.disk("sdb"))
-    node.shared += wwn("sda"), wwn("sdb")
     assert node.policy(rule("enforce", wwn("sda"))).hold().verdicts("sda", "sdb") == "hold hold"
 
 
