@@ -29,6 +29,7 @@ _PACKERS = {
     b"\x89LZO": "lzop",
 }
 _HEADER = re.compile(rb"07070[12][0-9A-Fa-f]{104}")
+_BOOTCONFIG = b"#BOOTCONFIG\n"  # the end of settings for the kernel, which may follow the archives
 _MOST_BYTES = 4 << 20  # of a wanted file
 _CHUNK = 1 << 20
 
@@ -64,7 +65,7 @@ def read(image: Path, wanted: re.Pattern[str]) -> dict[str, bytes]:
 def _compressed(file: io.BufferedReader, start: bytes, wanted: re.Pattern[str], found: dict[str, bytes]) -> None:
     program = next((name for magic, name in _PACKERS.items() if start.startswith(magic)), "")
     if not program:
-        if b"#BOOTCONFIG\n" in start + file.read(_CHUNK):
+        if _BOOTCONFIG in start + file.read(_CHUNK):
             return
         raise BadImage("its format is unknown")
     os.lseek(file.fileno(), file.tell() - len(start), os.SEEK_SET)
@@ -74,6 +75,9 @@ def _compressed(file: io.BufferedReader, start: bytes, wanted: re.Pattern[str], 
         assert isinstance(child.stdout, io.BufferedReader)
         if not child.stdout.peek(1) or _archives(child.stdout, wanted, found):
             raise BadImage(f"{program} finds no archive in it")
+    end = max(0, os.fstat(file.fileno()).st_size - len(_BOOTCONFIG))
+    if child.returncode and os.pread(file.fileno(), len(_BOOTCONFIG), end) != _BOOTCONFIG:
+        raise BadImage(f"{program} cannot read all of it")  # a later archive may replace any file
 
 
 def _archives(stream: IO[bytes], wanted: re.Pattern[str], found: dict[str, bytes]) -> bytes:
