@@ -174,9 +174,9 @@ def _keep_trying(lines: Sequence[Line], directory: Path) -> None:
 
     An automount ends for good when its mount hits that limit, and files then land on the filesystem below.
     """
-    automounts = [line for line in lines if "x-systemd.automount" in line.options]
-    on_disks = dependents((line for line in lines if line.disk), lines, Bond.REQUIRES) if automounts else {}
-    for line in dependencies((each for each in automounts if each in on_disks), lines, Bond.REQUIRES):
+    on_disks = dependents((line for line in lines if line.disk and line.target != "/"), lines, Bond.REQUIRES)
+    automounts = (line for line in on_disks if "x-systemd.automount" in line.options)
+    for line in dependencies(automounts, lines, Bond.REQUIRES):
         tools = ("fsck", "makefs") if line.device else ()
         for unit in (line.unit, *(f"systemd-{tool}@{unit_name(line.device)}.service" for tool in tools)):
             if line.target != "/" and len(f"{unit}.d") <= LONGEST_UNIT:
