@@ -6,11 +6,14 @@ After their first boot they run with all of Debian's units and udev rules, and w
 
 from __future__ import annotations
 
+import gzip
+import re
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from tools.lab import bytecode, debian, network, packaged, real_initramfs, server
+from enforcer._hold import initramfs as images_of_boot
+from tools.lab import bytecode, debian, initramfs, network, packaged, real_initramfs, server
 from tools.lab.debian import Debian
 from tools.lab.disk import SharedDisk
 from tools.lab.kubernetes.site import package
@@ -26,6 +29,7 @@ _OF_INITRAMFS = """
 cd /; tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc/multipath* etc/fstab etc/crypttab \
     $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
 """
+_SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|local-block/mdadm|/dracut-lib\.sh)")
 _TOLD = """
 systemctl --failed --no-pager; systemctl list-jobs --no-pager; cat /proc/mdstat; dmsetup ls
 cat /etc/udev/enforcer-hold.conf; enforcer status; enforcer audit | tail -n 20
@@ -61,9 +65,6 @@ class StackSite:
         name = node.name.replace("node", "node-")
         node.put("/etc/machine-id", node.uuid.replace("-", "") + "\n")
         node.put("/root/mount-enforcer.deb", built)
-        node.put(f"/boot/config-{self.lab.kernel.version}", self.lab.kernel.config.read_bytes())
-        for path, text in real_initramfs.SETTINGS.items():
-            node.put(path, text, 0o755)
         server.connect(node)
         bytecode.bring(node, compiled)
         self.sh(node, f"rm {' '.join(server.PATIENT)}; echo {name} > /etc/hostname; hostname {name}")
@@ -84,15 +85,24 @@ class StackSite:
         return said
 
     def rebuild(self, node: Debian, tool: str) -> None:
-        """Give a node the initramfs that it would build itself. The host does that in seconds. Raises ImageError."""
+        """Build the initramfs of a node's next boots from its files. The host needs seconds. Raises ImageError.
+
+        The guest's /boot gets it without its programs and drivers, because it would need minutes to receive those.
+        """
         node.run(_OF_INITRAMFS, 120, check=True)
         made = real_initramfs.build(self.image, self.lab.kernel, tool, {}, node.get("/run/files.tar"))
-        node.put(self.initramfs, made)
+        node.initramfs = self.lab.workdir / f"{node.name}.real"
+        node.initramfs.write_bytes(real_initramfs.with_agent(self.lab.kernel, made))
+        settings = {path: (0o100644, data) for path, data in images_of_boot.read(node.initramfs, _SETTINGS).items()}
+        node.put(self.initramfs, gzip.compress(initramfs.cpio(settings)))
+
+    def turn_hold_on(self, node: Debian) -> None:
+        """Do the first half of ``enforcer setup --hold``, which leaves the initramfs as it is."""
+        ask = "from enforcer._control_client import Client; print(Client(timeout=300).ask('hold', {'turn_on': True}))"
+        self.sh(node, f'python3 -c "{ask}"; cat /etc/udev/enforcer-hold.conf')
 
     def switch_off(self, node: Debian) -> None:
-        """Shut a node down in good order. Its next boot is with the initramfs that it has in /boot."""
-        node.initramfs = self.lab.workdir / f"{node.name}.real"
-        node.initramfs.write_bytes(real_initramfs.with_agent(self.lab.kernel, node.get(self.initramfs)))
+        """Shut a node down in good order."""
         node.spawn("systemctl poweroff")
         node.wait_gone(600)
 

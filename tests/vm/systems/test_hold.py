@@ -25,6 +25,7 @@ SHAPES = {
 }
 DISKS = [SharedDisk(name, 128 << 20, WWN + number, **shape) for number, (name, shape) in enumerate(SHAPES.items())]
 AT = {disk.name: f"/dev/disk/by-id/wwn-{disk.wwn:#x}{'-part1' * bool(disk.partitions)}" for disk in DISKS}
+ARRAYS = {"data": ":".join(["11111111"] * 4), "low": ":".join(["22222222"] * 4)}
 USED = {
     **{name: f"/dev/{name}/v" for name in ("plain", "thin", "snap", "raid", "onmd", "whole")},
     "md": "/dev/md/data",
@@ -38,13 +39,13 @@ vgcreate thin {thin}; lvcreate -y -n v -V 48m -L 80m -T thin/pool; lvcreate -y -
 vgcreate snap {snap}; lvcreate -y -n v -L 48m snap; lvcreate -y -s -n s -L 56m snap/v
 vgcreate raid {raid0} {raid1}; lvcreate -y -n v -L 48m --type raid1 -m 1 raid
 vgcreate whole {whole}; lvcreate -y -n v -L 48m whole
-mdadm --create /dev/md/data --run -l 1 -n 2 -z 48M --bitmap=internal --homehost=any {md0} {md1}
-mdadm --create /dev/md/low --run -l 1 -n 1 --force --bitmap=internal --homehost=any {onmd}
-vgcreate onmd /dev/md/low; lvcreate -y -n v -L 48m --setautoactivation n onmd
+mdadm --create /dev/md/data --run -l 1 -n 2 -z 48M --bitmap=internal -u {data} {md0} {md1}
+mdadm --create /dev/md/low --run -l 1 -n 1 --force --bitmap=internal -u {low} {onmd}
+udevadm wait /dev/md/data /dev/md/low; vgcreate onmd /dev/md/low; lvcreate -y -n v -L 48m --setautoactivation n onmd
 vgcreate safe {vault}; lvcreate -y -n v -V 48m -L 80m -T safe/pool
 cryptsetup -q luksFormat --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --offset 4096 /dev/safe/v /etc/key
 cryptsetup open -d /etc/key /dev/safe/v vault
-""".format(**AT)
+""".format(**AT, **ARRAYS)
 STOP = f"""
 cd /srv; for each in {" ".join(USED)}; do ! mountpoint -q $each || umount $each; done
 [ ! -e /dev/mapper/vault ] || cryptsetup close vault
@@ -59,17 +60,21 @@ cryptsetup open -d /etc/key /dev/safe/v vault
 """
 WRITER = f"""
 while [ ! -e /run/stop ]; do for each in {" ".join(USED)}; do head -c 3000 /dev/urandom >> /srv/$each/f; done
-sync; sleep 3; done
+sync; sleep 10; done
 """
 SUMS = f"cd /srv; md5sum {' '.join(f'{name}/f' for name in USED)}"
 FILES = {
     "/etc/key": "only-for-this-test",
+    # Debian's package writes such a line for each array that it sees.
+    "/etc/mdadm/mdadm.conf": "MAILADDR root\n" + "".join(f"ARRAY /dev/md/{x} UUID={y}\n" for x, y in ARRAYS.items()),
     "/etc/multipath.conf": "defaults {\n find_multipaths strict\n}\n",
     "/etc/multipath/wwids": f"/3{WWN:x}/\n/3{WWN + 1:x}/\n",
 }
 STACKS = {"thin", "snap", "raid", "safe", "data", "low"}
 PLAIN = "ls /dev/plain/v /dev/thin/flat /dev/disk/by-id/lvm-pv-uuid-* && ! ls /dev/plain/idle && ! ls /dev/whole/v"
 DRACUT = "rd.auto=1"
+SLOW_FSCK = '#!/bin/sh\nsleep 70; echo slowly; exec /usr/sbin/fsck.ext4 "$@"\n'  # the daemon keeps a step for 60 s
+CRYPTTAB = "vault /dev/safe/v /etc/key x-enforcer\n"
 
 
 def set_up(site):
@@ -164,13 +169,15 @@ def test_the_command_names_the_stacks_and_refuses_while_a_line_relies_on_one(sit
     two.put("/etc/fstab", "")
 
 
-def test_one_command_ends_the_finding_and_takes_no_disk_from_systemd(site):
+def test_the_hold_ends_the_finding_and_takes_no_disk_from_systemd(site):
     _, two = site.nodes
     devices = "udevadm trigger -w -s block; systemctl list-units --plain --no-legend 'dev-disk-by*wwn*.device'"
     before = site.sh(two, devices)
-    assert "update-initramfs" in site.sh(two, "enforcer setup --hold --yes")
+    site.turn_hold_on(two)
+    site.rebuild(two, "initramfs-tools")
+    done = json.loads(two.run("enforcer setup --hold --yes --json", 900).out)
+    assert (done["ok"], done["changed"]) == (True, False)
     await_findings(site, two, set())
-    assert json.loads(two.run("enforcer setup --hold --yes --json", 300).out)["changed"] is False
     site.sh(two, "systemctl stop enforcerd; enforcerd --detach")
     assert site.sh(two, devices) == before
     site.sh(two, "systemctl start enforcerd")
@@ -186,8 +193,8 @@ def test_with_initramfs_tools_the_standby_reboots_without_a_write_and_each_stack
 
 def test_with_dracut_the_standby_reboots_without_a_write_and_each_stack_then_moves(site):
     one, two = site.nodes
+    site.turn_hold_on(one)
     site.rebuild(one, "dracut")
-    assert "dracut --force" in site.sh(one, "enforcer setup --hold --yes")
     reboots_beside_the_writer_and_takes_over(site, two, one, DRACUT)
 
 
@@ -199,21 +206,98 @@ def test_a_boot_that_waits_for_a_device_starts_no_stack_whose_leases_are_free(si
     assert "Gave up waiting for suspend/resume device" in two.console.read_text(errors="replace")
 
 
-def test_disks_that_arrive_while_their_leases_are_free_start_only_their_plain_volumes(site):
+def test_disks_that_arrive_while_their_leases_are_free_start_no_stack(site):
     _, two = site.nodes
     late = [disk for disk in DISKS if disk.name not in ("plain", "thin")]
-    site.switch_off(two)
-    all_disks, two.disks = two.disks, tuple(disk for disk in DISKS if disk not in late)
-    site.boot(two)
-    assert site.sh(two, "cat /etc/udev/enforcer-hold.conf").count("hold:") >= 1
-    site.switch_off(two)
-    two.disks = all_disks
-    boots_without_a_write(site, two)
     with site.writes_of(two) as written:
         for disk in late:
             two.unplug(disk, 120)
+        site.sh(two, "rm -rf /run/lvm/pvs_online/* /run/lvm/vgs_online/*")  # LVM would not start a group a second time
         for disk in late:
             two.plug(disk, 120)
         site.sh(two, f"udevadm wait --settle {' '.join(AT.values())}; sleep 35")  # md's last resort comes after 30 s
         assert site.stacks(two) == set()
     assert written == {} and not site.lab.etcd.leases()
+
+
+def test_the_home_node_starts_each_held_layer_below_its_lines_also_by_uuid_and_with_a_slow_fsck(site):
+    _, two = site.nodes
+    sums = site.sh(two, START + SUMS).splitlines()[-len(USED) :]
+    sources = {name: "UUID=" + site.sh(two, f"blkid -s UUID -o value {device}") for name, device in USED.items()}
+    sources |= {"snap": USED["snap"], "md": USED["md"]}
+    two.put("/etc/fstab", "".join(f"{at} /srv/{name} ext4 x-enforcer 0 2\n" for name, at in sources.items()))
+    two.put("/etc/crypttab", CRYPTTAB)
+    two.put("/usr/local/sbin/fsck.ext4", SLOW_FSCK, 0o755)
+    pace.until(120, lambda: two.run(f"grep -q {sources['onmd'][5:]} /etc/udev/enforcer-hold.json").ok, "no layers")
+    assert site.boot(two) == "running"
+    assert site.sh(two, SUMS).splitlines() == sums
+    assert site.sh(two, "journalctl -b -u 'systemd-fsck@*' | grep -c slowly") == str(len(USED))
+    assert site.sh(two, "enforcer status").startswith("Protected:")
+
+
+def test_a_line_without_the_option_is_a_finding_also_while_its_stack_is_stopped(site):
+    one, _ = site.nodes
+    lines = (
+        "/dev/thin/v /srv/thin ext4 ro 0 0\n/dev/md/data /srv/md ext4 nofail 0 0\nUUID=1234 /srv/fs ext4 x-enforcer\n"
+    )
+    one.put("/etc/fstab", lines)
+    await_findings(site, one, {"/srv/thin"}, "boot-fails")
+    await_findings(site, one, {"/srv/md", "/srv/fs"}, "boot-unmounted")
+    site.sh(one, "sed -i '$d' /etc/fstab; enforcer setup --fstab --yes")
+    await_findings(site, one, set(), "boot-fails")
+    await_findings(site, one, set(), "boot-unmounted")
+
+
+def test_a_standby_with_such_lines_starts_nothing_and_its_automounts_keep_trying(site):
+    one, two = site.nodes
+    automounts = ("raid", "fs")
+    lines = (f"{USED[name]} /srv/{name} ext4 x-enforcer,x-systemd.automount 0 2\n" for name in automounts)
+    one.put("/etc/fstab", one.get("/etc/fstab").decode() + "".join(lines))
+    # An emulated CPU is too slow for five starts in ten seconds.
+    one.put("/etc/systemd/system.conf.d/window.conf", "[Manager]\nDefaultStartLimitIntervalSec=1h\n")
+    boots_without_a_write(site, one, DRACUT, "degraded")
+    with site.writes_of(one) as written:
+        for _ in range(7):
+            site.sh(one, f"for each in {' '.join(automounts)}; do touch /srv/$each/early || echo refused & done; wait")
+    assert written == {}
+    site.sh(two, STOP + "rm /etc/fstab /etc/crypttab; systemctl daemon-reload")
+    for name in automounts:
+        assert site.sh(one, f"touch /srv/{name}/new; ls /srv/{name}").split() == ["f", "lost+found", "new"]
+    site.sh(one, "systemctl stop 'srv-*.automount'; rm /etc/fstab /etc/systemd/system.conf.d/window.conf")
+    site.sh(one, f"systemctl daemon-reload; {STOP}")
+    assert site.sh(one, "find /srv -type f") == ""
+
+
+@pytest.mark.parametrize("switch", ["enforcer=off", "enforcer=audit"])
+def test_stacks_stay_held_without_enforcement_and_plain_volumes_come_up(site, switch):
+    _, two = site.nodes
+    before = two.get("/etc/udev/enforcer-hold.conf")
+    two.put("/etc/fstab", f"{USED['fs']} /srv/fs ext4 ro,noload 0 0\n")
+    boots_without_a_write(site, two, switch)
+    site.sh(two, f"{PLAIN} && mountpoint /srv/fs && rm /etc/fstab && vgchange -ay thin && vgchange -an thin")
+    assert two.get("/etc/udev/enforcer-hold.conf") == before
+
+
+def test_without_the_hold_the_outdated_pool_is_refused_and_its_remedy_works(site):
+    one, two = site.nodes
+    site.sh(one, "vgchange -ay thin; mount /dev/thin/v /srv/thin")
+    site.boot(two, "enforcer.hold=off")
+    assert {"thin-pool-tpool", "raid-v", "snap-s", "md:data"} <= site.stacks(two)
+    assert "enforcer.hold=off" in await_findings(site, two, STACKS)["thin"]["remedy"]
+    pace.until(120, lambda: findings(site, two, "outdated-stack"), "the pool is not outdated", every_s=2)
+    content = site.sh(one, "head -c 3000000 /dev/urandom > /srv/thin/late; md5sum < /srv/thin/late")
+    site.sh(one, "umount /srv/thin; vgchange -an thin")
+    read = "mount /dev/thin/v /srv/thin && md5sum < /srv/thin/late"
+    assert not two.run(read, 120).ok
+    assert "outdated" in site.sh(two, "enforcer explain last")
+    (remedy,) = (each["remedy"] for each in findings(site, two, "outdated-stack").values())
+    print(remedy)
+
+
+def test_after_the_removal_the_old_initramfs_boots_and_udev_starts_the_stacks_again(site):
+    one, two = site.nodes
+    site.switch_off(two)
+    assert "the hold is off" in site.sh(one, "enforcer drain; dpkg --no-triggers -r mount-enforcer")
+    assert site.boot(one, DRACUT) == "running"
+    assert "thin-pool" not in one.get("/run/lab/at-switch-root").decode()
+    assert {"thin-pool-tpool", "raid-v", "snap-s", "md:data"} <= site.stacks(one)
