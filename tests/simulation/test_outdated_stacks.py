@@ -32,8 +32,7 @@ def as_user(node, work, *arguments):
 def without_gate(node, work, *arguments):
     """Do something that no gate sees, and let the daemon start a moment later. Nothing is written."""
     wrong = world.wrong
-    world.wrong = lambda judge, text: judge == "warning" or wrong(judge, text)  # of the conflict
-    node.conditions.note("early-start")
+    world.wrong = lambda judge, text: judge == "warning" or wrong(judge, text)  # of the conflict, and of the stack
     node.boot.kill("daemon", DOWN_S)
     node.boot.kernel.gate.enforces = node.boot.kernel.gate.attached = False
     return as_user(node, work, *arguments)

@@ -184,11 +184,6 @@ class Judges:
         if remapped or any(words in reason for words in messages.FALSE_REFUSALS):
             world.wrong("false-veto", f"{kernel.boot_id}: {reason}")
 
-    def outdated(self, kernel: Kernel, text: str) -> None:
-        """Only a node that has lost its session, or has begun a use before its gate, can miss another's writes."""
-        if not self._had(kernel, messages.LAPSE, "early-start"):
-            world.wrong("false-veto", f"{kernel.boot_id}: {text}")
-
     def warning(self, kernel: Kernel, text: str) -> None:
         """A warning or an alarm needs a cause."""
         self._follow_sessions(self._etcd.records("res/"))

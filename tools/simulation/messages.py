@@ -65,6 +65,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "this node may still be registered there": (*_STORE, *_DISKS),
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
+    " is outdated: it ran here without a lease": (OUSTED,),
     "^over: ": ("older-use", ANYWHERE + LAPSE),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),

@@ -284,7 +284,5 @@ class _Journal(Journal):
             if entry.get("ENFORCER_EFFECT") == "refuse":
                 node.refusals.append(reason)
                 node.judges.refusal(self._boot.kernel, reason)
-            elif entry.get("ENFORCER_KIND") == "outdated":
-                node.judges.outdated(self._boot.kernel, reason)
             elif entry.get("ENFORCER_KIND") in ("alarm", "unreserved"):
                 node.judges.warning(self._boot.kernel, reason)
