@@ -95,9 +95,9 @@ class OutdatedWatch:
             for dev in self._devices.meeting(lease.resource):
                 near.setdefault(dev, []).append(lease)
         suspects = [dev async for dev in in_portions(near) if self._holder(dev, near[dev]) and self._may_run(dev)]
-        if not suspects:
+        listed = {dev for layer in self.review() for dev in layer.running.devices} if suspects else set()
+        if not (suspects := [dev for dev in suspects if dev not in listed]):  # a conflict refuses in each round
             return True
-        self.review()
         found_ns = boot_ns()
         running, complete = await self._running_on(suspects)
         new: dict[Running, Outdated] = {}
