@@ -45,6 +45,7 @@ class Kind(StrEnum):
     MAP = "map"
     MD = "md"
     BCACHE = "bcache"
+    BCACHE_SET = "bcache-set"
     ZFS = "zfs"
 
 
@@ -74,6 +75,8 @@ class Running:
 def driver_of(disks: DiskAccess, device: Device) -> Running | None:
     """Find the array or map that a device is, unless it is passive. Not for the loop. Raises OSError, Unreadable."""
     root, place = disks.root, f"sys/dev/block/{device.dev}"
+    if signs := _signs(root, [f"{place}/bcache/set"]):  # it outlasts the devices that it caches
+        return Running(Kind.BCACHE_SET, "bcache cache on", file_of(device), (device.dev,), signs)
     signs = _signs(root, (f"{place}/slaves/{name}" for name in sysfs.children(root / place / "slaves")))
     if not signs:
         return None

@@ -67,7 +67,9 @@ def _stops(layers: Collection[Outdated], devices: Iterable[Device]) -> Iterator[
             yield shlex.join(["umount", "-A", here[Kind.MOUNT].name])
         if Kind.ZFS in here:
             yield shlex.join(["zpool", "export", here[Kind.ZFS].name])
-        is_outdated = here.keys() - {Kind.MOUNT, Kind.ZFS}
+        if Kind.BCACHE_SET in here:
+            yield f"echo 1 > /sys/dev/block/{device.dev}/bcache/set/stop"
+        is_outdated = here.keys() - {Kind.MOUNT, Kind.ZFS, Kind.BCACHE_SET}
         is_above = any(dev in x.running.devices for x in layers for dev in device.below)
         if (is_outdated or is_above) and (command := _stop_of(device)):
             yield command

@@ -171,6 +171,11 @@ def test_a_bcache_is_stopped_through_sysfs(standby: Standby) -> None:
     assert [each["stop"] for each in standby.hears()] == ["echo 1 > /sys/block/bcache0/bcache/stop"]
 
 
+def test_the_cache_of_a_bcache_is_outdated_by_itself(standby: Standby) -> None:
+    standby.write(standby.dirs["sda"] / "bcache/set/stop", "")
+    assert [each["stop"] for each in standby.hears()] == ["echo 1 > /sys/dev/block/8:0/bcache/set/stop"]
+
+
 def test_a_btrfs_is_outdated_on_all_members_and_under_its_own_number(standby: Standby) -> None:
     own_number = DevNum(0, 40)
     standby.btrfs(bytes(16), "sda", "sdb")
