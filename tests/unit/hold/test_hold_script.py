@@ -127,7 +127,9 @@ def test_the_end_of_dracut_hides_only_the_held_devices_from_systemd(host):
 
 def activations(host, entries, verdict):
     """Tell an lvm that only takes notes of a disk of the group vg. Returns the arguments of each lvchange."""
-    answers = f"pvscan) echo \"LVM_VG_NAME_COMPLETE='vg'\" ;; pvs) echo '  VG' ;; *) echo \"$*\" >> {host.root}/log"
+    volumes = 'for x in A B C; do case $* in *\\"$x\\"*) echo "  $x:VG:-wi-------" ;; esac; done'
+    answers = f"pvscan) echo \"LVM_VG_NAME_COMPLETE='vg'\" ;; pvs) echo '  VG' ;; lvs) {volumes} ;;"
+    answers += f' *) echo "$*" >> {host.root}/log'
     listed(host, entries).has({"log": "", "usr/sbin/lvm": f"#!/bin/sh\ncase $1 in {answers} ;; esac\n"})
     (host.root / "usr/sbin/lvm").chmod(0o755)
     host.script("volumes", "/dev/sda", verdict, "1")
@@ -147,6 +149,19 @@ def test_before_the_gate_a_disk_of_the_system_group_starts_only_the_exempt_volum
     own, exempt = activations(host, Listing(system=("A", "B"), exempt=("C",), groups=("VG",)), verdict)
     assert " -ay " in own and own.endswith('lv_uuid="A" || lv_uuid="B"\n')
     assert " -aay " in exempt and exempt.endswith('--select lv_uuid="C"\n')
+
+
+def test_an_exempt_volume_starts_once_for_each_boot_because_it_may_have_moved_to_another_node(host):
+    entries = Listing(exempt=("C",), groups=("VG",))
+    assert len(activations(host, entries, "hide")) == 1
+    assert activations(host, entries, "hide") == activations(host, entries, "free") == []
+
+
+def test_a_root_that_the_list_does_not_know_is_started_by_its_name(host):
+    host.has({"proc/cmdline": "root=/dev/mapper/vg-other ro\n"})
+    (said,) = activations(host, ALL, "hold")
+    assert said.endswith('lv_dm_path="/dev/mapper/vg-other"\n')
+    assert activations(host, Listing(ALL.rules, known=("/dev/mapper/vg-other",)), "hold") == []
 
 
 def hook(host, conf):
