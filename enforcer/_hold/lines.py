@@ -35,9 +35,20 @@ class Lines:
             below = tuple(self._below(device, path)) if device else ()
             if device and (self._survey.root / f"sys/dev/block/{device.dev}").exists():  # it may just have stopped
                 found[path] = below
-            elif (layers := tuple(self._named(path)) or before.get(path)) is not None:
-                found[path] = layers
+            elif named := tuple(self._named(path)):
+                old = before.get(path, ())  # the name tells nothing of the layers below
+                found[path] = (*old[:-1], *named) if old and old[-1][:2] == named[-1][:2] else named
+            elif path in before:
+                found[path] = before[path]
         return found
+
+    def waits(self, path: str) -> bool:
+        """Tell whether systemd sees a device only once the gate is in force."""
+        survey = self._survey
+        if (device := survey.finder.find(path)) is None or device.dev in survey.exempt:
+            return False
+        verdicts = {self._listing.verdict(survey.place(dev)) for dev in (device.dev, *device.below)}
+        return verdicts != {Verdict.FREE} and (device.start is not None or bool(survey.volume(device.dev)))
 
     def _below(self, top: Device, path: str) -> Iterator[Layer]:
         survey = self._survey

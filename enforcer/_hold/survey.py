@@ -89,9 +89,13 @@ class Survey:
         return is_off and all(_off_key(name, array) != key for array in self.arrays)
 
     def _off_rule(self, array: Device) -> str:
-        """Name the rule in mode off that fits an md array, or else all that runs on it."""
+        """Name the rule in mode off that fits an md array, or the whole group on it. Some volumes may be down."""
         above = [each for each in self.devices.values() if array.dev in each.device.below]
-        for group in ([self.devices[array.dev]], above):
+        groups = [
+            Seen(replace(device, aliases=tuple(name for name in device.aliases if name.startswith("vg:"))), facts)
+            for device, facts in above
+        ]
+        for group in ([self.devices[array.dev]], above + groups):
             rules = [None if (x := guards(self.policy, *each)).guarded else self.policy.rule(x.rule) for each in group]
             if rules and all(rule and rule.mode is RuleMode.OFF for rule in rules):
                 return rules[0].id if rules[0] else ""
@@ -188,6 +192,9 @@ class Survey:
             guarding = guards(self.policy, as_device(disk.device, group.name, volume), disk.facts)
             is_held = self._is_enforced(guarding) or (bool(enforced) and not guarding.rule)
             (held if is_held and volume.uuid not in own else exempt).append(volume)
+        parts = {part.uuid for volume in held for part in group.parts(volume)} - own
+        held += (volume for volume in exempt if volume.uuid in parts)  # such as the pool of an enforced thin volume
+        exempt = [volume for volume in exempt if volume.uuid not in parts]
         if not (held or enforced):
             return None
         return Stack(Kind.LVM, group.name, members, newest, tuple(held), tuple(exempt))

@@ -8,6 +8,7 @@ An early copy of this file runs before /opt and /var are mounted. So it imports 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import subprocess
@@ -58,7 +59,7 @@ __all__ = [
 
 SYSTEMDS_GENERATOR = "/usr/lib/systemd/system-generators/systemd-fstab-generator"
 _CRYPT_GENERATOR = "/usr/lib/systemd/system-generators/systemd-cryptsetup-generator"
-_HOLD = "udev/enforcer-hold.conf"
+_HOLD = "udev/enforcer-hold"
 _NO_DEFAULTS = ("[Unit]", "DefaultDependencies=no", "Conflicts=umount.target", "Before=umount.target")
 _WITHOUT_CRYPTTAB = re.compile(r"luks(\.crypttab)?=(no|0|false|off)|luks\.(uuid|name)=.*")
 
@@ -183,6 +184,21 @@ def _keep_trying(lines: Sequence[Line], directory: Path) -> None:
                 drop_in(directory, unit, "retry", "[Unit]", "StartLimitIntervalSec=0")
 
 
+def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) -> None:
+    """Name the devices that the hold must let through, and put the users of the others after the gate."""
+    needed = system_disks(lines, prefix)
+    (directory / "enforcer.needed").write_bytes(os.fsencode(" ".join(needed) + "\n"))
+    with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+        own = (file.read_bytes() for file in etc.glob("systemd/system/enforcerd.service.d/*.conf"))
+        if any(re.search(rb"(?m)^\s*After\s*=", text) for text in own):
+            return  # the site may start the daemon so late that these orders would make a cycle
+        drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
+        waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
+        for line in lines:
+            if line.device in waiting and not line.unlocks:  # its time limit must not run while /var is checked
+                drop_in(directory, f"{unit_name(line.device)}.device", "held", "[Unit]", "After=enforcerd.service")
+
+
 def generate(
     lines: Sequence[Line], normal: Path, early: Path, prefix: str, switches: Sequence[str], etc: Path = ungated.ETC
 ) -> Iterator[str]:
@@ -193,8 +209,8 @@ def generate(
     if {"fstab=no", "fstab=0", "fstab=false", "fstab=off"} & set(switches):
         lines = [line for line in lines if line.unlocks]
     try:
-        if (etc / _HOLD).exists():  # the hold lets these through, even if its list is older than their lines
-            (normal / "enforcer.needed").write_bytes(os.fsencode(" ".join(system_disks(lines, prefix)) + "\n"))
+        if (etc / f"{_HOLD}.conf").exists():
+            _serve_hold(lines, normal, prefix, etc)
         yield from _order_all(lines, normal, early, prefix, switches)
         _keep_trying(lines, normal)
     finally:  # a failure above must not make a second writer

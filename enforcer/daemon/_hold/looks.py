@@ -22,6 +22,8 @@ from enforcer.model.resource import Device, DevNum
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy
 
+_OF_KERNEL = ("root", "resume", "mount.usr")
+
 
 @dataclass(frozen=True, slots=True)
 class Node:
@@ -37,8 +39,8 @@ class Node:
         """Raises OSError."""
         boot = read_boot(self.root)
         switches = (word.replace('"', "").partition("=") for word in text_of(self.root / "proc/cmdline").split())
-        resume = [tables.Line(0, (), x, "", "", (), False).disk for name, _, x in switches if name == "resume"]
-        own = filter(None, (*tables.system_disks(boot.lines, sys.prefix), *resume, self.store_device))
+        named = [tables.Line(0, (), x, "", "", (), False).disk for name, _, x in switches if name in _OF_KERNEL]
+        own = filter(None, (*tables.system_disks(boot.lines, sys.prefix), *named, self.store_device))
         return Survey(self.root, policy, devices, own, with_audit=with_audit), boot
 
 
@@ -60,7 +62,8 @@ class Look:
         self.exposure = Exposure(survey, node.run_dir)
         lines = Lines(survey, self.listing, self.exposure.real_root.md.uuids)
         self.lines = lines.layers({line.disk for line in boot.lines} - {""}, layers.read(node.root))
-        self.memory = {"lines": self.lines, "managed": groups, **made.memory.as_json()}
+        waiting = [path for path in self.lines if lines.waits(path)]
+        self.memory = {"lines": self.lines, "waiting": waiting, "managed": groups, **made.memory.as_json()}
 
     def held_disks(self) -> set[str]:
         """Name the LUNs of this node that are held, as a whole or in part."""
@@ -84,7 +87,8 @@ class Look:
             return needs_lease(survey.policy, guards(survey.policy, *survey.devices[device.dev]), line)
 
         devices = [each.device for each in survey.devices.values()]
-        return [
+        unplaced = (each for each in self.unplaced() if each.code == "boot-fails")
+        return [{"message": each.message, "remedy": each.remedy} for each in unplaced] + [
             {"message": use.finding().message, "remedy": use.by_hand or f"add the option x-enforcer to {use.place}"}
             for use in early_uses(survey.root, self._node.site, devices, counts, held=self.lines)
             if use.needs_start or use.fails_with
@@ -93,15 +97,16 @@ class Look:
     def unplaced(self) -> list[Finding]:
         """Report each line whose device may lie in a held stack that has never run here."""
         boot = self._boot
-        lines = [x for x in boot.lines if x.disk and x.disk not in self.lines and x.ours and boot.uses_unasked(x)]
         opened = {line.target for line in boot.lines if line.unlocks}
+        absent = (x for x in boot.lines if x.disk and x.disk not in self.lines and x.disk not in opened)
+        lines = [x for x in absent if x.target != "/" and (x in boot.needed or (x.ours and boot.uses_unasked(x)))]
+        option = f"add the option {tables.OPTION}, and "
         return [
             finding(
-                "boot-unmounted",
+                "boot-fails" if line in boot.vital else "boot-unmounted",
                 line.target,
                 f"{line.source} of {boot.place(line)} is not there, so the next boot cannot tell which stack to start",
-                "name the volume or array in that line, or start its stack here once, and run: enforcer status",
+                option * (not line.ours) + "name its volume or array, or start that here once and run: enforcer status",
             )
             for line in (lines if lines and self.stopped() else ())
-            if line.disk not in opened
         ]

@@ -198,7 +198,7 @@ def test_the_stop_of_the_daemon_takes_a_new_line_of_fstab_into_the_list(node):
 
 def test_the_daemon_replaces_a_damaged_memory(node):
     node.mirror(node.disk("sda"))
-    before = node.has({"etc/fstab": "/dev/a /var xfs"}).hold().listing()
+    before = node.has({"etc/fstab": "/dev/a /var xfs nofail"}).hold().listing()
     for text in (
         "{",
         '{"disks": [], "own": 1, "lines": {"/dev/a": [[1]]}}',
@@ -236,3 +236,24 @@ def test_the_layers_below_a_line_with_a_uuid_are_still_known_when_its_stack_does
         [layers.MD, "/dev/md/books", str(ARRAY), False],
         [layers.VOLUME, "vg/thin", *uuids("thin"), False],
     ]
+
+
+def test_the_pool_of_an_enforced_thin_volume_is_held_with_it(node):
+    node.group(node.disk("sda"))
+    node.shared.append(wwn("sda"))
+    node.policy("[defaults]\nmulti_attached = 'allow'\n", rule("enforce", "lv:vg/thin")).hold()
+    assert {*node.listing().exempt} == uuids("plain")
+
+
+@pytest.mark.parametrize(("mask", "verdict"), [("vg:vg", "free"), ("lv:vg/plain", "hold")])
+def test_only_a_rule_in_mode_off_for_its_whole_group_frees_an_array(node, mask, verdict):
+    node.group(node.assemble(node.disk("sda")))
+    node.activate("plain")
+    assert node.policy(rule("off", mask), SAN).hold().verdicts("sda") == verdict
+
+
+def test_a_required_line_whose_device_may_lie_in_a_stopped_stack_keeps_the_hold_off(node):
+    node.mirror(node.disk("sda"))
+    node.has({"etc/fstab": "UUID=77 /srv xfs defaults 0 2\nUUID=78 /backup xfs nofail 0 2\n"})
+    (obstacle,) = node.ask("hold", turn_on=True)["obstacles"]
+    assert "/etc/fstab:1" in obstacle["message"] and not (node.root / LIST).exists()

@@ -66,6 +66,16 @@ def test_the_hold_is_told_the_devices_of_the_lines_that_start_the_system(tmp_pat
     assert told == ["/dev/b /dev/disk/by-label/a\\x20b /dev/i /dev/r /dev/t\n"] * is_held
 
 
+@pytest.mark.parametrize(("own", "units"), [("Nice=1", ["dev-a.device", "enforcer-hold.service"]), ("After=etcd", [])])
+def test_under_the_hold_a_held_device_and_the_services_wait_for_the_daemon_unless_it_starts_late(tmp_path, own, units):
+    files = {"udev/enforcer-hold.conf": "", "udev/enforcer-hold.json": '{"waiting": ["/dev/a", "/dev/var"]}'}
+    for name, text in {**files, "systemd/system/enforcerd.service.d/own.conf": own}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    made = generated(tmp_path, "/dev/a /srv xfs\n/dev/var /var xfs\n/dev/local /home xfs")
+    assert sorted(each.stem for each in made.glob("*.d")) == units
+
+
 def doctor(root: Path, fstab: str) -> list[tuple[bool, str]]:
     (root / "etc").mkdir(exist_ok=True)
     (root / "etc/fstab").write_text(fstab)
