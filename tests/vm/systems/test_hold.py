@@ -291,7 +291,8 @@ def test_without_the_hold_the_outdated_pool_is_refused_and_its_remedy_works(site
     assert not two.run(read, 120).ok
     assert "outdated" in site.sh(two, "enforcer explain last")
     (remedy,) = (each["remedy"] for each in findings(site, two, "outdated-stack").values())
-    print(remedy)
+    site.sh(two, remedy.split("; or, ")[0].partition(": ")[2])
+    assert site.sh(two, f"vgchange -qqay thin && {read}") == content
 
 
 def test_after_the_removal_the_old_initramfs_boots_and_udev_starts_the_stacks_again(site):

@@ -47,7 +47,8 @@ CREATE = """
 multipathd reconfigure; udevadm wait --settle {split}-part2
 mdadm --create /dev/md/log --run -l 1 -n 2 --assume-clean {log0} {log1}
 mdadm --create /dev/md/off --run -l 1 -n 1 --force {off}
-udevadm wait /dev/md/log /dev/md/off; vgcreate new {new}; lvcreate -y -n tmp -L 16m new; lvcreate -y -n v -V 16m -L 32m -T new/pool
+udevadm wait /dev/md/log /dev/md/off
+vgcreate new {new}; lvcreate -y -n tmp -L 16m new; lvcreate -y -n v -V 16m -L 32m -T new/pool
 for each in /dev/md/log /dev/md/off /dev/new/tmp {split}-part1 {split}-part2; do mkfs.ext4 -q $each; done
 mkdir /srv/off /srv/data; mount /dev/md/log /mnt; cp -a /var/log/. /mnt; umount /mnt
 cat > /etc/fstab << END
