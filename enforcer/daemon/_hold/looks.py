@@ -91,7 +91,7 @@ class Look:
         return [{"message": each.message, "remedy": each.remedy} for each in unplaced] + [
             {"message": use.finding().message, "remedy": use.by_hand or f"add the option x-enforcer to {use.place}"}
             for use in early_uses(survey.root, self._node.site, devices, counts, held=self.lines)
-            if use.needs_start or use.fails_with
+            if use.needs_start or (use.fails_with and use.device.dev not in survey.exempt)
         ]
 
     def unplaced(self) -> list[Finding]:

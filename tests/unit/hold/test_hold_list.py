@@ -257,3 +257,8 @@ def test_a_required_line_whose_device_may_lie_in_a_stopped_stack_keeps_the_hold_
     node.has({"etc/fstab": "UUID=77 /srv xfs defaults 0 2\nUUID=78 /backup xfs nofail 0 2\n"})
     (obstacle,) = node.ask("hold", turn_on=True)["obstacles"]
     assert "/etc/fstab:1" in obstacle["message"] and not (node.root / LIST).exists()
+
+
+def test_an_early_line_on_an_enforced_disk_is_exempt_and_so_does_not_keep_the_hold_off(node):
+    node.link(node.disk("sda"), "disk/by-uuid/1")
+    assert node.has({"etc/fstab": "UUID=1 /tmp xfs defaults"}).hold().verdicts("sda") == "free"
