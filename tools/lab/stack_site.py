@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Debian 13 machines that see their LUNs from power-on, and boot with Debian's own initramfs.
 
-After their first boot they run with all of Debian's units and udev rules, and with systemd's own time limits.
+After their first boot they run with all of Debian's units and udev rules.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ cd /; tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc
     $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
 """
 _SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|local-block/mdadm|/dracut-lib\.sh)")
+_PATIENT = "udev.event_timeout=900"  # one emulated CPU handles all disks side by side, and starts the daemon meanwhile
 _TOLD = """
 systemctl --failed --no-pager; systemctl list-jobs --no-pager; cat /proc/mdstat; dmsetup ls
 cat /etc/udev/enforcer-hold.conf; enforcer status; enforcer audit | tail -n 20
@@ -67,7 +68,7 @@ class StackSite:
         node.put("/root/mount-enforcer.deb", built)
         server.connect(node)
         bytecode.bring(node, compiled)
-        self.sh(node, f"rm {' '.join(server.PATIENT)}; echo {name} > /etc/hostname; hostname {name}")
+        self.sh(node, f"echo {name} > /etc/hostname; hostname {name}")
         self.sh(node, "dpkg --no-triggers -i /root/mount-enforcer.deb")
 
     def on_all(self, work: Callable[[Debian], object]) -> None:
@@ -110,7 +111,7 @@ class StackSite:
         """Boot a node, after a shutdown if it runs. Returns its state, such as "running" or "degraded"."""
         if node.alive:
             self.switch_off(node)
-        node.append = f"root={root or f'/dev/disk/by-id/virtio-root.{node.name}'} rw {switches}"
+        node.append = f"root={root or f'/dev/disk/by-id/virtio-root.{node.name}'} rw {_PATIENT} {switches}"
         self.lab.say(f"{node.name} boots with {node.append}")
         node.start(wait=False)
         Node.wait_up(node, 600)  # Debian's own method demands that no unit fails

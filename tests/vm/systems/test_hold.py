@@ -14,7 +14,6 @@ from tools.lab import pace
 from tools.lab.disk import SharedDisk
 from tools.lab.stack_site import stack_site
 
-pytestmark = pytest.mark.timeout(0)  # each step has its own limit
 WWN = 0x5000C50015EA7200
 PARTITION = {"partitions": ",\n"}
 SHAPES = {

@@ -15,7 +15,6 @@ from tools.lab import pace
 from tools.lab.disk import SharedDisk
 from tools.lab.stack_site import stack_site
 
-pytestmark = pytest.mark.timeout(0)  # each step has its own limit
 WWN = 0x5000C50015EA7300
 ROOT = SharedDisk("root", 6400 << 20, WWN, paths=2, partitions=",\n")
 SPLIT = SharedDisk("split", 128 << 20, WWN + 1, paths=2, partitions=",48M\n,\n")
@@ -91,7 +90,9 @@ def set_up(site):
         node.put(path, text)
     site.sh(node, CREATE)
     site.rebuild(node, "initramfs-tools")
-    site.sh(node, f"enforcer setup --cluster lab --new --etcd {site.lab.etcd_urls[0]}")
+    store = f'[store]\nkind = "etcd"\ncluster = "lab"\nendpoints = {json.dumps(site.lab.etcd_urls)}\n'
+    node.put("/etc/enforcer/enforcer.toml", store)
+    site.sh(node, "systemctl enable --now enforcerd; until test -e /var/lib/enforcer/seen.json; do sleep 1; done")
     site.turn_hold_on(node)
     site.switch_off(node)
     subprocess.run(["sh", "-ec", MOVE_ROOT, "sh", ROOT.image], cwd=site.lab.workdir, check=True)
