@@ -59,6 +59,7 @@ class Upkeep:
         self._done = asyncio.Event()  # of the next look that begins
         self._is_used = False  # udev runs on this node
         self._is_on = False
+        self._rest_until_s = 0.0
         self._told: set[str] = set()
         self._has_failed = False
         self.found: list[Finding] = []
@@ -74,22 +75,23 @@ class Upkeep:
 
     async def run(self) -> None:
         """Look when somebody wants it. While nothing has changed here, that takes a tenth of the time at most."""
-        clock, before, fresh_until_s = asyncio.get_running_loop().time, None, 0.0
+        clock, before = asyncio.get_running_loop().time, None
         while self._is_used:
             await self._wanted.wait()
             self._wanted.clear()
             done, self._done = self._done, asyncio.Event()
-            if (now := await self._inputs()) != before or clock() >= fresh_until_s:
+            if (now := await self._inputs()) != before or clock() >= self._rest_until_s:
                 before, began_s = now, clock()
                 await self._update()
-                fresh_until_s = began_s + 10 * (clock() - began_s)
+                self._rest_until_s = began_s + 10 * (clock() - began_s)
             done.set()
 
     async def watch(self) -> None:
-        """Ask for a look when something has changed."""
+        """Ask for a look when something has changed. In a boot, that is so all the time, and udev needs the CPU."""
         clock, before, again_s = asyncio.get_running_loop().time, None, 0.0
         while self._is_used:
-            if (now := await self._inputs()) != before or clock() >= again_s:
+            now = await self._inputs()
+            if (now != before or clock() >= again_s) and clock() >= self._rest_until_s:
                 before, again_s = now, clock() + _AGAIN_S
                 await self._next_look()
             await tick(_EVERY_S if self._is_on else _WITHOUT_HOLD_S)
