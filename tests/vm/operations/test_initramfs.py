@@ -56,7 +56,7 @@ REPORT = f"""#!/bin/sh
 [ "$1" = prereqs ] && echo mdadm && exit 0
 report() {{
     udevadm settle
-    echo "lab: $1:" $(cd /dev/md && ls) $(cat /sys/block/dm-*/dm/name 2> /dev/null | grep -v _r)
+    echo "lab: $1:" $(ls /dev/md 2> /dev/null) $(cat /sys/block/dm-*/dm/name 2> /dev/null | grep -v _r)
 }}
 report "first scan"
 mdadm -q --stop /dev/md/local; udevadm settle
@@ -76,6 +76,38 @@ FILES = {
     "/etc/initramfs-tools/scripts/local-block/lab": REPORT,
     "/etc/initramfs-tools/scripts/lab/create": CREATE.replace("\n", '\n[ "$1" != prereqs ] || exit 0\n', 1),
 }
+# The system's group has got its second disk since the list was made. The guest tells the list the UUIDs.
+CREATE_SYSTEM = (
+    CREATE[: CREATE.index("mirror /dev/md0")]
+    + f"""
+lvm vgcreate -q own $(disk 0) $(disk 1)
+lvm lvcreate -qy -an -Zn -n root -L 8m -i 2 own
+lvm lvcreate -qy -an -Zn -n exempt -L 4m own
+lvm lvcreate -qy -an -Zn -n plain -L 4m own
+lvm lvcreate -qy -n mirror -L 4m --type raid1 --nosync -Zn -Wn own
+lvm vgchange -q -an own
+uuid() {{ echo $(lvm $1s --noheadings -o $1_uuid $2); }}
+cat > /{listing.LIST} << END
+rules='hide:uuid/$(uuid pv $(disk 0)) hold:naa.*/*/*'
+system=$(uuid lv own/root) exempt=$(uuid lv own/exempt) groups=$(uuid vg own)
+END
+rm -rf /run/* /dev/own; umount /dev /sys /proc
+exec /init
+"""
+)
+REPORT_SYSTEM = (
+    REPORT[: REPORT.index('report "first scan"')]
+    + """
+report "at first"
+lvm lvchange -an own/exempt; udevadm trigger --action=add -s block
+report "after the disks have come again"
+poweroff -f
+"""
+)
+SYSTEM_FILES = FILES | {
+    "/etc/initramfs-tools/scripts/local-block/lab": REPORT_SYSTEM,
+    "/etc/initramfs-tools/scripts/lab/create": CREATE_SYSTEM.replace("\n", '\n[ "$1" != prereqs ] || exit 0\n', 1),
+}
 # The result must not depend on what else this machine has, or on its own disks.
 # The coldplug of all other devices would take most of the time.
 ONLY_STORAGE = """
@@ -87,9 +119,9 @@ sed -i '/trigger --type=subsystems/d; s/trigger --type=devices/& -s block/' scri
 """
 
 
-def build(kernel: Kernel) -> bytes:
+def build(kernel: Kernel, files: dict[str, str]) -> bytes:
     """Unpack it here too, which spares the emulated CPU that work."""
-    made = real_initramfs.build(Path("/"), kernel, "initramfs-tools", FILES, before=ONLY_STORAGE)
+    made = real_initramfs.build(Path("/"), kernel, "initramfs-tools", files, before=ONLY_STORAGE)
     return subprocess.run(["zstd", "-dc"], input=made, capture_output=True, check=True).stdout
 
 
@@ -99,7 +131,7 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
     lab = Lab(request.config.getoption("--kernel"), 1, [*LISTED, LOCAL], etcd=False, memory_mib=256)
     try:
         (made,) = lab.nodes
-        made.initramfs.write_bytes(build(lab.kernel))
+        made.initramfs.write_bytes(build(lab.kernel, getattr(request, "param", FILES)))
         made.accel = kvm.accelerator(lab.kernel)
         for disk in lab.disks:
             disk.start(lab.workdir)
@@ -108,15 +140,28 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
         lab.stop()
 
 
-@pytest.mark.ci
-def test_only_the_local_mirror_starts_and_no_listed_disk_is_written_until_the_hold_is_off(node: Node) -> None:
+def reports(node: Node) -> dict[str, list[str]]:
+    """Boot, and return the arrays and volumes that have run at each moment."""
     node.append = "rdinit=/scripts/lab/create root=/dev/late"
     node.start(wait=False)
     try:
         node.wait_gone(300)
     finally:
         print(console := node.console.read_text(errors="replace"))
-    assert {moment: names.split() for moment, names in re.findall("lab: (.+):(.*)", console)} == {
+    return {moment: names.split() for moment, names in re.findall("lab: (.+):(.*)", console)}
+
+
+@pytest.mark.parametrize("node", [SYSTEM_FILES], indirect=True, ids=["a group on listed disks"])
+def test_only_the_exempt_volumes_of_the_systems_group_start_and_only_once(node: Node) -> None:
+    assert reports(node) == {
+        "at first": ["own-root", "own-exempt"],
+        "after the disks have come again": ["own-root"],
+    }
+
+
+@pytest.mark.ci
+def test_only_the_local_mirror_starts_and_no_listed_disk_is_written_until_the_hold_is_off(node: Node) -> None:
+    assert reports(node) == {
         "first scan": ["local"],
         "last scan": ["local"],
         "without the hold": ["local", "shared", "shared-mirror"],
