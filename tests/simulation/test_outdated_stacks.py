@@ -171,7 +171,7 @@ def test_a_caller_that_has_waited_for_the_lease_is_refused():
             mount_early(site)
             assert until(lambda: two.boot.kernel.gate.enforces, 10, every_s=0.05)
             waiting = Use(site, Step("open", 1))
-            sleep(6)
+            sleep(2)
             end(theirs)
             assert not waiting.worked() and "is outdated" in two.refusals[-1]
 
