@@ -250,6 +250,10 @@ def test_the_holder_stays_current_through_a_conflict_an_outage_and_a_restart():
             sleep(TTL_S + 6)
         sleep(TTL_S)
         assert outdated(two) and not outdated(one)
+        for use in ("open", "fsconfig"):
+            for node in (0, 1):
+                assert refusal(site, use, node)["reason"].startswith("in use on two nodes: "), (use, node)
+        assert not [x for x in records(one) if x["reason"].startswith("joins a superblock")]
         two.boot.kernel.umount(early)
         sleep(2 * READY_S)
         assert works(site, "mount")

@@ -13,6 +13,7 @@ import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
+from typing import NamedTuple
 
 from enforcer.cluster import claims
 from enforcer.daemon.judging.protection_records import ProtectionRecords
@@ -25,8 +26,9 @@ from enforcer.model.lease import HeldLease, Liveness
 from enforcer.model.resource import DevNum, UseKind
 from enforcer.workflow._outdated.watch import OutdatedWatch
 from enforcer.workflow.current_policy import CurrentPolicy
-from enforcer.workflow.disks._outdated_stacks import REMEDY, Outdated
+from enforcer.workflow.disks._outdated_stacks import REMEDY
 from enforcer.workflow.disks.devices import Devices
+from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.requests import callers
 
@@ -41,6 +43,7 @@ _WHY = {
 _NO_POOL = "md and ZFS need the lease of the array or pool too, and the disk has only its own"
 _MAP_IN_USE = " and it may be meant for a guarded map that is leased or in use"
 _POOL_REMEDY = "add the disk with mdadm or zpool, which take both leases"
+_CONFLICT_REMEDY = "end one of the two uses and check the filesystem; enforcer who"
 _DENIED_REMEDY = "see whether the upcall mount has its label, and let the caller's domain read it: enforcer doctor"
 _TICK_NS = 1_000_000_000 // os.sysconf("SC_CLK_TCK")  # /proc tells the start of a task in these
 _ZFS_OPENS_NS = 30_000_000_000  # for so long after a command, ZFS may open its disks
@@ -50,6 +53,12 @@ _ALARMS = {
     Alarm.USES_FULL: "a use could not be counted: its lease is kept until the node reboots",
     Alarm.REFUSED_BUT_MOUNTED: "a refused mount joined a live superblock and was undone",
 }
+
+
+class _Bar(NamedTuple):
+    known: Known
+    reason: str
+    remedy: str
 
 
 class Reactions:
@@ -103,8 +112,8 @@ class Reactions:
                     Effect.PERMIT, 0, Source.POLICY, "an umount is never refused for want of an answer"
                 )
                 self._recorder.verdict(self._intent(event, UseKind.UMOUNT), verdict)
-            case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and (layer := self._under(event.dev)):
-                self._refused_superblock(event, layer)
+            case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and (bar := self._bar(event.dev)):
+                self._refused_superblock(event, bar)
             case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and self._came_too_early(event.dev):
                 sentence = f"a further mount of {event.dev} came before its lease was re-adopted, and must be repeated"
                 self._recorder.notice("adopt", sentence)
@@ -169,8 +178,8 @@ class Reactions:
             reason = self._leases.kept.explain(claims.refusal(blocking).reason, blocking)
         elif event.state == GuardState.FREE and event.syscall_nr == callers.IOCTL_32:
             reason += ", and an ioctl(2) of a 32-bit program cannot ask for one"
-        layer = None if blocking else self._under(event.dev)
-        reason = str(layer or reason)
+        bar = None if blocking or event.state != GuardState.FREE else self._bar(event.dev)
+        reason = bar.reason if bar else reason
         fail_mode = EventFlag.FAIL_MODE in event.flags
         silence, remedy = self._silence(event) if fail_mode else ("", "")
         if fail_mode:
@@ -193,36 +202,36 @@ class Reactions:
             )
         if for_pool and not fail_mode and not blocking:
             verdict = replace(verdict, remedy=_POOL_REMEDY)
-        if layer is not None:
-            verdict = replace(verdict, remedy=REMEDY)
+        if bar is not None:
+            verdict = replace(verdict, remedy=bar.remedy)
         if for_pool and self._hidden_from_zfs and event.at_ns - self._hidden_from_zfs[0] < _ZFS_OPENS_NS:
             hidden = self._hidden_from_zfs[1]  # ZFS opens disks in threads of its own, so no number ties them to it
             verdict = replace(verdict, reason=f"{verdict.reason}; {hidden.reason}", remedy=hidden.remedy)
         self._record(intent, verdict, event)
 
-    def _under(self, dev: DevNum) -> Outdated | None:
-        """Find the outdated layer below a device, or the outdated btrfs that has this number."""
+    def _bar(self, dev: DevNum) -> _Bar | None:
+        """Say why the guard admits nothing new on a device, whoever has its lease. A btrfs has a number of its own."""
         stacks = self._outdated.review() if self._outdated else None
-        if not stacks:
+        btrfs = next((x for x in stacks or () if x.running.superblock == dev), None)
+        known = self._devices.known.get(btrfs.running.devices[0] if btrfs else dev)
+        if known is None or not known.guarding.guarded:
             return None
-        known = self._devices.known.get(dev)
-        return stacks.under(known.device) if known else next((x for x in stacks if x.running.superblock == dev), None)
+        conflict = self._devices.table.double(known.device)
+        if stacks and (layer := stacks.under(known.device)):
+            return _Bar(known, layer.reason(conflict), REMEDY)
+        return _Bar(known, conflict, _CONFLICT_REMEDY) if conflict else None
 
     def _is_barred(self, dev: DevNum) -> bool:
-        """Tell whether the kernel refuses a further mount of an outdated stack, after it has reported that as done."""
-        layer = self._under(dev)
-        own = map(self._devices.known.get, (dev, *layer.running.devices)) if layer else ()
-        return any(each and each.guarding.guarded and not each.guarding.audit for each in own)
+        """Tell whether the kernel refuses a further mount, although it has reported that as done."""
+        return (bar := self._bar(dev)) is not None and not bar.known.guarding.audit
 
-    def _refused_superblock(self, event: KernelEvent, layer: Outdated) -> None:
+    def _refused_superblock(self, event: KernelEvent, bar: _Bar) -> None:
         """Record the refusal of a further mount or of a remount. The kernel asks nobody about those."""
         self.counts["guard_refusals"] += 1
-        dev = event.dev if event.dev.major else layer.running.devices[0]
-        known = self._devices.known.get(dev)
-        error = (known.guarding.errno if known else 0) or errno.EBUSY
-        verdict = self._verdict(Effect.REFUSE, error, Source.GUARD, str(layer))
-        verdict = replace(verdict, remedy=REMEDY, rule=known.guarding.rule if known else "")
-        self._recorder.verdict(self._intent(replace(event, dev=dev), UseKind.MOUNT), verdict)
+        guarding = bar.known.guarding
+        verdict = self._verdict(Effect.REFUSE, guarding.errno or errno.EBUSY, Source.GUARD, bar.reason)
+        verdict = replace(verdict, remedy=bar.remedy, rule=guarding.rule, default=guarding.default)
+        self._recorder.verdict(self._intent(replace(event, dev=bar.known.device.dev), UseKind.MOUNT), verdict)
 
     def _hidden(self, number: int) -> Verdict | None:
         """The reason why a request was left to the kernel, if that is the caller's memory (``hidden_memory.py``)."""

@@ -34,6 +34,10 @@ class Outdated:
     def __str__(self) -> str:
         return f"{self.running} is outdated: it ran here without a lease while {self.holder} had one"
 
+    def reason(self, conflict: str) -> str:
+        """Word a refusal. A conflict that still lasts is more urgent, so it comes first."""
+        return f"{conflict}; {self}" if conflict else str(self)
+
 
 class OutdatedStacks:
     """Keeps the list. Whoever changes it writes the guard's entries of the devices anew."""

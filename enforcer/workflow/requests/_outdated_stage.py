@@ -18,7 +18,7 @@ async def refuse_outdated(watch: OutdatedWatch | None, table: GuardTable, reques
     stacks = watch.review() if watch else None
     if not stacks or device is None or request.found.no_use or (layer := _touched(stacks, request)) is None:
         return GO_ON
-    return request.refuse(Source.STORE, "; ".join(filter(None, (table.double(device), str(layer)))), REMEDY)
+    return request.refuse(Source.STORE, layer.reason(table.double(device)), REMEDY)
 
 
 def _touched(stacks: OutdatedStacks, request: Request) -> Outdated | None:
