@@ -63,6 +63,12 @@ class StillLoop(Loop):
         self.handed.append(super().run_in_executor(executor, func, *args))
         return self.handed[-1]
 
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:  # noqa: ASYNC109, an override
+        """The daemon's loop polls for the work of a cancelled task, and on this clock it would never look again."""
+        while self._unfinished:  # noqa: ASYNC110, once at the end
+            await asyncio.sleep(0)
+        await super().shutdown_default_executor(timeout)
+
     async def settle(self) -> None:
         """Until nothing is left to do but to wait for the clock."""
         quiet = 0
