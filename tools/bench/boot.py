@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Measures the hold: the bytes that it adds to an initramfs, and the instructions of a boot with it and without it.
+
+One Debian 13 machine sees four enforced LUNs with a plain volume each, so both boots end with the same volumes active.
+QEMU counts the instructions from power-on until systemd and udev have nothing left to do.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from tools.bench.path_length import COUNTING
+from tools.lab.debian import Debian
+from tools.lab.disk import SharedDisk
+from tools.lab.stack_site import StackSite, stack_site
+
+_WWN = 0x5000C50015EA7400
+_LUNS = 4
+_POLICY = f"""[[rule]]
+id = "san"
+on = ["mount", "swap", "write-open", "dm-load", "loop"]
+match = {{ device = ["wwn-{_WWN >> 8:#x}*"] }}
+"""
+
+
+def _measure(site: StackSite, node: Debian) -> dict[str, int]:
+    found = {}
+    for tool in ("dracut", "initramfs-tools"):
+        site.rebuild(node, tool)
+        found[f"bytes, {tool}"] = int(site.sh(node, f"stat -c %s {site.initramfs}"))
+    site.switch_off(node)
+    node.qemu, node.accel = (*(x for x in node.qemu if x not in ("-icount", "shift=0")), "-icount", "shift=0"), COUNTING
+    state = site.boot(node)
+    found["instructions"] = int(node.qmp("query-replay")["icount"])
+    active = site.sh(node, "ls /dev/group*/v; systemctl is-active enforcerd").split()
+    if state != "running" or len(active) != _LUNS + 1:
+        raise RuntimeError(f"the boot has gone wrong:\n{site.diagnosis()}")
+    return found
+
+
+def main() -> int:
+    """Returns the exit code."""
+    disks = [SharedDisk(f"lun{number}", 32 << 20, _WWN + number) for number in range(_LUNS)]
+    with stack_site("6.12", disks, 1) as site:
+        (node,) = site.nodes
+        for number, disk in enumerate(disks):
+            site.sh(node, f"vgcreate group{number} {node.device(disk)}; lvcreate -y -n v -L 8m group{number}")
+        node.put("/etc/enforcer/policy.d/10-site.toml", _POLICY)
+        site.sh(node, f"enforcer setup --cluster lab --new --etcd {site.lab.etcd_urls[0]}")
+        without = _measure(site, node)
+        site.turn_hold_on(node)
+        held = _measure(site, node)
+    for name, count in without.items():
+        print(f"{name}: {count:,} without the hold, {held[name] - count:+,} with it, ratio {held[name] / count:.4f}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
