@@ -125,10 +125,10 @@ def test_the_end_of_dracut_hides_only_the_held_devices_from_systemd(host):
     assert [udev.record(host.root, host.number(x)).properties.get("SYSTEMD_READY") for x in host.dirs] == ["0", None]
 
 
-def activations(host, entries, verdict):
+def activations(host, entries, verdict, group="VG"):
     """Tell an lvm that only takes notes of a disk of the group vg. Returns the arguments of each lvchange."""
     volumes = 'for x in A B C; do case $* in *\\"$x\\"*) echo "  $x:VG:-wi-------" ;; esac; done'
-    answers = f"pvscan) echo \"LVM_VG_NAME_COMPLETE='vg'\" ;; pvs) echo '  VG' ;; lvs) {volumes} ;;"
+    answers = f"pvscan) echo \"LVM_VG_NAME_COMPLETE='vg'\" ;; pvs) echo '  {group}' ;; lvs) {volumes} ;;"
     answers += f' *) echo "$*" >> {host.root}/log'
     listed(host, entries).has({"log": "", "usr/sbin/lvm": f"#!/bin/sh\ncase $1 in {answers} ;; esac\n"})
     (host.root / "usr/sbin/lvm").chmod(0o755)
@@ -162,6 +162,35 @@ def test_a_root_that_the_list_does_not_know_is_started_by_its_name(host):
     (said,) = activations(host, ALL, "hold")
     assert said.endswith('lv_dm_path="/dev/mapper/vg-other"\n')
     assert activations(host, Listing(ALL.rules, known=("/dev/mapper/vg-other",)), "hold") == []
+
+
+def test_the_real_root_tries_again_what_the_initramfs_could_not_start(host):
+    entries = Listing(exempt=("C",), groups=("VG",))
+    assert len(activations(host, entries, "hide")) == len(activations(host.has(REAL_ROOT), entries, "hide")) == 1
+    assert activations(host, entries, "hide") == []
+
+
+def test_a_disk_without_metadata_may_be_the_last_of_the_root_but_a_new_disk_starts_nothing(host):
+    entries = Listing(system=("A",), groups=("VG",), whole=("*",))
+    (said,) = activations(host, entries, "hide", group="")
+    assert said.endswith('lv_uuid="A"\n')
+    udev.release(host.has(REAL_ROOT).root)
+    assert activations(host, entries, "hold", group="") == []
+
+
+@pytest.mark.parametrize("root", ['root=UUID="1"', '"root=UUID=1"', 'root="UUID=1"', "root=UUID=2 root=UUID=1"])
+def test_the_last_root_counts_and_its_quotes_do_not(host, root):
+    host.has({"proc/cmdline": f"{root} ro\n"})
+    assert activations(host, Listing(ALL.rules, known=("/dev/disk/by-uuid/1",)), "hold") == []
+    assert len(activations(host, ALL, "hold")) == 1
+
+
+def test_a_root_by_the_name_of_the_kernel_frees_no_disk_because_that_name_may_be_of_another_one_today(host):
+    listed(host).disk("sda")
+    host.has({"proc/cmdline": "root=/dev/sda\n"})
+    assert host.event("sda")["HOLD"] == "hold"
+    host.has({"proc/cmdline": "root=/dev/md0\n"})
+    assert host.event("sda", ID_FS_TYPE="linux_raid_member", ID_FS_LABEL="peer:0")["HOLD"] == "hold"
 
 
 def hook(host, conf):
