@@ -192,7 +192,7 @@ class Survey:
             guarding = guards(self.policy, as_device(disk.device, group.name, volume), disk.facts)
             is_held = self._is_enforced(guarding) or (bool(enforced) and not guarding.rule)
             (held if is_held and volume.uuid not in own else exempt).append(volume)
-        parts = {part.uuid for volume in held for part in group.parts(volume)} - own
+        parts = {part.uuid for volume in held for part in group.parts(volume) if part.kind.endswith("pool")} - own
         held += (volume for volume in exempt if volume.uuid in parts)  # such as the pool of an enforced thin volume
         exempt = [volume for volume in exempt if volume.uuid not in parts]
         if not (held or enforced):

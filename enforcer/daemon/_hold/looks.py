@@ -62,7 +62,9 @@ class Look:
         self.exposure = Exposure(survey, node.run_dir)
         lines = Lines(survey, self.listing, self.exposure.real_root.md.uuids)
         self.lines = lines.layers({line.disk for line in boot.lines} - {""}, layers.read(node.root))
-        waiting = [path for path in self.lines if lines.waits(path)]
+        before = stored.get("waiting")
+        waited = before if isinstance(before, list) else []  # a shutdown stops the devices before the last look
+        waiting = [x for x in self.lines if lines.waits(x) or (x in waited and survey.finder.find(x) is None)]
         self.memory = {"lines": self.lines, "waiting": waiting, "managed": groups, **made.memory.as_json()}
 
     def held_disks(self) -> set[str]:

@@ -262,3 +262,19 @@ def test_a_required_line_whose_device_may_lie_in_a_stopped_stack_keeps_the_hold_
 def test_an_early_line_on_an_enforced_disk_is_exempt_and_so_does_not_keep_the_hold_off(node):
     node.link(node.disk("sda"), "disk/by-uuid/1")
     assert node.has({"etc/fstab": "UUID=1 /tmp xfs defaults"}).hold().verdicts("sda") == "free"
+
+
+def test_a_snapshot_that_no_rule_names_leaves_its_origin_exempt(node):
+    origin = 'segment0 {\nstart_extent = 0\nextent_count = 1\ntype = "thin"\norigin = "thin"\n}'
+    node.group(node.disk("sda"), (*THIN, Volume("backup", "thin", ("pool",), origin)))
+    node.policy(rule("off", "lv:vg/thin"), SAN).hold()
+    assert {*node.listing().exempt} == uuids("thin")
+
+
+def test_a_device_that_the_shutdown_stops_before_the_daemon_still_waits_at_the_next_boot(node):
+    node.group(node.disk("sda"))
+    node.link(plain := node.activate("plain"), "disk/by-uuid/1")
+    node.has({"etc/fstab": "UUID=1 /srv xfs x-enforcer"}).hold().remove(plain)
+    node.start().findings()
+    node.stop()
+    assert layers.stored(node.root)["waiting"] == ["/dev/disk/by-uuid/1"]
