@@ -195,7 +195,8 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
         waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
         for line in lines:
-            if line.device in waiting and not line.unlocks:  # its time limit must not run while /var is checked
+            # Its time limit must not run while /var is checked. The daemon may follow a tmpfs, and that follows swap.
+            if line.device in waiting and not line.unlocks and line.fstype != "swap":
                 drop_in(directory, f"{unit_name(line.device)}.device", "held", "[Unit]", "After=enforcerd.service")
 
 

@@ -103,3 +103,11 @@ def test_the_removal_says_what_becomes_of_each_line() -> None:
     required, remote, local = package.left_in_fstab(lines)
     assert required.startswith("/etc/fstab:1 requires a unit")
     assert remote.endswith("without a lease") and local.endswith("unless you add _netdev")
+
+
+def test_a_held_swap_device_does_not_wait_for_the_daemon_which_may_follow_a_tmpfs_and_so_swap(tmp_path):
+    (tmp_path / "udev").mkdir()
+    (tmp_path / "udev/enforcer-hold.conf").touch()
+    (tmp_path / "udev/enforcer-hold.json").write_text('{"waiting": ["/dev/a", "/dev/s"]}')
+    units = generated(tmp_path, "/dev/a /a xfs defaults\n/dev/s none swap sw")
+    assert [each.name for each in units.glob("*.device.d")] == ["dev-a.device.d"]
