@@ -97,6 +97,7 @@ _mount_enforcer_faults:
   - cut-failed
   - cut-off
   - unleased-use
+  - outdated-stack
   - wrong-path
   - reservation-missing
   - store-stopped
