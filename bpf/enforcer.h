@@ -227,7 +227,8 @@ struct enf_guard { /* written by user space, except that the kernel forgets or c
 	__u32 flags;
 	__s32 error; /* -errno for a refusal */
 	__u32 generation;
-	__u64 token; /* of the live lease, also in a FREE entry: a use may go on then, but no new one may begin */
+	/* Token of the live lease, also in a FREE entry: a use may go on then, but no new one may begin. */
+	__u64 token;
 	__u64 resource; /* user space's own number of the resource, for people */
 };
 
