@@ -81,7 +81,9 @@ def test_a_killed_peer_is_started_again_and_nothing_is_lost(gfs: Cluster, monkey
     play(gfs, scenario)
 
 
-def test_a_program_that_ends_at_once_is_not_started_over_and_over(tmp_path: Path) -> None:
+def test_a_program_that_ends_at_once_is_not_started_over_and_over(tmp_path, monkeypatch):
+    monkeypatch.setattr(external_peer, "PAUSE_S", 3600.0)  # all requests come within the pause, on any machine
+    monkeypatch.setattr("enforcer.cluster.external.store.GREET_S", 3600.0)  # and after the program's end
     counted = tmp_path / "starts"
     code = f"open({str(counted)!r}, 'a').write('x')"
 
@@ -89,11 +91,9 @@ def test_a_program_that_ends_at_once_is_not_started_over_and_over(tmp_path: Path
         store = external(ME, tmp_path, command=["/usr/bin/python3", "-I", "-S", "-c", code])
         await store.open()
         node = Node(ME, store)
-        began = time.monotonic()
-        while time.monotonic() < began + 0.6:
-            await must_not_know(node, "a", budget_s=0.1)
-        assert "before, it ended" in await must_not_know(node, "a", budget_s=0.1)
-        assert counted.stat().st_size <= 2
+        for _ in range(6):
+            assert "before, it ended" in await must_not_know(node, "a", budget_s=0.1)
+        assert counted.read_text() == "x"
         await store.close()
 
     asyncio.run(scenario())
