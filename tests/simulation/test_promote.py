@@ -34,7 +34,7 @@ def typed(node, *words):
         with (
             mock.patch.object(settings, "load", lambda *_, **__: node.settings),
             mock.patch.object(this_node, "look", partial(this_node.look, root=boot.host.root)),
-            mock.patch.object(client.Client, "ask", lambda _, verb: boot.verb(verb)["data"]),
+            mock.patch.object(client.Client, "_talk", lambda _, verb, fields, __: [boot.verb(verb, **fields)]),
             mock.patch.object(disk_access, "DiskAccess", lambda **_: Disks(boot.kernel, node.judges.check)),
             mock.patch.object(policy_trials, "Survey", partial(Survey, configuration=bytes)),
             contextlib.redirect_stdout(out),
