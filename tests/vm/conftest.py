@@ -63,7 +63,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.ci)
         most_s = 7200 if item.get_closest_marker("soak") else 1800
-        item.add_marker(pytest.mark.timeout(most_s))  # what waits has limits of its own, which follow the machine
+        if not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(most_s))  # what waits has limits of its own, which follow the machine
     yield
     if machines := config.getoption("--machines"):
         others = [item for item in items if on_the_pair(item) != (machines == "pair")]
