@@ -18,9 +18,9 @@ from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon._hold.labels import Labels
 from enforcer.daemon._hold.looks import Look, Node
 from enforcer.daemon.control import Answer
+from enforcer.daemon.reporting._look_results import LookResults
 from enforcer.linux.distribution import text_of
 from enforcer.model.errors import EnforcerError
-from enforcer.model.escape import for_terminal
 from enforcer.model.findings import Finding, finding, some
 from enforcer.model.resource import UseKind
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -61,8 +61,11 @@ class Upkeep:
         self._is_on = False
         self._rest_until_s = 0.0
         self._told: set[str] = set()
-        self._has_failed = False
-        self.found: list[Finding] = []
+        self._results = LookResults(CODE, "which stacks the next boot starts")
+
+    @property
+    def found(self) -> list[Finding]:
+        return self._results.found
 
     async def start(self) -> None:
         """End the wait for the gate. That is done also without a list, so that a later one takes no disk away."""
@@ -124,15 +127,11 @@ class Upkeep:
             found = await self._findings()
         except OSError as error:
             said = f"cannot check or update the hold: {error.filename}: {error.strerror}"
-            found = [finding(CODE, "", said, f"fix that, then: {COMMAND}")] if self._is_on else []
-        except Exception:  # no file may end the daemon
-            if not self._has_failed:
-                log.exception("cannot check which stacks the next boot starts")
-            self._has_failed = True
+            found = [finding(CODE, "", said, f"fix that, then: {COMMAND}")]
+        except Exception as error:  # no file may end the daemon
+            self._results.fail(error)
             return
-        for each in sorted({*found} - {*self.found}, key=str):
-            log.warning("%s", for_terminal(f"{each.message}; {each.remedy}", 2048))
-        self.found, self._has_failed = found, False
+        self._results.replace(found)
 
     async def _findings(self) -> list[Finding]:
         self._is_on = await asyncio.to_thread(switch.is_on, self._root)

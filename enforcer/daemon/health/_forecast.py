@@ -4,12 +4,11 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from enforcer._next_boot.check import Site, early_uses, needs_lease, unchecked
-from enforcer.model.escape import for_terminal
+from enforcer.daemon.reporting._look_results import LookResults
 from enforcer.model.findings import Finding
 from enforcer.model.resource import DevNum
 from enforcer.policy.rules import Policy
@@ -18,7 +17,6 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.ticks import tick
 
-log = logging.getLogger(__name__)
 _EVERY_S = 63.0  # a multiple of the other loops' periods
 _WAIT_S = 2.0  # the disk of the files may hang
 
@@ -40,8 +38,11 @@ class Forecast:
         self._policy = policy
         self._certificates = certificates
         self._looking: asyncio.Future[None] | None = None
-        self._has_failed = False
-        self.found: list[Finding] = []
+        self._results = LookResults("boot-unmounted", "the next boot and the certificates")
+
+    @property
+    def found(self) -> list[Finding]:
+        return self._results.found
 
     async def run(self) -> None:
         while True:
@@ -69,11 +70,7 @@ class Forecast:
             found = [*(use.finding() for use in uses), *self._certificates()]
         except OSError as error:
             found = [unchecked(error), *self._certificates()]
-        except Exception:  # no file may end the daemon
-            if not self._has_failed:
-                log.exception("cannot check the next boot and the certificates")
-            self._has_failed = True
+        except Exception as error:  # no file may end the daemon
+            self._results.fail(error)
             return
-        for each in sorted({*found} - {*self.found}, key=str):
-            log.warning("%s", for_terminal(f"{each.message}; {each.remedy}", 2048))
-        self.found, self._has_failed = found, False
+        self._results.replace(found)

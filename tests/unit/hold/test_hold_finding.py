@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from lab_hold import ARRAY, CACHED, DRACUT, IMAGE, POOL, SAN, STARTERS, THIN, rule, wwn
 
+from enforcer._hold.exposure import Exposure
 from enforcer._hold.listing import COMMAND, SCRIPT
 from tools.rig.labels import Volume, lvm_id
 
@@ -36,6 +37,14 @@ def test_a_stack_is_no_finding_unless_its_disk_is_enforced_and_the_node_can_star
     assert node.has({"etc/udev/rules.d/64-md-raid-assembly.rules": ""}).found() == []
     node.in_image = {"scripts/local-block/mdadm": "#"}
     assert IMAGE in node.build().exposed()
+
+
+def test_a_look_that_fails_is_a_finding_until_one_succeeds(node, monkeypatch):
+    node.disk("sda")
+    with monkeypatch.context() as broken:
+        broken.setattr(Exposure, "findings", lambda _: 1 / 0)
+        assert node.policy(SAN).found() == [(CODE, "")]
+    assert node.policy(SAN).found() == []
 
 
 def test_a_stack_that_another_node_has_just_created_is_found(node):
