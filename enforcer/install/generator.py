@@ -194,9 +194,11 @@ def _serve_hold(lines: Sequence[Line], directory: Path, prefix: str, etc: Path) 
             return  # the site may start the daemon so late that these orders would make a cycle
         drop_in(directory, "enforcer-hold.service", "early", "[Unit]", "Before=sysinit.target")
         waiting = {*json.loads((etc / f"{_HOLD}.json").read_bytes())["waiting"]}.difference(needed)
+        # The daemon may follow a tmpfs, which follows swap, or ZFS, which follows crypttab.
+        first = (line for line in lines if line.fstype == "swap" or (line.unlocks and not line.ours))
+        waiting -= {line.device for line in dependencies(first, lines, Bond.FOLLOWS)}
         for line in lines:
-            # Its time limit must not run while /var is checked. The daemon may follow a tmpfs, and that follows swap.
-            if line.device in waiting and not line.unlocks and line.fstype != "swap":
+            if line.device in waiting and not line.unlocks:  # its time limit must not run while /var is checked
                 drop_in(directory, f"{unit_name(line.device)}.device", "held", "[Unit]", "After=enforcerd.service")
 
 

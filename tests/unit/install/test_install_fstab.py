@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer.cli import node_checks
+from enforcer._next_boot import tables
 from enforcer.install import generator, layout, package
 from enforcer.install.node import Root
 from enforcer.model.programs import PREPARED_FOR
@@ -105,9 +106,15 @@ def test_the_removal_says_what_becomes_of_each_line() -> None:
     assert remote.endswith("without a lease") and local.endswith("unless you add _netdev")
 
 
-def test_a_held_swap_device_does_not_wait_for_the_daemon_which_may_follow_a_tmpfs_and_so_swap(tmp_path):
+@pytest.mark.parametrize(
+    ("fstab", "crypttab"),
+    [("/dev/s none swap sw", ""), ("/dev/s /s xfs\n/s/file none swap sw", ""), ("/dev/s /s xfs", "c /dev/c /s/key")],
+)
+def test_nothing_that_the_daemon_may_follow_is_ordered_after_it(tmp_path, fstab, crypttab):
     (tmp_path / "udev").mkdir()
     (tmp_path / "udev/enforcer-hold.conf").touch()
     (tmp_path / "udev/enforcer-hold.json").write_text('{"waiting": ["/dev/a", "/dev/s"]}')
-    units = generated(tmp_path, "/dev/a /a xfs defaults\n/dev/s none swap sw")
-    assert [each.name for each in units.glob("*.device.d")] == ["dev-a.device.d"]
+    (tmp_path / "crypttab").write_text(crypttab)
+    lines = [*tables.parse(f"/dev/a /a xfs\n{fstab}".encode()), *tables.read_crypttab(tmp_path / "crypttab")]
+    assert [*generator.generate(lines, tmp_path, tmp_path, "/usr", (), tmp_path)] == []
+    assert [each.name for each in tmp_path.glob("*.device.d")] == ["dev-a.device.d"]
