@@ -47,8 +47,10 @@ class Lines:
         survey = self._survey
         if (device := survey.finder.find(path)) is None or device.dev in survey.exempt:
             return False
+        if (volume := survey.volume(device.dev)) and dashed(volume.lv) in self._listing.exempt:
+            return False
         verdicts = {self._listing.verdict(survey.place(dev)) for dev in (device.dev, *device.below)}
-        return verdicts != {Verdict.FREE} and (device.start is not None or bool(survey.volume(device.dev)))
+        return verdicts != {Verdict.FREE} and (device.start is not None or bool(volume))
 
     def _below(self, top: Device, path: str) -> Iterator[Layer]:
         survey = self._survey

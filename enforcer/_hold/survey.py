@@ -72,7 +72,9 @@ class Survey:
         self._with_audit = with_audit
         self.finder = Finder(root, [each.device for each in devices.values()])
         self.own_paths = [*own_paths]
-        self.own = {path: found for path in self.own_paths if (found := self.finder.find(path))}
+        named = {path: found for path in self.own_paths if (found := self.finder.find(path))}
+        # No line means a member of a stack, but a name such as sda1 may lead to one in this boot.
+        self.own = {path: device for path, device in named.items() if not udev.is_member(root, device.dev)}
         self.arrays = [device for device, _ in devices.values() if re.fullmatch(r"md\w+", device.name) and device.below]
         self.own |= {_off_key(rule, array): array for array in self.arrays if (rule := self._off_rule(array))}
         self.exempt = {dev for dev, each in devices.items() if each.device.system}

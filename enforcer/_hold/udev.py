@@ -38,6 +38,10 @@ def holds_volumes(root: Path, dev: DevNum) -> bool:
     return record(root, dev).properties.get("ID_FS_TYPE") == "LVM2_member"
 
 
+def is_member(root: Path, dev: DevNum) -> bool:
+    return record(root, dev).properties.get("ID_FS_TYPE", "").endswith(("LVM2_member", "_raid_member", "bcache"))
+
+
 def bcache_members(root: Path, dev: DevNum) -> list[str]:
     """Return the UUIDs of the cache and the backing device of a running bcache device."""
     top = root / f"sys/dev/block/{dev}"

@@ -39,7 +39,8 @@ class Node:
         """Raises OSError."""
         boot = read_boot(self.root)
         switches = (word.replace('"', "").partition("=") for word in text_of(self.root / "proc/cmdline").split())
-        named = [tables.Line(0, (), x, "", "", (), False).disk for name, _, x in switches if name in _OF_KERNEL]
+        last = {name: value for name, _, value in switches if name in _OF_KERNEL}
+        named = [tables.Line(0, (), value, "", "", (), False).disk for value in last.values()]
         own = filter(None, (*tables.system_disks(boot.lines, sys.prefix), *named, self.store_device))
         return Survey(self.root, policy, devices, own, with_audit=with_audit), boot
 

@@ -278,3 +278,20 @@ def test_a_device_that_the_shutdown_stops_before_the_daemon_still_waits_at_the_n
     node.start().findings()
     node.stop()
     assert layers.stored(node.root)["waiting"] == ["/dev/disk/by-uuid/1"]
+
+
+@pytest.mark.parametrize("files", [{"proc/cmdline": "resume=/dev/sda1\n"}, {"etc/fstab": "/dev/sda1 / ext4\n"}])
+def test_a_member_of_an_array_stays_held_if_it_gets_the_name_of_a_device_of_the_system(node, files):
+    members = [node.partition(node.disk(name), 1) for name in ("sda", "sdb")]
+    node.link(members[0], "any"), node.mirror(*members)
+    node.hold().has(files).start()
+    node.findings()
+    assert node.verdicts(*members) == "hold hold"
+
+
+def test_only_an_enforced_volume_waits_for_the_gate(node):
+    node.group(node.disk("sda"))
+    node.link(node.activate("plain"), "vg/plain")
+    node.has({"etc/fstab": "/dev/vg/plain /srv ext4 nofail\n"})
+    assert layers.stored(node.hold().root)["waiting"] == ["/dev/vg/plain"]
+    assert layers.stored(node.policy(rule("off", "lv:vg/plain"), SAN).hold().root)["waiting"] == []

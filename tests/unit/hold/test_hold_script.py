@@ -176,6 +176,7 @@ def test_a_disk_without_metadata_may_be_the_last_of_the_root_but_a_new_disk_star
     assert said.endswith('lv_uuid="A"\n')
     udev.release(host.has(REAL_ROOT).root)
     assert activations(host, entries, "hold", group="") == []
+    assert len(activations(host, entries, "hide", group="")) == 1  # a listed member, which the network has brought
 
 
 @pytest.mark.parametrize("root", ['root=UUID="1"', '"root=UUID=1"', 'root="UUID=1"', "root=UUID=2 root=UUID=1"])
@@ -191,6 +192,13 @@ def test_a_root_by_the_name_of_the_kernel_frees_no_disk_because_that_name_may_be
     assert host.event("sda")["HOLD"] == "hold"
     host.has({"proc/cmdline": "root=/dev/md0\n"})
     assert host.event("sda", ID_FS_TYPE="linux_raid_member", ID_FS_LABEL="peer:0")["HOLD"] == "hold"
+
+
+def test_a_line_of_the_system_frees_its_filesystem_but_no_member_of_a_stack_that_has_its_name_today(host):
+    listed(host).disk("sda")
+    host.has({NEEDED: "/dev/sda\n", **REAL_ROOT})
+    assert host.event("sda", ID_FS_TYPE="ext4")["HOLD"] == "free"
+    assert {host.event("sda", ID_FS_TYPE=x)["HOLD"] for x in ("linux_raid_member", "LVM2_member", "bcache")} == {"hold"}
 
 
 def hook(host, conf):
