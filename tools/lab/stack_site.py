@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Debian 13 machines that see their LUNs from power-on, and boot with Debian's own initramfs.
 
-After their first boot they run with all of Debian's units and udev rules.
+After their first boot they run with all of Debian's units and udev rules, and with systemd's own time limits.
 """
 
 from __future__ import annotations
@@ -27,10 +27,9 @@ PACKAGES = (
 )
 _OF_INITRAMFS = """
 cd /; tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc/multipath* etc/fstab etc/crypttab \
-    $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
+    etc/dracut* $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
 """
 _SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|local-block/mdadm|/dracut-lib\.sh)")
-_PATIENT = "udev.event_timeout=900"  # one emulated CPU handles all disks side by side, and starts the daemon meanwhile
 _TOLD = """
 systemctl --failed --no-pager; systemctl list-jobs --no-pager; cat /proc/mdstat; dmsetup ls
 cat /etc/udev/enforcer-hold.conf; enforcer status; enforcer audit | tail -n 20
@@ -68,7 +67,7 @@ class StackSite:
         node.put("/root/mount-enforcer.deb", built)
         server.connect(node)
         bytecode.bring(node, compiled)
-        self.sh(node, f"echo {name} > /etc/hostname; hostname {name}")
+        self.sh(node, f"rm {' '.join(server.PATIENT)}; echo {name} > /etc/hostname; hostname {name}")
         self.sh(node, "dpkg --no-triggers -i /root/mount-enforcer.deb")
 
     def on_all(self, work: Callable[[Debian], object]) -> None:
@@ -85,8 +84,8 @@ class StackSite:
             self.lab.say(f"{node.name}: {said}")
         return said
 
-    def rebuild(self, node: Debian, tool: str) -> None:
-        """Build the initramfs of a node's next boots from its files. The host needs seconds. Raises ImageError.
+    def rebuild(self, node: Debian, tool: str) -> int:
+        """Build the initramfs of a node's next boots from its files, and return its size. Raises ImageError.
 
         The guest's /boot gets it without its programs and drivers, because it would need minutes to receive those.
         """
@@ -96,6 +95,7 @@ class StackSite:
         node.initramfs.write_bytes(real_initramfs.with_agent(self.lab.kernel, made))
         settings = {path: (0o100644, data) for path, data in images_of_boot.read(node.initramfs, _SETTINGS).items()}
         node.put(self.initramfs, gzip.compress(initramfs.cpio(settings)))
+        return len(made)
 
     def turn_hold_on(self, node: Debian) -> None:
         """Do the first half of ``enforcer setup --hold``, which leaves the initramfs as it is."""
@@ -111,7 +111,7 @@ class StackSite:
         """Boot a node, after a shutdown if it runs. Returns its state, such as "running" or "degraded"."""
         if node.alive:
             self.switch_off(node)
-        node.append = f"root={root or f'/dev/disk/by-id/virtio-root.{node.name}'} rw {_PATIENT} {switches}"
+        node.append = f"root={root or f'/dev/disk/by-id/virtio-root.{node.name}'} rw {switches}"
         self.lab.say(f"{node.name} boots with {node.append}")
         node.start(wait=False)
         Node.wait_up(node, 600)  # Debian's own method demands that no unit fails

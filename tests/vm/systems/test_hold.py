@@ -187,7 +187,7 @@ def test_with_initramfs_tools_the_standby_reboots_without_a_write_and_each_stack
     reboots_beside_the_writer_and_takes_over(site, one, two)
     records = map(json.loads, site.sh(two, "grep '\"hold\"' /var/log/enforcer/audit.jsonl").splitlines())
     of_this_boot = [each for each in records if each["boot_id"].replace("-", "") == two.boot_id.replace("-", "")]
-    assert {lun for each in of_this_boot for lun in each["facts"]["disks"]} == {f"wwn-{x.wwn:#x}" for x in DISKS}
+    assert {lun for each in of_this_boot for lun in each["disks"]} == {f"wwn-{x.wwn:#x}" for x in DISKS}
 
 
 def test_with_dracut_the_standby_reboots_without_a_write_and_each_stack_then_moves(site):

@@ -26,6 +26,8 @@ DISKS = [
 AT = {disk.name: f"/dev/disk/by-id/wwn-{disk.wwn:#x}" for disk in DISKS}
 ON = 'on = ["mount", "swap", "write-open", "dm-load", "loop"]'
 FILES = {
+    # dracut does not know Debian's names for these rules, and would create no map for a partition.
+    "/etc/dracut.conf.d/san.conf": 'install_items+=" $(echo /usr/lib/udev/{kpartx_id,rules.d/*{path,part}*}) "\n',
     "/etc/multipath.conf": "defaults {\n find_multipaths strict\n}\n",
     "/etc/multipath/wwids": f"/3{WWN:x}/\n/3{WWN + 1:x}/\n",
     "/etc/enforcer/policy.d/10-site.toml": f"""
@@ -46,7 +48,7 @@ CREATE = """
 multipathd reconfigure; udevadm wait --settle {split}-part2
 mdadm --create /dev/md/log --run -l 1 -n 2 --assume-clean {log0} {log1}
 mdadm --create /dev/md/off --run -l 1 -n 1 --force {off}
-udevadm wait /dev/md/log /dev/md/off
+udevadm wait /dev/md/log /dev/md/off; mdadm --detail --scan >> /etc/mdadm/mdadm.conf
 vgcreate new {new}; lvcreate -y -n tmp -L 16m new; lvcreate -y -n v -V 16m -L 32m -T new/pool
 for each in /dev/md/log /dev/md/off /dev/new/tmp {split}-part1 {split}-part2; do mkfs.ext4 -q $each; done
 mkdir /srv/off /srv/data; mount /dev/md/log /mnt; cp -a /var/log/. /mnt; umount /mnt
