@@ -72,7 +72,7 @@ class Look:
         """Name the LUNs of this node that are held, as a whole or in part."""
         survey = self._survey
         held = (each for each in survey.on_disks if self.listing.verdict(survey.place(each.dev)) is not Verdict.FREE)
-        return {resource.lun for device in held for resource in device.resources}
+        return {resource.lun for device in held for resource in device.resources if resource not in device.former}
 
     def stopped(self) -> list[str]:
         """Describe all that starts by itself only without the hold."""
