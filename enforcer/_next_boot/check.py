@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import glob
-import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -13,8 +12,8 @@ from pathlib import Path
 
 from enforcer._next_boot import layers, tables
 from enforcer._next_boot.boot import Boot, is_set
+from enforcer._next_boot.links import Links
 from enforcer._next_boot.tables import Bond, Line
-from enforcer.linux import mountinfo
 from enforcer.model.findings import Finding, finding
 from enforcer.model.resource import Device, DevNum
 from enforcer.policy import spellings
@@ -25,7 +24,6 @@ from enforcer.storage import nodes
 
 Counts = Callable[[Device, Line], bool]
 COMMAND = "enforcer setup --fstab"
-_MOST_LINKS = 40
 _ABSENT = Device(DevNum(0, 0), "", (), ())
 _AFTER_PACEMAKER = frozenset(f"x-systemd.{order}=pacemaker.service" for order in ("after", "requires", "wants"))
 
@@ -108,7 +106,7 @@ def early_uses(
 
 def read_boot(root: Path, resolve: Callable[[str], str] | None = None) -> Boot:
     """Read the lines and units. Without ``resolve``, no mounted filesystem is touched. Raises OSError."""
-    return Boot(root, resolve or _RootLinks(root).resolve)
+    return Boot(root, resolve or Links(root).resolve)
 
 
 def _of_leases(boot: Boot, site: Site, disks: dict[Line, Device], counted: dict[Line, Device]) -> list[EarlyUse]:
@@ -172,31 +170,6 @@ def _by_hand(boot: Boot, line: Line, site: Site) -> str:
         user, change = boot.needed_early[line]
         return f"{boot.place(user)} needs {place} before the network, so {change}, then: {COMMAND}"
     return ""
-
-
-class _RootLinks:
-    """Follows links on the root filesystem only. A look into another may hang, start an automount or fail an umount."""
-
-    def __init__(self, root: Path) -> None:
-        self._root = root
-
-    @cached_property
-    def _mount_points(self) -> set[str]:
-        try:
-            return {os.fsdecode(each.target) for each in mountinfo.read(self._root / "proc/self/mountinfo")} - {"/"}
-        except FileNotFoundError:
-            return set()
-
-    def resolve(self, path: str, links_left: int = _MOST_LINKS) -> str:
-        parts = Path(os.path.normpath(path)).parts[1:]
-        for end in range(1, len(parts) + 1) if links_left else ():
-            head = Path("/", *parts[:end])
-            if str(head) in self._mount_points:
-                break
-            with contextlib.suppress(OSError):  # it is no link
-                link = self._root.joinpath(*parts[:end]).readlink()
-                return self.resolve(str(Path(head.parent, link, *parts[end:])), links_left - 1)
-        return str(Path("/", *parts))
 
 
 class Finder:

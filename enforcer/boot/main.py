@@ -12,9 +12,11 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from enforcer._control_client import Client
 from enforcer._next_boot import tables
+from enforcer._next_boot.links import Links
 from enforcer.boot import _pacemaker
 from enforcer.boot._stack import Stack
 from enforcer.boot.check import check
@@ -31,9 +33,13 @@ from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.interrupt import INTERRUPTED
 
 
+def _links() -> Links:
+    return Links(Path("/"), enters_mounts=True)
+
+
 def _find(name: str, lines: Sequence[Line]) -> Line:
     """Find the line of a mount point, or else of a device. Raises EnforcerError."""
-    target = os.path.realpath(name)
+    target = _links().resolve(name)
     found = [line for line in lines if line.target == (name if line.unlocks else target)]
     found = found or [line for line in lines if line.device == name]
     if not found:
@@ -92,7 +98,8 @@ def main(arguments: Sequence[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     try:
-        return run(arguments, [*generator.read(), *tables.read_crypttab()], Client(control_socket()), Systemd())
+        lines = [*generator.read(resolve=_links().resolve), *tables.read_crypttab()]
+        return run(arguments, lines, Client(control_socket()), Systemd())
     except KeyboardInterrupt:
         return INTERRUPTED
     except OSError as error:

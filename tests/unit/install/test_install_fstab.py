@@ -10,8 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from enforcer.cli import node_checks
 from enforcer._next_boot import tables
+from enforcer._next_boot.links import Links
+from enforcer.cli import node_checks
 from enforcer.install import generator, layout, package
 from enforcer.install.node import Root
 from enforcer.model.programs import PREPARED_FOR
@@ -118,3 +119,14 @@ def test_nothing_that_the_daemon_may_follow_is_ordered_after_it(tmp_path, fstab,
     lines = [*tables.parse(f"/dev/a /a xfs\n{fstab}".encode()), *tables.read_crypttab(tmp_path / "crypttab")]
     assert [*generator.generate(lines, tmp_path, tmp_path, "/usr", (), tmp_path)] == []
     assert [each.name for each in tmp_path.glob("*.device.d")] == ["dev-a.device.d"]
+
+
+def test_links_in_a_mount_point_are_followed_up_to_an_automount_which_is_never_looked_at(tmp_path):
+    mounts = tmp_path / "proc/self/mountinfo"
+    mounts.parent.mkdir(parents=True)
+    (tmp_path / "srv").symlink_to("auto")
+    (tmp_path / "auto").symlink_to("/looked-at")
+    mounts.write_text("2 1 0:9 / /auto rw shared:1 - autofs systemd-1 rw\n")
+    assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/auto/db"
+    mounts.write_text(mounts.read_text() + "3 2 8:0 / /auto rw - ext4 /dev/sda rw\n")
+    assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/looked-at/db"
