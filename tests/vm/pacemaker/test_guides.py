@@ -86,6 +86,24 @@ def test_nvmet_on_a_lun_is_named_before_it_is_enforced_and_then_does_not_start(m
     machines.good = site
 
 
+@pytest.mark.parametrize("name", ["system_id", "md"])
+def test_a_cluster_boots_and_moves_with_the_hold_on(machines, name):
+    site = machines.with_cluster(GUIDES[name])
+    steps = Steps(site)
+    try:
+        manual.install(site)
+        manual.enforce(site, GUIDES[name].store)
+        if name == "system_id":
+            steps.grow_and_snapshot()
+        steps.rely_on_the_hold()
+        steps.boot_under_the_hold()
+        steps.move_and_back()
+    except Exception:
+        print(site.diagnosis(), flush=True)
+        raise
+    machines.good = site
+
+
 @pytest.mark.parametrize(("name", "store"), CASES)
 def test_a_cluster_that_is_protected_while_it_runs_goes_through_its_steps(machines, name, store):
     site = machines.with_cluster(GUIDES[name])

@@ -35,6 +35,7 @@ class Guide:
     on_array: bool = True
     on_both: bool = False
     check: str = ""  # must succeed on the active node
+    autostart: str = ""  # runs on each node, and lets udev start the storage, against the vendor's advice
     refusal: str = ""  # words of the refusal on the standby, if it does not name the active node
 
 
@@ -130,7 +131,11 @@ _DRBD = f"""
 
 GUIDES = {
     "system_id": Guide(
-        group(SERVICE, _volume_group("system_id"), _filesystem(VOLUME)), _in_volume(_XFS), _TAKE_VOLUME, _BY_NAME
+        group(SERVICE, _volume_group("system_id"), _filesystem(VOLUME)),
+        _in_volume(_XFS),
+        _TAKE_VOLUME,
+        _BY_NAME,
+        autostart=f"[ ! -e {VOLUME} ] || vgchange --setautoactivation y shared",
     ),
     "tagging": Guide(
         group(SERVICE, _volume_group("tagging"), _filesystem(VOLUME, "ext4")),
@@ -164,6 +169,7 @@ GUIDES = {
         "mdadm -A /dev/md0 -c /etc/db.conf && mount /dev/md0 /mnt",
         f"echo 'AUTO -all' > /etc/mdadm/mdadm.conf; echo 'ARRAY /dev/md0 UUID={_MD_UUID}' > /etc/db.conf",
         store="etcd",
+        autostart="cp /etc/db.conf /etc/mdadm/mdadm.conf",
     ),
     "iscsi": Guide(
         group(

@@ -21,6 +21,7 @@ _EXAMPLES = {
     "/dev/sdc": f"/dev/disk/by-id/wwn-{LEASE_WWN:#x}",
 }
 _FORGET = """
+enforcer setup --no-hold --yes
 systemctl -q --no-reload disable enforcerd; systemctl stop enforcerd enforcer-keeper; enforcerd --detach
 find /var/lib/enforcer /var/log/enforcer /run/enforcer /etc/enforcer/policy.d -xdev -type f -delete
 cp /root/enforcer.toml /etc/enforcer

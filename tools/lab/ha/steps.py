@@ -92,6 +92,25 @@ class Steps:
         late = [each for each in site.records(here)[known:] if each["kind"] in ("conflict", "adopt")]
         assert not late, f"the volume has outgrown its lease: {late}"
 
+    def rely_on_the_hold(self) -> None:
+        """Remove the settings that keep udev from starting the storage, and switch the hold on instead."""
+        site, (here, _) = self._site, self._roles
+        site.on_both(lambda node: site.sh(node, site.guide.autostart))
+        assert '"stacks": []' not in site.sh(here, "enforcer setup --hold --dry-run --json | python3 -m json.tool")
+        site.on_both(lambda node: site.sh(node, "enforcer setup --hold --yes; sync"))
+        self.check()
+
+    def boot_under_the_hold(self) -> None:
+        """Without the hold, udev would try to start the storage, and the gate would refuse that."""
+        site = self._site
+        self.lose_all_power()
+        for node in site.nodes:
+            boot = node.boot_id.replace("-", "")
+            records = [each for each in site.records(node) if each["boot_id"].replace("-", "") == boot]
+            assert any(each["kind"] == "hold" for each in records), f"{node.name} holds no disk"
+            assert not (refused := [each for each in records if each.get("effect") == "refuse"]), refused
+        site.sh(self._roles[1], "! ls /sys/block | grep -E '^(dm-|md)'")
+
     def use_by_hand_on_the_active_node(self) -> None:
         self._must_be_refused(self._roles[0], f"mount -o nouuid {_SNAPSHOT} /mnt", "own agent")
 
