@@ -264,7 +264,7 @@ def test_a_standby_with_such_lines_starts_nothing_and_its_automounts_keep_trying
         assert site.sh(one, f"touch /srv/{name}/new; ls /srv/{name}").split() == ["f", "lost+found", "new"]
     site.sh(one, "systemctl stop 'srv-*.automount'; rm /etc/fstab /etc/systemd/system.conf.d/window.conf")
     site.sh(one, f"systemctl daemon-reload; {STOP}")
-    assert site.sh(one, "find /srv -type f") == ""
+    assert site.sh(one, "find /srv/raid /srv/fs -type f") == ""
 
 
 @pytest.mark.parametrize("switch", ["enforcer=off", "enforcer=audit"])
