@@ -26,8 +26,7 @@ match = {{ device = ["wwn-{_WWN >> 8:#x}*"] }}
 def _measure(site: StackSite, node: Debian) -> dict[str, int]:
     found = {}
     for tool in ("dracut", "initramfs-tools"):
-        site.rebuild(node, tool)
-        found[f"bytes, {tool}"] = int(site.sh(node, f"stat -c %s {site.initramfs}"))
+        found[f"bytes, {tool}"] = site.rebuild(node, tool)
     site.switch_off(node)
     node.qemu, node.accel = (*(x for x in node.qemu if x not in ("-icount", "shift=0")), "-icount", "shift=0"), COUNTING
     state = site.boot(node)
