@@ -30,6 +30,10 @@ cd /; tar -cf /run/files.tar --ignore-failed-read etc/udev etc/lvm etc/mdadm etc
     etc/dracut* $(dpkg -L mount-enforcer | grep -E 'hold(\\.rules|\\.sh|/module-setup\\.sh)?$' | cut -c 2-) 2> /dev/null
 """
 _SETTINGS = re.compile(r".*(\.conf|/6[^/]*\.rules|local-block/mdadm|/dracut-lib\.sh)")
+_BOOTED = """
+systemctl is-system-running --wait; udevadm settle
+while systemctl -q is-active 'lvm-activate-*'; do sleep 1; done  # no target waits for LVM's own activations
+"""
 _TOLD = """
 systemctl --failed --no-pager; systemctl list-jobs --no-pager; cat /proc/mdstat; dmsetup ls
 cat /etc/udev/enforcer-hold.conf; enforcer status; enforcer audit | tail -n 20
@@ -115,7 +119,7 @@ class StackSite:
         self.lab.say(f"{node.name} boots with {node.append}")
         node.start(wait=False)
         Node.wait_up(node, 600)  # Debian's own method demands that no unit fails
-        return self.sh(node, "systemctl is-system-running --wait; udevadm settle", check=False)
+        return self.sh(node, _BOOTED, check=False)
 
     @contextmanager
     def writes_of(self, node: Debian) -> Iterator[dict[str, int]]:
