@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Measures the hold: the bytes that it adds to an initramfs, and the instructions of a boot with it and without it.
+"""Measures the hold: the bytes of its files in an initramfs, and the instructions of a boot with it and without it.
 
 One Debian 13 machine sees four enforced LUNs with a plain volume each, so both boots end with the same volumes active.
 QEMU counts the instructions from power-on until systemd and udev have nothing left to do.
@@ -7,8 +7,10 @@ QEMU counts the instructions from power-on until systemd and udev have nothing l
 
 from __future__ import annotations
 
+import re
 import sys
 
+from enforcer._hold import initramfs
 from tools.bench.path_length import COUNTING
 from tools.lab.debian import Debian
 from tools.lab.disk import SharedDisk
@@ -16,6 +18,7 @@ from tools.lab.stack_site import StackSite, stack_site
 
 _WWN = 0x5000C50015EA7400
 _LUNS = 4
+_TOOLS = ("dracut", "initramfs-tools")
 _POLICY = f"""[[rule]]
 id = "san"
 on = ["mount", "swap", "write-open", "dm-load", "loop"]
@@ -25,8 +28,9 @@ match = {{ device = ["wwn-{_WWN >> 8:#x}*"] }}
 
 def _measure(site: StackSite, node: Debian) -> dict[str, int]:
     found = {}
-    for tool in ("dracut", "initramfs-tools"):
-        found[f"bytes, {tool}"] = site.rebuild(node, tool)
+    for tool in _TOOLS:
+        site.rebuild(node, tool)
+        found[tool] = sum(map(len, initramfs.read(node.initramfs, re.compile(".*enforcer.*")).values()))
     site.switch_off(node)
     node.qemu, node.accel = (*(x for x in node.qemu if x not in ("-icount", "shift=0")), "-icount", "shift=0"), COUNTING
     state = site.boot(node)
@@ -49,8 +53,10 @@ def main() -> int:
         without = _measure(site, node)
         site.turn_hold_on(node)
         held = _measure(site, node)
-    for name, count in without.items():
-        print(f"{name}: {count:,} without the hold, {held[name] - count:+,} with it, ratio {held[name] / count:.4f}")
+    for tool in _TOOLS:
+        print(f"{tool}: {held[tool] - without[tool]:,} bytes more, before compression")
+    before, after = without["instructions"], held["instructions"]
+    print(f"instructions: {before:,} without the hold, {after:,} with it, ratio {after / before:.3f}")
     return 0
 
 

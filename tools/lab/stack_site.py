@@ -88,8 +88,8 @@ class StackSite:
             self.lab.say(f"{node.name}: {said}")
         return said
 
-    def rebuild(self, node: Debian, tool: str) -> int:
-        """Build the initramfs of a node's next boots from its files, and return its size. Raises ImageError.
+    def rebuild(self, node: Debian, tool: str) -> None:
+        """Build the initramfs of a node's next boots from its files. The host needs seconds. Raises ImageError.
 
         The guest's /boot gets it without its programs and drivers, because it would need minutes to receive those.
         """
@@ -99,7 +99,6 @@ class StackSite:
         node.initramfs.write_bytes(real_initramfs.with_agent(self.lab.kernel, made))
         settings = {path: (0o100644, data) for path, data in images_of_boot.read(node.initramfs, _SETTINGS).items()}
         node.put(self.initramfs, gzip.compress(initramfs.cpio(settings)))
-        return len(made)
 
     def turn_hold_on(self, node: Debian) -> None:
         """Do the first half of ``enforcer setup --hold``, which leaves the initramfs as it is."""
