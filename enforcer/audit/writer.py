@@ -12,6 +12,7 @@ aside here. If another one is full by then, its records are dropped: the beginni
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import queue
@@ -166,6 +167,9 @@ class AuditLog:
         if not line_digest:
             self._lose(1, "")
         self._publish(record, line_digest)
+        if line_digest and _must_last(record):
+            with contextlib.suppress(OSError):
+                os.fsync(self._fd)
 
     def _ready(self) -> bool:
         """Whether the log can be written, and everything lost so far has been said in it."""
@@ -311,6 +315,11 @@ class AuditLog:
     def _note(self, why: str) -> None:
         if why and why not in self._why and len(self._why) < 8:
             self._why.append(why)
+
+
+def _must_last(record: Mapping[str, object]) -> bool:
+    """Tell whether a record belongs to an emergency, which often ends with a power cut."""
+    return "user" in record or record.get("kind") in ("conflict", "start")
 
 
 def _comes_in_bursts(record: Mapping[str, object]) -> bool:

@@ -24,6 +24,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from enforcer.audit import _inbox
 from enforcer.cluster import _settling
 from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
@@ -52,6 +53,7 @@ from enforcer.daemon.queries import wiring as queries_wiring
 from enforcer.daemon.queries.verbs import Status
 from enforcer.daemon.reload import Configuration, Reload
 from enforcer.daemon.remembering import Remembering, unconfirmed
+from enforcer.daemon.reporting._command_notes import CommandNotes
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
@@ -176,7 +178,9 @@ async def put_together(
     selftest = SelftestVerb(devices, base.recorder, base.settings.paths, to_all(*features.on_kernel_event))
     reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder, pending.settings)
     health = health_wiring.wire(base, report, accept, status=status, reload=reload.answer)
-    control = _control(base, together(features, health, Feature(acting={"selftest": selftest.answer})))
+    notes = CommandNotes(Path(base.settings.paths.log_dir), base.recorder.log)
+    verbs = Feature(acting={"selftest": selftest.answer, _inbox.VERB: notes.take})
+    control = _control(base, together(features, health, verbs))
 
     # The start.
     for end in features.on_stop:
@@ -190,6 +194,7 @@ async def put_together(
         await begin()
     stack.push_async_callback(control.close)
     await control.start()
+    await notes.take()  # later commands reach the socket
     tasks.start(reconciler.run(), *(loop() for loop in features.loops))
     facts = {"policy": base.policy.now.digest, "store": base.store.name, "adopted": kernel.adopted}
     base.recorder.notice("start", f"enforcement {'went on' if kernel.adopted else 'began'}", facts)

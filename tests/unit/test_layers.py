@@ -39,6 +39,7 @@ MAY = {
     "_next_boot": {"model", "policy", "settings", "storage"},
     "_hold": {"model", "policy", "storage", "_next_boot"},
     "_control_client": {"model", "audit"},
+    "_command_log": {"model", "settings", "lost", "audit", "cluster", "_control_client"},
     "_planning": {
         "model",
         "policy",
@@ -56,6 +57,7 @@ MAY = {
     "ways_out": {"model", "policy", "settings", "lost", "cluster", "kernel", "storage"},
     "workflow": {"model", "policy", "settings", "lost", "audit", "cluster", "kernel", "storage"},
     "daemon": {
+        "_command_log",
         "",
         "model",
         "policy",
@@ -74,6 +76,7 @@ MAY = {
     },
     "keeper": {"", "model", "policy", "settings", "lost", "cluster", "kernel"},
     "install": {
+        "_command_log",
         "model",
         "policy",
         "settings",
@@ -92,6 +95,7 @@ MAY = {
     "boot": {"model", "audit", "install", "cli", "_next_boot", "_hold", "_control_client"},
     "chart": {"model", "policy", "settings", "cluster", "kernel", "install", "cli", "_next_boot", "_control_client"},
     "cli": {
+        "_command_log",
         "",
         "client",
         "model",

@@ -20,6 +20,7 @@ from enforcer.audit.buildid import BuildIds, Pending
 from enforcer.audit.journal import Journal
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
+from enforcer.daemon.reporting._command_notes import wait_for_command
 from enforcer.daemon.reporting.tally import Tally
 from enforcer.kernel.selftest import RECORD
 from enforcer.linux.accounts import group_id
@@ -138,6 +139,7 @@ def recording(
 ) -> Iterator[Recorder]:
     """The audit log of this node. Its last record is that the daemon has stopped, and whether the gate stays."""
     path, origin = Path(settings.paths.log_dir) / "audit.jsonl", audit_record.Origin(me.node, me.boot_id)
+    wait_for_command(Path(settings.paths.run_dir))
     recorder = Recorder(path, origin, group_id(settings.daemon.group), judged=judged, journal=journal)
     try:
         yield recorder

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""A command gets its note into the log, whoever writes that at the moment."""
+
+import asyncio
+import json
+import os
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from enforcer._command_log import record
+from enforcer.audit import _inbox
+from enforcer.audit.record import Origin, notice
+from enforcer.audit.verify import verify
+from enforcer.audit.writer import AuditLog
+from enforcer.daemon import control, lock
+from enforcer.daemon.reporting._command_notes import CommandNotes
+from enforcer.linux import _login
+from enforcer.settings import Settings
+
+ORIGIN = Origin("node-1", "boot")
+
+
+@pytest.fixture
+def settings(tmp_path):
+    plain = Settings()
+    return replace(plain, paths=replace(plain.paths, run_dir=str(tmp_path), log_dir=str(tmp_path)))
+
+
+def verified(settings):
+    lines = Path(settings.paths.log_dir, "audit.jsonl").read_bytes().splitlines(keepends=True)
+    assert verify(lines).ok
+    return [json.loads(line) for line in lines]
+
+
+def test_commands_at_once_without_a_daemon_make_one_chain(settings):
+    with ThreadPoolExecutor() as pool:
+        assert set(pool.map(lambda n: record(settings, "off", "off", {"n": n}), range(4))) == {""}
+    assert sorted(each["n"] for each in verified(settings) if each["user"]) == [0, 1, 2, 3]
+
+
+def test_a_command_that_holds_the_daemons_lock_writes_its_note(settings, tmp_path):
+    with lock.held(tmp_path):
+        assert record(settings, "detach", "detached") == ""
+    assert [each["kind"] for each in verified(settings)] == ["detach"]
+
+
+def test_no_command_writes_beside_a_daemon_that_does_not_listen_yet(settings, tmp_path):
+    with lock.held(tmp_path):
+        (tmp_path / lock.LOCK).write_text(f"{os.getpid() + 1}\n")
+        assert record(settings, "on", "on") == ""
+    assert not (tmp_path / "audit.jsonl").exists()
+
+
+@pytest.mark.parametrize("older", [False, True])
+def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(settings, tmp_path, older, monkeypatch):
+    async def daemon():
+        log = AuditLog(tmp_path / "audit.jsonl", ORIGIN)
+        verbs = {} if older else {_inbox.VERB: CommandNotes(tmp_path, log).take}
+        server = control.Control(tmp_path / "control.sock", reading={}, acting=verbs, audit=log, group=None)
+        await server.start()
+        log.submit(notice(ORIGIN, "start", ""))
+        assert await asyncio.to_thread(record, settings, "on", "on") == ""
+        log.submit(notice(ORIGIN, "stop", ""))
+        await server.close()
+        log.close()
+
+    monkeypatch.setattr(control, "_uid", lambda _: 0)
+    asyncio.run(daemon())
+    record(settings, "off", "off")
+    times = {each["kind"]: each["boot_ns"] for each in verified(settings)}
+    assert list(times) == (["start", "stop", "on", "off"] if older else ["start", "on", "stop", "off"])
+    assert times["on"] < times["stop"]
+
+
+def test_a_log_that_cannot_be_written_gives_a_sentence(settings, tmp_path):
+    (tmp_path / "audit.jsonl").mkdir()
+    assert "not in the audit log" in record(settings, "off", "off")
+
+
+@pytest.mark.parametrize(("loginuid", "shell", "found"), [(54321, 0, 54321), (2**32 - 1, 54322, 54322), (None, 0, 0)])
+def test_the_login_user_is_found_through_sudo(tmp_path, loginuid, shell, found):
+    for pid, uid in ((3, 0), (2, shell), (1, 0)):
+        (tmp_path / str(pid)).mkdir()
+        (tmp_path / f"{pid}/status").write_text(f"PPid:\t{pid - 1}\nUid:\t{uid}\t0\t0\t0\n")
+    if loginuid:
+        (tmp_path / "3/loginuid").write_text(str(loginuid))
+    assert _login.facts(3, tmp_path) == {"user": f"uid {found}" if found else "root", "login_uid": found}
+    assert _login.facts(4, tmp_path) == {}
