@@ -16,7 +16,6 @@ from enforcer.model.errors import StoreUnavailable
 
 log = logging.getLogger(__name__)
 POLL_S = 1.0  # between looks whether this host is still in the lock space
-_CANNOT_JOIN = "cannot join"
 _MAP_S = 30.0  # for multipathd to create the map
 _PATHS_S = 30.0  # between looks at the device that sanlock has open
 _OTHERWISE = "sanlock is in this lock space by another device or host id; undo that change in [store], or reboot"
@@ -68,7 +67,7 @@ class Joining:
             return
         if result not in _PASSING:
             why = _OTHERWISE if result == -errno.EINVAL else meaning(result)
-            self._failure = f"{_CANNOT_JOIN} as host id {space.host_id}: {why}"
+            self._failure = f"cannot join as host id {space.host_id}: {why}"
             self.lasting_failure = "" if result == _TIMED_OUT else self._failure
         self._tell(self._failure or "joins")
 
@@ -85,7 +84,7 @@ class Joining:
 
     def _tell(self, trouble: str) -> None:
         if trouble != self.trouble:
-            level = logging.WARNING if trouble.startswith(_CANNOT_JOIN) else logging.INFO
+            level = logging.WARNING if trouble and trouble == self._failure else logging.INFO
             log.log(level, "lock space %s: %s", self._space.name, trouble or "joined")
         self.trouble = trouble
         if trouble != self.lasting_failure:

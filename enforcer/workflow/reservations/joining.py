@@ -84,6 +84,10 @@ class Step:
     drain: bool = False  # reset the LUN at the end, for keys that no barred member has
 
 
+class BesideUnreserved(Step):
+    """The end of a join while another node writes without a reservation. That cause comes and goes."""
+
+
 def done(progress: Progress, step: Step, key: int, aborted: Iterable[int]) -> Progress:
     """The progress after a step under ``key``. ``aborted``: the aborts that were answered with success.
 
@@ -273,7 +277,7 @@ def _against_reserving(
             return Step(End.REFUSED, f"{lease.holder.node} has its lease now")
         idle, holds = member is None or member.role is Role.IDLE, member is not None and member.key == report.holder
         if (anew or holds) and idle and lease.guarantee is not Guarantee.RESERVATION:
-            return Step(End.UNFIT, f"{lease.holder.node} {WITHOUT}")
+            return BesideUnreserved(End.UNFIT, f"{lease.holder.node} {WITHOUT}")
     for member in others.members:
         if member.role is Role.WRITER and not report.type and member.key not in report.keys:
             return Step(End.UNFIT, f"the reservation of {member.node} has vanished")

@@ -75,6 +75,7 @@ class Reservations:
         self.paths = MapPaths(disks, multipathd, luns.place, self._used, notice=notice)
         self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
+        self._passing: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[Step]] = {}
         self._untidy: set[str] = set()
@@ -142,12 +143,14 @@ class Reservations:
             if not named:
                 self.trouble.pop(lun, None)
                 self._recorded.pop(lun, None)
+                self._passing.discard(lun)
                 continue
             member = self.member(lun)
             if in_use:
                 self._troubled(lun, IN_USE)
             elif member.in_use() and member.role is not Role.WRITER:
-                self._troubled(lun, self.trouble.get(lun) or IN_USE)  # that use may have had its lease first
+                # That use may have had its lease first.
+                self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
             else:
                 try:
                     if refusal := await self._try(member, shared=any(r.path for r in wanted if r.lun == lun)):
@@ -225,8 +228,8 @@ class Reservations:
         lun = lease.resource.lun
         if not self.wanted or any(each.mode is not Mode.PR for each in others):
             return
-        if self._recorded.get(lun, "").endswith(joining.WITHOUT):
-            del self._recorded[lun]  # that cause comes and goes, so the next use is news
+        if lun in self._passing:
+            self._recorded.pop(lun, None)  # that cause comes and goes, so the next use is news
         member = self._members.get(lun)
         unsure = self._luns.may_be_ours(lun) and (member is None or not member.known)
         if lease.guarantee is Guarantee.RESERVATION or unsure or (member is not None and member.entry is not None):
@@ -297,12 +300,12 @@ class Reservations:
     async def _try(self, member: Membership, *, shared: bool) -> str:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
-        needed = ""
+        needed = writer = ""
         if (trouble or shared) and member.role is not Role.WRITER:
             roster = await member.read()
-            trouble = trouble or joining.unreserved_writer(roster, member.me)
+            trouble = trouble or (writer := joining.unreserved_writer(roster, member.me))
             needed = trouble and joining.needs_reservation(roster, member.me)
-        self._troubled(member.lun, trouble)
+        self._troubled(member.lun, trouble, passes=bool(writer))
         return needed and f"{member.lun} cannot be reserved: {trouble}; and {needed}"
 
     async def _join(self, member: Membership, leases: list[Lease]) -> str:
@@ -313,7 +316,7 @@ class Reservations:
             async with member.lock:
                 step = await member.pursue(goal)
                 if step.end is End.UNFIT:
-                    await self._do_without(member, step.why)
+                    await self._do_without(member, step)
         except EnforcerError as error:
             return why(error)
         trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)
@@ -322,9 +325,9 @@ class Reservations:
             await self._devices.look_at(loading)
         return trouble
 
-    async def _do_without(self, member: Membership, reason: str) -> None:
+    async def _do_without(self, member: Membership, step: Step) -> None:
         """The use goes on, so its lease must not promise a reservation. Raises StoreUnavailable."""
-        self._troubled(member.lun, reason)
+        self._troubled(member.lun, step.why, passes=isinstance(step, joining.BesideUnreserved))
         if member.role is not Role.WRITER:
             await member.change(partial(_lowered, member.me))
             await member.leave()
@@ -350,7 +353,8 @@ class Reservations:
         kind = member.ports.kind(shared=shared)
         return Goal(member.newcomer(), kind, victims=frozenset(victims), nvme=member.ports.nvme)
 
-    def _troubled(self, lun: str, trouble: str) -> None:
+    def _troubled(self, lun: str, trouble: str, *, passes: bool = False) -> None:
+        (self._passing.add if passes else self._passing.discard)(lun)
         if trouble and trouble != self.trouble.get(lun):
             log.warning("%s: no reservation is used: %s", lun, trouble)
         if trouble and trouble != self._recorded.get(lun):

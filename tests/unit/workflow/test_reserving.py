@@ -310,6 +310,16 @@ async def test_a_lun_is_not_reserved_under_a_node_that_uses_a_part_without_a_res
 
 
 @story
+async def test_each_use_beside_an_unreserved_writer_is_recorded_in_any_words(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("enforcer.workflow.reservations.joining.unreserved_writer", lambda *_: "another node writes")
+    node = world.node("node-2", "map")
+    for _ in range(2):
+        assert await node.mount(P2) == ""
+        await node.umount(P2)
+    assert len(node.noticed("unreserved")) == 2
+
+
+@story
 async def test_a_node_with_a_cluster_filesystem_is_evicted_only_by_force(world: World) -> None:
     one, two = world.node("node-1", "map"), world.node("node-2", "map")
     assert [await one.mount(mode=Mode.CW), await two.mount(mode=Mode.CW)] == ["", ""]
