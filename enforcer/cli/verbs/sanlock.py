@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from argparse import Namespace
+from pathlib import Path
 
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
@@ -20,6 +21,7 @@ SUMMARY, EXAMPLE, arguments = VERBS["sanlock"]  # 0.1.0 had them here
 
 def run(options: Namespace, output: Output) -> int:
     from enforcer.cluster.sanlock import initialise
+    from enforcer.install.pair import _links
     from enforcer.settings import load
 
     store = load(options.config, as_written=True).store
@@ -29,5 +31,7 @@ def run(options: Namespace, output: Output) -> int:
         output.json({"schema": 1, "device": shown, "cluster": store.cluster})
         return Exit.OK
     output.line(f"{shown} holds the leases of the cluster {for_terminal(store.cluster)} now")
-    output.line(f'  on every node: [store] kind = "sanlock", device = "{shown}", and a host_id of its own')
+    link = _links.own_link(str(Path(options.device).absolute())) or options.device
+    nodes = "every other node" if store.device == link else "every node"
+    output.line(f'  on {nodes}: [store] kind = "sanlock", device = "{for_terminal(link)}", and a host_id of its own')
     return Exit.OK

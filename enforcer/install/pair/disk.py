@@ -12,6 +12,7 @@ from shlex import quote
 
 from enforcer.cluster.sanlock import records
 from enforcer.cluster.sanlock.area import Area, Delta
+from enforcer.install.pair import _links
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.resource import Device
 from enforcer.policy import spellings
@@ -39,10 +40,11 @@ def check_place(disk: Device, devices: Sequence[Device], masks: Sequence[str]) -
 
 
 def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
-    """Find a name that means the same disk after a reboot, and never one of its paths."""
-    node = (root / "dev" / disk.name).resolve()
-    links = sorted(link.name for link in (root / "dev/disk/by-id").glob("*") if link.resolve() == node)
-    of_map = [name for name in links if name.startswith("dm-uuid-")]  # at boot, a path has the other links first
+    """Find a name that means the same disk after a reboot, and never one of its paths. With a WWN, no copy has it."""
+    if own := _links.own_link(f"/dev/{disk.name}", root):
+        return own
+    links = _links.names(f"/dev/{disk.name}", root)
+    of_map = [name for name in links if name.startswith("dm-uuid-")]
     if of_map and not typed.startswith(("/dev/mapper/", "/dev/disk/by-id/dm-")):
         return f"/dev/disk/by-id/{of_map[0]}"
     if typed.startswith(("/dev/disk/", "/dev/mapper/")):
@@ -50,7 +52,7 @@ def lasting_name(typed: str, disk: Device, root: Path = Path("/")) -> str:
     if not links:
         hint = "give the disk a WWN or a serial number, or name a link of it below /dev/disk"
         raise UsageError(f"{typed} may be another disk after a reboot, and has no link in /dev/disk/by-id", hint=hint)
-    return "/dev/disk/by-id/" + min(links, key=lambda name: (not name.startswith("wwn-"), name))
+    return f"/dev/disk/by-id/{links[0]}"
 
 
 def is_blank(area: Area, node: str, host_id: int, *, joined_before: bool) -> bool:
