@@ -12,6 +12,7 @@ import socket
 from collections.abc import Iterator, Mapping
 
 from enforcer.audit.loose import mapping, number, text
+from enforcer.linux._switch import start_advice
 from enforcer.model.errors import EnforcerError, Exit, NotListening, NotRunning, PermissionRefused
 from enforcer.model.escape import to_json
 from enforcer.model.places import CONTROL_SOCKET
@@ -72,7 +73,7 @@ class Client:
                         yield _parsed(line)
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise NotListening(
-                f"enforcerd is not running: nobody listens at {self._path}", hint="systemctl start enforcerd"
+                f"enforcerd is not running: nobody listens at {self._path}", hint=start_advice()
             ) from error
         except PermissionError as error:
             raise PermissionRefused(

@@ -53,6 +53,18 @@ def warning_for(hint: str) -> str:
     return warning(" and ".join(nodes) or "the node") if "fence confirm" in hint else ""
 
 
+def of_hint(hint: str) -> list[str]:
+    """The lines of a hint. The warning guards the step that fences, and the steps before that need none.
+
+    A hint may come from a daemon of any version, so only the command itself tells that it needs the warning.
+    """
+    fences = re.search("fence confirm|kubectl taint", hint)
+    if not (fences and (said := warning_for(hint))):
+        return [f"hint: {hint}"] if hint else []
+    before, _, lead = hint[: fences.start()].rpartition("; ")
+    return [*of_hint(before), said, f"hint: {lead}{hint[fences.start() :]}"]
+
+
 def left_reservation(told: Mapping[str, object]) -> str:
     """The sentence for an entry of ``reservations_left``."""
     return f"{loose.text(told, 'lun')}: {loose.text(told, 'why', 1024)}; {loose.text(told, 'remedy', 1024)}"

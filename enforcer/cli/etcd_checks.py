@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer._next_boot.check import Site, early_uses
-from enforcer.cli import node_checks
-from enforcer.linux.distribution import text_of
+from enforcer.cli import node_checks, starting
 from enforcer.model.errors import BadConfiguration, EnforcerError, PrerequisiteMissing, StoreUnavailable
 from enforcer.model.findings import some
 from enforcer.model.lease import Holder
@@ -31,8 +30,7 @@ def kernel(*, loaded: bool) -> None:
     from enforcer.kernel import prerequisites, trial
     from enforcer.kernel.selftest import full
 
-    if "enforcer=off" in text_of(Path("/proc/cmdline")).split():
-        raise PrerequisiteMissing("this machine was booted with enforcer=off", hint="boot it without that option")
+    starting.check_switched_on()
     found = prerequisites.check()
     for item in (*found, *([] if loaded else trial.check(found))):
         if not item.ok:
@@ -57,7 +55,7 @@ def store(chosen: Settings) -> Visit:
     except StoreUnavailable as error:
         if error.hint in ("", _DOCTOR):  # that would try the old settings
             error.hint = "check the URLs, and that most members of etcd run: etcdctl endpoint health --cluster"
-        if "peer" not in error.hint and any(url.rstrip("/").endswith(":2380") for url in chosen.store.endpoints):
+        if any(url.rstrip("/").endswith(":2380") for url in chosen.store.endpoints):
             # Peers may have an authority of their own, and then TLS fails before etcd can tell.
             error.hint = f"2380 is usually etcd's peer port, so try the client port, 2379; otherwise: {error.hint}"
         raise

@@ -99,15 +99,13 @@ def _failed(error: EnforcerError, *, debug: bool) -> int:
 
 def complain(error: EnforcerError, stream: TextIO) -> None:
     """One sentence, one hint. Only lists of mistakes have more lines."""
-    from enforcer.cli.advice import warning_for
+    from enforcer.cli.advice import of_hint
     from enforcer.model.escape import for_terminal
 
     for line in str(error).splitlines() or [type(error).__name__]:
         stream.write(f"enforcer: {for_terminal(line, 2048)}\n")
-    if warning := warning_for(error.hint):
-        stream.write(f"  {for_terminal(warning)}\n")
-    if error.hint:
-        stream.write(f"  hint: {for_terminal(error.hint, 2048)}\n")
+    for line in of_hint(error.hint):
+        stream.write(f"  {for_terminal(line, 2048)}\n")
 
 
 if __name__ == "__main__":

@@ -20,9 +20,9 @@ from enforcer import settings
 from enforcer._control_client import Client
 from enforcer._planning import _boot_check, find_device, this_node
 from enforcer.audit.loose import mapping, text
-from enforcer.cli import _hold, _sanlock_checks, confirm_cluster
+from enforcer.cli import _hold, _sanlock_checks, confirm_cluster, starting
 from enforcer.cli.output import Output
-from enforcer.install.pair import disk, settings_file
+from enforcer.install.pair import _links, disk, settings_file
 from enforcer.install.pair.services import START_OURS, Command, Services
 from enforcer.install.pair.settings_file import IO_TIMEOUT_S, Edit
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
@@ -49,6 +49,7 @@ class Step:
 def run(options: Namespace, output: Output, services: Services | None = None) -> int:
     """Returns the exit code. Raises EnforcerError."""
     _check_options(options)
+    starting.check_switched_on()
     services = services or Services()
     now = settings.load(as_written=True)
     io_timeout_s = _io_timeout_s(options, now)
@@ -56,6 +57,7 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     warnings = [
         services.check(),
         *(f"{what}; {remedy}." for what, remedy in _sanlock_checks.of_version(services.runner)),
+        *(f"{what}; {remedy}." for what, remedy in _links.warnings(device)),
         *_boot_check.warnings_of(replace(now, store=replace(now.store, kind=StoreKind.SANLOCK))),
     ]
     steps = _plan(device, options, now, services)
@@ -93,7 +95,8 @@ def run(options: Namespace, output: Output, services: Services | None = None) ->
     if options.host_id == disk.FIRST_HOST:
         masks = [word for mask in options.reserve for word in ("--reserve", mask)]
         timeout = ["--io-timeout", f"{io_timeout_s}s"] if io_timeout_s != IO_TIMEOUT_S else []
-        command = shlex.join(["enforcer", "setup", "--pair", device, "--host-id", "2", *masks, *timeout])
+        link = _links.own_link(device) or device
+        command = shlex.join(["enforcer", "setup", "--pair", link, "--host-id", "2", *masks, *timeout])
         output.line(f"On the other node, unless you have done so:\n    {for_terminal(command, 4096)}")
     return Exit.OK
 
@@ -104,7 +107,7 @@ def choose_disk(typed: str, masks: Sequence[str], now: Settings) -> str:
     found = find_device.find(typed, devices, wildcards=False)
     disk.check_place(found, devices, masks)
     if now.store.device and Path(now.store.device).resolve() == Path("/dev", found.name):
-        return now.store.device
+        return now.store.device  # under another name, the restarted daemon could not join sanlock's lock space
     return disk.lasting_name(typed, found)
 
 

@@ -8,10 +8,11 @@ import re
 from pathlib import Path
 
 from enforcer.linux import mountinfo, selinux
+from enforcer.linux._switch import start_advice
 from enforcer.model.escape import from_bytes
 
 NAME = "SELinux label"
-_REMEDY = "systemctl restart enforcerd; if its journal then says that the label failed, allow it in the SELinux policy"
+_REMEDY = "if its journal then says that the label failed, allow it in the SELinux policy"
 
 
 def finding(run_dir: Path, mounts: Path = mountinfo.OWN) -> tuple[bool, str, str] | None:
@@ -30,4 +31,5 @@ def finding(run_dir: Path, mounts: Path = mountinfo.OWN) -> tuple[bool, str, str
     if label := re.search(rb'(?:^|,)context=("[^"]*"|[^,]*)', found[-1].options):
         return True, f"{mode}, and the upcall mount is {from_bytes(label[1])}", ""
     harm = f"some confined callers {'are' if policy.enforcing else 'would be'} refused free disks"
-    return not policy.enforcing, f"{mode}, and the upcall mount has no label: {harm}", _REMEDY
+    restart = start_advice(usual="systemctl restart enforcerd")
+    return not policy.enforcing, f"{mode}, and the upcall mount has no label: {harm}", f"{restart}; {_REMEDY}"

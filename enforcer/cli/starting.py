@@ -10,6 +10,7 @@ from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, text
 from enforcer.install import units
 from enforcer.install.pair.services import OURS, Runner
+from enforcer.linux import _switch
 from enforcer.model.errors import EnforcerError, NotListening, PrerequisiteMissing
 from enforcer.settings import StoreKind
 
@@ -19,8 +20,17 @@ _AT_WORK = {  # after "systemctl enable --now enforcerd"; the keeper brings the 
 }
 
 
+def check_switched_on() -> None:
+    """Raises PrerequisiteMissing if systemd would skip the daemon. A set-up would wait for it in vain."""
+    if _switch.booted_off():
+        raise PrerequisiteMissing("this machine was booted with enforcer=off", hint=_switch.start_advice())
+    if _switch.is_off():
+        raise PrerequisiteMissing("the gate is switched off on this node", hint=_switch.start_advice())
+
+
 def check_units(runner: Runner) -> None:
     """Raises PrerequisiteMissing unless systemd can start all of our units."""
+    check_switched_on()
     for name in OURS:
         state = runner(("systemctl", "show", "--value", "-p", "LoadState", name))[1]
         if state != "loaded":

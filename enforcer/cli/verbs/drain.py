@@ -79,7 +79,7 @@ def run(options: Namespace, output: Output) -> int:
         causes = "; ".join(said)
         raise EnforcerError(
             f"not released within {options.wait:g} s: {', '.join(left)}{f' ({causes})' if causes else ''}",
-            hint="enforcer uses DEVICE shows who uses it; once this node is off, another needs enforcer fence confirm",
+            hint="enforcer uses DEVICE shows who uses it; end that use, or a shutdown may leave its lease stranded",
         )
     output.line("no lease is held here" if reserved or unknown else "nothing is held here")
     return Exit.OK

@@ -8,13 +8,14 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Mapping
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from enforcer._control_client import Client
 from enforcer._planning.find_device import find, find_among
 from enforcer.audit.loose import mappings, text
 from enforcer.cli.output import Output
-from enforcer.model.errors import Exit, PermissionRefused, UsageError
+from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 from enforcer.model.resource import Device
 
@@ -40,7 +41,7 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json({"schema": 1, **data})
     else:
-        _show(data, output)
+        _show(data, output, getattr(options, "config", None))
     return Exit.OK if data.get("fit") is True else Exit.FAILURE
 
 
@@ -73,7 +74,20 @@ def _lun(options: Namespace, device: Device) -> str:
     return device.resources[0].lun
 
 
-def _show(data: Mapping[str, object], output: Output) -> None:
+def _is_set(lun: str, config: Path | None, *, persists: bool) -> bool:
+    """True if this node's settings reserve the LUN already."""
+    from enforcer import settings
+    from enforcer.policy import spellings
+
+    try:
+        lost = settings.load(config, fencing=False).lost
+    except EnforcerError:
+        return False
+    is_named = any(fnmatchcase(lun, mask) for mask in spellings.masks(lost.reservation)[0])
+    return is_named and (persists or lost.reservation_volatile)
+
+
+def _show(data: Mapping[str, object], output: Output, config: Path | None) -> None:
     from enforcer.cli import narrow
     from enforcer.cli.render import cell
 
@@ -100,6 +114,9 @@ def _show(data: Mapping[str, object], output: Output) -> None:
         output.line("It has passed only for use as a whole: not for partitions, volumes or a cluster filesystem.")
     if data.get("persists") is not True:
         output.line(_VOLATILE)
+    if _is_set(lun, config, persists=data.get("persists") is True):
+        output.line("The settings of this node name it already. Test it on the other nodes too.")
+        return
     output.line("Test it on each node. Then add this to /etc/enforcer/enforcer.toml on all, and restart enforcerd:\n")
     for line in str(data.get("setting", "")).splitlines():
         output.line(for_terminal(line, 1024))

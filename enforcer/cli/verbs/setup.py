@@ -15,11 +15,13 @@ from enforcer.cli import boot_option, completions
 from enforcer.cli.output import Output
 from enforcer.install import layout, units
 from enforcer.install.node import Root
+from enforcer.linux._switch import start_advice
 from enforcer.model.errors import EnforcerError, Exit, PermissionRefused, UsageError
 from enforcer.model.escape import for_terminal
 
 _OF_ETCD = ("cluster", "new", "ca", "cert", "key", "server_name", "username", "password_file", "dry_run")
 _VENV = "python3 -m venv /opt/mount-enforcer, and install it there"
+_WHILE_OFF = "Nothing was started, and the gate is switched off. Before you go on: {}"
 _NEXT = f"""Nothing was started. With etcd, go on with:
   enforcer setup --etcd URL... --cluster NAME
 Otherwise edit /etc/enforcer/enforcer.toml, write a policy, and then:
@@ -102,7 +104,8 @@ def _put_files(options: Namespace, output: Output) -> int:
     for word, what in root.done:
         output.line(f"{word:<7}{for_terminal(what, 1024)}")
     if not options.root:
-        output.line(_NEXT)
+        first = start_advice(usual="")
+        output.line(_WHILE_OFF.format(first) if first else _NEXT)
         for name in units.requiring("enforcerd") if units.has_systemd() else ():
             output.line(f"But that would restart {for_terminal(name)} too. First {units.NOT_REQUIRES}.")
     return Exit.OK

@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Advice fits the moment."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+from lab_day import enforcer
+
+from enforcer.cli import starting
+from enforcer.linux import _switch
+from enforcer.model.errors import PrerequisiteMissing
+
+
+def test_a_busy_drain_names_the_users_and_does_not_say_to_switch_the_node_off(daemon):
+    me = {"node": "node-1", "boot_id": "1"}
+    daemon.replies["who"] = {**me, "leases": [{"resource": "wwn-0x5a", "holder": me}]}
+    said = enforcer("--socket", daemon.path, "drain", "--wait", "0")
+    assert said.code == 1 and "enforcer uses" in said.err and " off" not in said.err
+
+
+@pytest.mark.parametrize("step", ["enforcer fence confirm n --boot-id 1", "or switch it off, and fence confirm"])
+def test_the_warning_stands_before_the_step_of_a_daemons_hint_that_fences(daemon, step):
+    daemon.replies["node-list"] = {"ok": False, "error": "no", "hint": f"repair the agent; {step}"}
+    _, first, warning, last = enforcer("--socket", daemon.path, "node", "list").err.splitlines()
+    assert first.endswith("repair the agent") and warning.endswith("only then:") and last.endswith(step)
+
+
+@pytest.mark.parametrize(
+    ("files", "advice"),
+    [
+        ({}, "systemctl start enforcerd"),
+        ({"proc/cmdline": "enforcer=audit enforcer.hold=off"}, "systemctl start enforcerd"),
+        ({_switch.OFF: ""}, "enforcer on"),
+        ({_switch.OFF: "", "proc/cmdline": 'enforcer="off" enforcer=audit'}, "reboot without enforcer=off"),
+    ],
+)
+def test_no_start_is_advised_that_systemd_would_skip(tmp_path, files, advice):
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True)
+        (tmp_path / name).write_text(text)
+    assert _switch.start_advice(tmp_path) == advice
+
+
+@pytest.mark.parametrize(("state", "advice"), [("is_off", "enforcer on"), ("booted_off", "reboot without")])
+def test_while_off_commands_say_how_to_switch_on_and_no_set_up_begins(tmp_path, monkeypatch, state, advice):
+    monkeypatch.setattr(_switch, state, lambda *_: True)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    for words in (["drain"], ["setup", "--pair", tmp_path / "disk", "--host-id", "1", "--reserve", "wwn-0x5a"]):
+        assert f"hint: {advice}" in enforcer("--socket", tmp_path / "none", *words).err
+    with pytest.raises(PrerequisiteMissing):
+        starting.check_units(lambda _: (0, "loaded"))
+
+
+@pytest.mark.parametrize(("mask", "advised"), [("wwn-0x5*", False), ("wwn-0x6*", True)])
+def test_a_test_of_reservations_advises_only_a_setting_that_is_missing(tmp_path, monkeypatch, daemon, mask, advised):
+    store = '[store]\nkind = "sanlock"\nhost_id = 1\ndevice = "/dev/sdx"\n'
+    (file := tmp_path / "enforcer.toml").write_text(f'{store}[lost]\nreservation = ["{mask}"]\n')
+    monkeypatch.setattr("enforcer.settings.DEFAULT_PATH", str(file))
+    lun = "wwn-0x5000c50015ea71ac"
+    daemon.replies["who"] = {"devices": [{"name": "sdy", "dev": "65:128", "resources": [lun], "aliases": [lun]}]}
+    daemon.replies["reservation-test"] = {"lun": lun, "fit": True, "persists": True}
+    said = enforcer("--socket", daemon.path, "reservation", "test", lun)
+    assert said.code == 0 and ("add this" in said.out) == advised
