@@ -212,16 +212,20 @@ def read(path: Path = FSTAB, resolve: Callable[[str], str] = os.path.realpath) -
 def read_crypttab(path: Path = CRYPTTAB) -> list[Line]:
     """Read crypttab. A node may have none, and often only root may read it."""
     try:
-        texts = os.fsdecode(path.read_bytes()).split("\n")
+        return parse_crypttab(path.read_bytes())
     except OSError:
         return []
+
+
+def parse_crypttab(data: bytes) -> list[Line]:
+    """List the lines in their order. Any bytes may be given. As for systemd, only blanks of ASCII end a field."""
     lines = []
-    for number, text in enumerate(texts, 1):
-        fields = tuple(text.partition("\0")[0].split()[:4])
+    for number, text in enumerate(data.split(b"\n"), 1):
+        fields = tuple(map(os.fsdecode, text.partition(b"\0")[0].split()[:4]))
         if len(fields) < 2 or fields[0].startswith("#"):
             continue
         name, source, key, listed = (*fields, "", "")[:4]
-        options = listed.split(",")
+        options = listed.strip().split(",")  # our own option counts also before a no-break space
         for file in (key, *(option.removeprefix("header=") for option in options)):
             if device := _device(file.partition(":")[2]):  # systemd mounts it only for this line
                 options.append(f"x-systemd.requires={device}")

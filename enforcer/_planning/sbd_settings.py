@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
+from enforcer.model import _pasted
+
 FILES = ("/etc/default/sbd", "/etc/sysconfig/sbd")
 
 _QUOTED = r"""'[^']*'|"(?:[^"\\]|\\.)*\""""
@@ -58,7 +60,8 @@ def parse(data: bytes) -> Iterator[Named | Unclear]:
             before = values[name][1] if line["more"] and name in values else ""
             values[name] = (number, before + _SPECIAL.sub(partial(_meaning, values), _EXPORT.sub("", line["value"])))
         elif "SBD_DEVICE" in line["rest"] and not _HARMLESS.fullmatch(line["rest"]):
-            yield Unclear(number, 'this is not a plain assignment; write SBD_DEVICE="/dev/disk/by-id/..."')
+            why = 'this is not a plain assignment; write SBD_DEVICE="/dev/disk/by-id/..."'
+            yield Unclear(number, _of_pasted(line["rest"].partition("#")[0]) or why)
         number += line[0].count("\n")
     number, value = values.get("SBD_DEVICE", (0, ""))
     yield from (_checked(number, part.strip()) for part in value.split(";") if part.strip())
@@ -78,7 +81,14 @@ def _meaning(values: dict[str, tuple[int, str]], found: re.Match[str]) -> str:
     return text[1].strip("\n")
 
 
+def _of_pasted(text: str) -> str:
+    odd = _pasted.first(text)
+    return odd and f"it has {_pasted.named(odd)}; {_pasted.remedy(odd)}"
+
+
 def _checked(line: int, path: str) -> Named | Unclear:
+    if not re.fullmatch(r"/dev/disk/by-(part)?label/\S+", path) and (why := _of_pasted(path)):
+        return Unclear(line, why)
     if re.search("[$`]", path):
         return Unclear(line, f"{path} needs a shell to expand it; write the path itself")
     if re.search("[\"'\n]", path):

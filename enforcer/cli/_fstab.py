@@ -14,10 +14,10 @@ from pathlib import Path
 from shlex import quote
 
 from enforcer import settings
-from enforcer._next_boot import tables
-from enforcer._next_boot.check import COMMAND, EarlyUse, needs_lease
+from enforcer._next_boot import garbled, tables
+from enforcer._next_boot.check import COMMAND, EarlyUse, Finder, needs_lease
 from enforcer._next_boot.cycles import early_followers
-from enforcer._next_boot.edit import with_option
+from enforcer._next_boot.edit import reads_back, with_option
 from enforcer._planning import _boot_check, this_node
 from enforcer._planning.sharing import Sharing
 from enforcer._planning.this_node import ThisNode
@@ -95,8 +95,13 @@ def _plan(
     def is_guarded(device: Device, line: tables.Line) -> bool:
         return needs_lease(policy, replace(_boot_check.guarding(policy, node, device), audit=False), line)
 
+    def rows_of(line: tables.Line) -> list[bytes]:
+        return texts[node.root / "etc" / ("crypttab" if line.unlocks else "fstab")]
+
     uses = _boot_check.uses(node, is_guarded, os.path.realpath)
     lines = [*tables.read(node.root / "etc/fstab"), *tables.read_crypttab(node.root / "etc/crypttab")]
+    odd = {each.place: each for each in garbled.read(node.root)}
+    uses = [use if use.by_hand else _checked(use, rows_of(use.line), odd.pop(use.place, None)) for use in uses]
     obstacles = _obstacles(uses, lines, systemd)
     for use in uses:
         if _boot_check.guarding(policy, node, use.device).audit and sharing.luns(use.device) <= sharing.local:
@@ -104,13 +109,30 @@ def _plan(
         elif remedy := obstacles.get(use.line):
             plan.left.append({"place": use.place, "message": use.finding().message, "remedy": remedy})
         else:
-            rows = texts[node.root / "etc" / ("crypttab" if use.line.unlocks else "fstab")]
+            rows = rows_of(use.line)
             before = rows[use.line.number - 1]
             after = rows[use.line.number - 1] = with_option(before, crypttab=use.line.unlocks)
             plan.lines.append({"place": use.place, "old": _text(before), "new": _text(after)})
             changed.append(use.line)
+    finder = Finder(node.root, node.devices)
+    for each in odd.values():
+        if each.shown and each.shown.disk and (disk := finder.find(each.shown.disk)) and is_guarded(disk, each.shown):
+            plan.left.append(
+                {"place": each.place, "message": each.message, "remedy": f"{each.remedy}, then: {COMMAND}"}
+            )
+        else:
+            plan.notes.append(f"{each.message}; {each.remedy}")
     plan.services += _services(changed, lines, node.root, systemd)
     return plan, {file: content for file, rows in texts.items() if (content := b"\n".join(rows)) != old[file]}
+
+
+def _checked(use: EarlyUse, rows: Sequence[bytes], odd: garbled.Garbled | None) -> EarlyUse:
+    """Leave a line to the administrator if its edit would not read as it is meant."""
+    if odd:
+        return replace(use, fault=odd.message, by_hand=f"{odd.remedy}, then: {COMMAND}")
+    if not reads_back(rows[use.line.number - 1], crypttab=use.line.unlocks):
+        return replace(use, by_hand=f"{use.place} cannot be edited safely, so type it again, with {tables.OPTION}")
+    return use
 
 
 def _text(row: bytes) -> str:

@@ -9,7 +9,7 @@ import os
 import re
 import shlex
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -24,6 +24,7 @@ from enforcer.install import units
 from enforcer.install.kubernetes import files, kubeconfig, kubelet
 from enforcer.install.pair.services import START_OURS, Command, Runner, Services, run_command
 from enforcer.linux import mountinfo
+from enforcer.model import _pasted
 from enforcer.model.errors import (
     EnforcerError,
     Exit,
@@ -33,6 +34,7 @@ from enforcer.model.errors import (
 )
 from enforcer.model.escape import for_terminal
 from enforcer.model.resource import Device
+from enforcer.policy.document import read_bytes
 from enforcer.policy.engine import guards
 from enforcer.policy.rules import Policy, RuleMode
 from enforcer.settings import Settings, Store, StoreKind
@@ -86,7 +88,7 @@ def run(options: Namespace, output: Output, node: Node | None = None) -> int:
     node = node or _this_node()
     process = kubelet.running(node.root)
     file = options.kubeconfig or process.kubeconfig or kubelet.usual_kubeconfig(node.root)
-    access = kubeconfig.read(file, process.environment)
+    access = _read_kubeconfig(file, process.environment)
     if not access.node:  # it need not be the host's name
         with _on_trial(access) as store:
             access = replace(access, node=kubeconfig.node_of(f"the credential of {file}", *node.ask_identity(store)))
@@ -236,6 +238,18 @@ def _check_reader(device: Device, mounts: list[mountinfo.Entry]) -> None:
     if any(b"ro" in mount.options.split(b",") for mount in mounts):
         what = f"a pod has {device.name} mounted read-only, and its exclusive lease would keep other readers out"
         raise MountedReadOnly(what, hint="run kubectl drain for this node first")
+
+
+def _read_kubeconfig(file: Path, environment: Mapping[str, str]) -> kubeconfig.Access:
+    """YAML takes a pasted character for a part of a key or a value, so it can be behind any mistake."""
+    try:
+        return kubeconfig.read(file, environment)
+    except EnforcerError as error:
+        if found := _pasted.outside_comments((read_bytes(str(file), []) or b"").decode("utf-8", "surrogateescape")):
+            line, odd = found
+            error.args = (f"{error}; {file}:{line} has {_pasted.named(odd)}",)
+            error.hint = f"{_pasted.remedy(odd)}; if it is meant, {error.hint}"
+        raise
 
 
 def _source(mount: mountinfo.Entry) -> str:

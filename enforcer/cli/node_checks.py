@@ -14,7 +14,7 @@ from pathlib import Path
 
 from enforcer import settings
 from enforcer._control_client import Client
-from enforcer._next_boot import tables
+from enforcer._next_boot import garbled, tables
 from enforcer.audit.loose import mapping, text
 from enforcer.cli import selinux_check
 from enforcer.install import generator, layout
@@ -66,9 +66,11 @@ def check(config: Path | None, client: Client) -> list[Check]:
         found += kubelet_checks(chosen)
     if chosen.store.kind is StoreKind.SANLOCK:
         from enforcer.cli._sanlock_checks import of_node
+        from enforcer.install.pair import _links
         from enforcer.install.pair.services import Services
 
         found += [Check("sanlock", True, *each) for each in of_node(Services(), Path(chosen.paths.run_dir))]
+        found += [Check("lock LUN", True, *each) for each in _links.warnings(chosen.store.device)]
     if label := selinux_check.finding(Path(chosen.paths.run_dir)):
         found.append(Check(selinux_check.NAME, *label))
     found += callers_memory()
@@ -115,7 +117,7 @@ def storage_fencing(configuration: Callable[[], bytes] | None = None) -> list[Ch
 
 
 def fstab(root: Path = Path("/")) -> list[Check]:
-    """Check the lines of fstab and crypttab that name the gate. Without such lines there is nothing to say."""
+    """Check the lines of fstab and crypttab that name the gate, and warn of pasted characters in any line."""
     try:
         lines = [*generator.read(root / "etc/fstab"), *tables.read_crypttab(root / "etc/crypttab")]
     except OSError as error:
@@ -125,11 +127,12 @@ def fstab(root: Path = Path("/")) -> list[Check]:
         for line, trouble in tables.troubles(lines, sys.prefix).items()
         for why, remedy in _fstab_mistakes(line, trouble)
     ]
+    odd = [Check("fstab", True, each.message, each.remedy) for each in garbled.read(root)]
     if found or not (ours := [line.place if line.unlocks else str(line.number) for line in lines if line.ours]):
-        return found
+        return [*odd, *found]
     if not any((root / path.lstrip("/")).exists() for path in (layout.GENERATOR, layout.CHART_GENERATOR)):
-        return [Check("fstab", False, f"{layout.GENERATOR} is missing", "enforcer setup")]
-    return [Check("fstab", True, f"these lines wait for the gate: {', '.join(ours)}")]
+        return [*odd, Check("fstab", False, f"{layout.GENERATOR} is missing", "enforcer setup")]
+    return [*odd, Check("fstab", True, f"these lines wait for the gate: {', '.join(ours)}")]
 
 
 def _fstab_mistakes(line: generator.Line, trouble: str) -> Iterator[tuple[str, str]]:

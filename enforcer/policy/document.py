@@ -18,10 +18,11 @@ import os
 import re
 import stat
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from shlex import quote
 
+from enforcer.model import _pasted
 from enforcer.model.errors import BadConfiguration
 
 MAX_BYTES = 1 << 20  # a policy of a mebibyte was not written by a person
@@ -96,7 +97,35 @@ class Document:
     def problem(self, path: KeyPath, message: str, remedy: str = "") -> None:
         """Note a mistake at the line of ``path``."""
         self.wrong.add(path)
+        if odd := _pasted.first("".join(map(str, path[-1:])) + _text_at(self.data, path)):
+            message += f"; it has {_pasted.named(odd)}"
+            fix = _pasted.remedy(odd)
+            remedy = f"{remedy}; or {fix}" if remedy and odd.isprintable() else fix.capitalize()
         self.problems.append(Problem(self.file, self.line(path), message, remedy))
+
+
+def pasted_values(document: Document, *, ascii_only: Collection[str], cleaned: Collection[str]) -> Iterator[Problem]:
+    """Warn of the characters that silently change a valid value.
+
+    None can be meant in the sections ``ascii_only``. The readers of the keys ``cleaned`` drop them.
+    """
+    for path, line in document.lines.items():
+        if (*path, 0) in document.lines or any(key in cleaned for key in path):  # a list's items come by themselves
+            continue
+        text = _text_at(document.data, path)
+        if odd := _pasted.first(text) if path[0] in ascii_only else _pasted.stray(text):
+            what = f"a value in [{path[0]}] has {_pasted.named(odd)}"
+            yield Problem(document.file, line, what, f"Unless that is meant, {_pasted.remedy(odd)}")
+
+
+def _text_at(value: object, path: KeyPath) -> str:
+    """The string at ``path``, or the strings of the list there. One string can stand for a list."""
+    for key in path:
+        if isinstance(value, dict):
+            value = value.get(key)
+        elif isinstance(value, list) and isinstance(key, int) and key < len(value):
+            value = value[key]
+    return "".join(each for each in (value if isinstance(value, list) else [value]) if isinstance(each, str))
 
 
 def read_bytes(file: str, problems: list[Problem], *, euid: int | None = None) -> bytes | None:
@@ -151,7 +180,11 @@ def parse_bytes(content: bytes, file: str) -> Document:
         text = content.decode("utf-8")
     except UnicodeDecodeError as error:
         line = content.count(b"\n", 0, error.start) + 1
-        document.problems.append(Problem(file, line, "is not UTF-8", _SAVE_AS_UTF8))
+        odd = _pasted.first(content[error.start : error.start + 1].decode("cp1252", "ignore"))
+        said = (
+            f"is not UTF-8: it seems to have {_pasted.named(odd)} in an encoding of Windows" if odd else "is not UTF-8"
+        )
+        document.problems.append(Problem(file, line, said, _SAVE_AS_UTF8))
         return document
     text = text.replace("\r\n", "\n")
     try:
@@ -162,8 +195,30 @@ def parse_bytes(content: bytes, file: str) -> Document:
         document.problems.append(Problem(file, 1, "is nested too deeply", "Four levels are enough for everything"))
     except ValueError as error:  # TOMLDecodeError, and ValueError itself for integers of thousands of digits
         message, line = _syntax_error(str(error), text)
-        document.problems.append(Problem(file, line, f"is not TOML: {message}", "See https://toml.io"))
+        problem = Problem(file, line, f"is not TOML: {message}", "See https://toml.io")
+        document.problems.append(problem if text.isascii() else _with_pasted(problem, text))
     return document
+
+
+def _with_pasted(problem: Problem, text: str) -> Problem:
+    """Name the pasted character that has caused a syntax error, if one has. Comments and strings may have any."""
+    strings = "|".join(each.pattern for each in (_MULTI_BASIC, _MULTI_LITERAL, _BASIC, _LITERAL))
+    lines = text.split("\n")[: problem.line]
+    end = sum(map(len, lines)) + len(lines)
+    for token in re.finditer(rf"""#[^\n]*|{strings}|({_pasted.ANY}|["'])""", text, re.DOTALL):
+        if token.start() >= end:
+            break
+        if not token[1]:
+            continue
+        line = text.count("\n", 0, token.start()) + 1
+        odd, column = token[1], token.start() - text.rfind("\n", 0, token.start())
+        if odd.isascii():  # a string is not closed
+            if not (quotes := [*re.finditer(f"[{_pasted.QUOTES}]", lines[line - 1])]):
+                break
+            odd, column = quotes[-1][0], quotes[-1].end()
+        said = f"is not TOML: column {column} has {_pasted.named(odd)}"
+        return Problem(problem.file, line, said, _pasted.remedy(odd).capitalize())
+    return problem
 
 
 def _syntax_error(message: str, text: str) -> tuple[str, int]:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from enforcer.model import _pasted
 from enforcer.policy import spellings
 from enforcer.policy.document import KeyPath, Problem
 from enforcer.policy.masks import Check, Finding, has_wildcard, without_brackets
@@ -29,6 +30,7 @@ _NO_TYPES = {  # words of fstab, blkid and people, which the kernel never gets a
 }
 _BETWEEN = r"[\s,;|]+"  # what people put between two masks
 _FREE_TEXT = ("dm:", "/dev/mapper/", "serial:", "partlabel:", "*", "?")  # such names may hold blanks and commas
+_ANY_SCRIPT = (*_FREE_TEXT, "PARTLABEL=", "/dev/disk/by-partlabel/")
 _UNITS = ("service", "scope", "slice", "mount", "socket")  # a caller is in no other kind
 _LIST = ("it holds several masks", 'Write a list with one string for each: ["a", "b"]')
 _RULES = ("it holds several masks", "Write one rule for each")
@@ -59,8 +61,13 @@ def _findings(match: Match) -> Iterator[tuple[KeyPath, Finding]]:
     )
     for key, globs, check in checks:
         for index, glob in enumerate(globs):
-            if found := _regular_expression(glob, key) or check(glob):
-                path = ("subject", key) if hasattr(subject, key) else (key, index)
+            found = _regular_expression(glob, key) or check(glob)
+            path = ("subject", key) if hasattr(subject, key) else (key, index)
+            is_ascii = key in ("fstype", "unit") or (key == "device" and not glob.startswith(_ANY_SCRIPT))
+            if odd := _pasted.first(glob) if is_ascii else _pasted.stray(glob):
+                said = f'{key} "{glob}" {"can" if is_ascii else "may"} never match: it has {_pasted.named(odd)}'
+                yield path, (said, _pasted.remedy(odd).capitalize())
+            elif found:
                 yield path, (f'{key} "{glob}" can never match: {found[0]}', found[1])
     for index, each in enumerate(map(spellings.meaning, match.device)):
         if each.problem and not each.perhaps:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from enforcer.lost.options import Pauses
-from enforcer.policy.document import Document, Problem
+from enforcer.policy.document import Document, Problem, pasted_values
 from enforcer.settings.sections import SETTINGS, Settings, StoreKind, ViewKind
 
 _OF_SERVERS = ("endpoints", "ca", "cert", "key", "server_name", "ttl", "renew")  # Kubernetes has these too
@@ -35,6 +35,7 @@ def warnings(settings: Settings, document: Document) -> tuple[Problem, ...]:
             what = f'"{entry}" has an empty subject, so it accepts no node, disk or rule'
             remedy = f'Name one after the colon, or write "{code}" to accept all'
             found.append(Problem(document.file, document.line(("findings", "accept", index)), what, remedy))
+    found += pasted_values(document, ascii_only=("lost",), cleaned=("endpoints", "accept"))
     return tuple(sorted(found, key=lambda problem: problem.line))
 
 

@@ -14,6 +14,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from enforcer._control_client import Client
@@ -83,7 +84,10 @@ def _wanted(names: Sequence[str], fstype: str) -> Wanted:
     except FileNotFoundError:
         table = fstab.parse(b"")
     if not (entry := table.find(name)):
+        from enforcer._next_boot import garbled
+
         said = [f"{for_terminal(name)} is not in fstab", *map(str, table.bad_lines)]
+        said += [f"{each.message}; {each.remedy}" for each in garbled.read(Path("/"))]
         raise EnforcerError("\n".join(said), hint="enforcer mount DEVICE DIRECTORY")
     known = "" if entry.fstype == "auto" or "," in entry.fstype else entry.fstype
     return Wanted(entry.source, os.path.realpath(entry.target), fstype or known)

@@ -14,6 +14,7 @@ from enforcer.install.pair import _watchdogs
 from enforcer.install.pair.settings_file import Edit
 from enforcer.linux import run
 from enforcer.linux.distribution import text_of
+from enforcer.model import _pasted
 from enforcer.model.errors import EnforcerError, PrerequisiteMissing
 
 Command = tuple[str, ...]
@@ -25,7 +26,7 @@ START_OURS: tuple[Command, ...] = (
 )
 OPTIONS = "etc/default/sanlock"  # Debian's, which switch the watchdog off
 WITHIN_S = 180.0
-_WATCHDOG_OFF = re.compile(r"^(\s*sanlock_opts=.*-w ?)0(.*)$", re.MULTILINE)
+_WATCHDOG_OFF = re.compile(r"^(\s*sanlock_opts=[^#\n]*-w ?)0(.*)$", re.MULTILINE)
 
 
 def run_command(command: Sequence[str]) -> tuple[int, str]:
@@ -101,7 +102,15 @@ class Services:
         file = self._root / OPTIONS
         text = file.read_text() if file.exists() else ""
         lines = tuple(found.expand(r"\g<1>1\2") for found in _WATCHDOG_OFF.finditer(text))
-        return Edit(file, _WATCHDOG_OFF.sub(r"\g<1>1\2", text), lines) if lines else None
+        if not lines:
+            return None
+        if pasted := _pasted.outside_comments(text):
+            line, odd = pasted
+            raise EnforcerError(f"{file}:{line} has {_pasted.named(odd)}", hint=_pasted.remedy(odd))
+        edited = _WATCHDOG_OFF.sub(r"\g<1>1\2", text)
+        if _WATCHDOG_OFF.search(edited):
+            raise EnforcerError(f"{file} cannot be edited safely", hint="take each -w 0 out of it, and run this again")
+        return Edit(file, edited, lines)
 
     def sanlock_name(self) -> Edit | None:
         """Make the drop-in by which an old sanlock keeps its name over a crash, if it needs one."""
