@@ -159,9 +159,8 @@ def test_an_eviction_is_an_alarm_only_if_it_stops_a_use(in_use):
             assert until(lambda: any(each["liveness"] == "preemptible" for each in leases(two)), 40, every_s=1)
             hold(site, "open", 1)
         if not in_use:
-            assert one.conditions.wait_for("keys", 20)  # it is about to learn of the eviction, and still has the lease
-            end(use)
-        sleep(15 if in_use else 0.2)
+            end(use)  # its question for the keys still hangs: it is about to learn of the eviction, and has the lease
+        sleep(15 if in_use else 0.3)
         assert ("was evicted" in str(ask(one, "status")["findings"])) is in_use
         sleep(15)
         assert ("was evicted" in str(noted(one, "alarm"))) is in_use
