@@ -23,6 +23,7 @@ from enforcer.model.guarantee import Ready, offer
 from enforcer.model.lease import UNREADABLE, HeldLease, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import name_of
 from enforcer.model.resource import GIVE_A_NAME
+from enforcer.workflow.disks._stack_names import by_stack, disk_of
 from enforcer.workflow.disks.grips import Hold
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.kept_leases import KeptLeases, sentence
@@ -100,11 +101,11 @@ class Disagreement(NamedTuple):
 
 
 def conflicts(known: Iterable[DoubleUse]) -> list[str]:
-    """What nodes use although it is leased to others, as they say themselves."""
+    """Return one line for each stack that a node uses although it is leased to others."""
     return [
-        f"{use.resource}: IN USE ON TWO NODES: {for_terminal(use.says)} on {use.node}, "
+        f"{disk_of(use)}: IN USE ON TWO NODES: {for_terminal(use.says)} on {use.node}, "
         f"and leased to {' and '.join(use.holders)}"
-        for use in known
+        for use, *_ in by_stack(known)
     ]
 
 

@@ -20,6 +20,7 @@ from enforcer.model.volumes import is_change
 from enforcer.policy.engine import guards
 from enforcer.storage.system import SWAP
 from enforcer.workflow.current_policy import CurrentPolicy
+from enforcer.workflow.disks._stack_names import StackNames
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.known import Known
 from enforcer.workflow.leasing.conflicts import Conflicts
@@ -76,7 +77,7 @@ class CoveredUses:
         """
         if self._writers is not None:
             await self._writers.round(self._suspects)
-        self._conflicts.begin()
+        self._conflicts.begin(StackNames(self._devices.known))
         suspects, uncovered = set[DevNum](), set[DevNum]()
         self.has_asked = False
         uses, readers = self._leases.uses, self._leases.readers.all()

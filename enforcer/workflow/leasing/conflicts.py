@@ -15,7 +15,7 @@ like any other node's, and this node writes nothing while it stands.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from enforcer.cluster.board import Board, DoubleUse, TellsUses
@@ -23,6 +23,7 @@ from enforcer.cluster.store import Telling
 from enforcer.model.lease import Denied, Holder, Standing
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, ResourceId
+from enforcer.workflow.disks._stack_names import StackNames, by_stack, disk_of
 from enforcer.workflow.disks.lease_entries import HeldDevices
 
 log = logging.getLogger(__name__)
@@ -63,23 +64,26 @@ class Conflicts:
         self._objections: dict[DevNum, str] = {}  # those of them that a lease does not end
         self.known: tuple[DoubleUse, ...] = ()
         self._in_handovers = in_handovers
+        self._names = StackNames({})
 
     def found(self, device: Device, denied: Denied) -> None:
         """A use here of what others hold, found in this round.
 
         If only the sectors are the same, it is told under the name of the other node's lease: that node knows no other.
         """
+        says = self._names.says(device)
         theirs = (held.lease.resource for held in denied.blocking)
         for resource in (*device.resources, *(r for r in theirs if not any(map(r.meets, device.resources)))):
             holders = tuple(
                 dict.fromkeys(b.lease.holder.node for b in denied.blocking if b.lease.resource.meets(resource))
             )
             if holders:
-                self._mine[resource] = DoubleUse(self._me.node, self._me.boot_id, resource, _says(device), holders)
+                self._mine[resource] = DoubleUse(self._me.node, self._me.boot_id, resource, says, holders)
                 self._found_on[resource] = device.dev
 
-    def begin(self) -> None:
+    def begin(self, names: StackNames | None = None) -> None:
         """A round begins: what is not found again is over."""
+        self._names = names or StackNames({})
         self._before, self._mine = self._mine, {}
         self._found_on = {resource: self._found_on[resource] for resource in self._before}
         self._unleased = dict.fromkeys(self._unleased, False)
@@ -89,7 +93,7 @@ class Conflicts:
         for resource, use in self._before.items():
             if resource in device.resources or self._found_on[resource] == device.dev:
                 self._mine[resource] = use
-        sentence = f"{_says(device)} here, and {denied.reason}"
+        sentence = f"{self._names.says(device)} here, and {denied.reason}"
         if sentence not in self._unleased:
             log.critical("IN USE WITHOUT A LEASE: %s", sentence)
             self._warn(sentence, {})
@@ -117,12 +121,14 @@ class Conflicts:
         if record != mine and all(map(self._is_mine, record)):
             await self._board.post(mine)
         self._refuse((*mine, *(use for use in posted if not self._is_mine(use))))
-        for use in mine:
-            self._shout(use, _both_write(use) or f"{use.says} here, and leased to {' and '.join(use.holders)}")
-        for use in self.known:
-            if not self._is_mine(use) and any(use.resource.meets(own) for own in held):
-                without = f"{use.says} {self._where(use)}, which has no lease of it, and leased here"
-                self._shout(use, _both_write(use) or without)
+        for stack in by_stack(mine):
+            use = stack[0]
+            self._shout(stack, _both_write(use) or f"{use.says} here, and leased to {' and '.join(use.holders)}")
+        theirs = (use for use in self.known if not self._is_mine(use))
+        for stack in by_stack(use for use in theirs if any(use.resource.meets(own) for own in held)):
+            use = stack[0]
+            without = f"{use.says} {self._where(use)}, which has no lease of it, and leased here"
+            self._shout(stack, _both_write(use) or without)
         self._over()
 
     def shouted(self) -> list[tuple[ResourceId, str]]:
@@ -145,9 +151,16 @@ class Conflicts:
         without = f"{use.says} {self._where(use)} without a lease, which {' and '.join(use.holders)} has"
         return f"in use on two nodes: {_both_write(use) or without}"
 
-    def _shout(self, use: DoubleUse, what: str) -> None:
-        sentence = f"IN USE ON TWO NODES: {use.resource}: {what}"
-        now = _Shouted(sentence, {"resource": str(use.resource), "detail": what})
+    def _shout(self, stack: Sequence[DoubleUse], what: str) -> None:
+        """Report a stack once, under its first resource."""
+        use, *others = stack
+        for other in others:  # the stack has grown
+            part = self._told.pop((other.node, other.boot_id, other.resource), None)
+            if part and part.sentence in self.warnings:
+                self.warnings.remove(part.sentence)
+        sentence = f"IN USE ON TWO NODES: {disk_of(use)}: {what}"
+        more = {"resources": [str(each.resource) for each in stack]} if others else {}
+        now = _Shouted(sentence, {"resource": str(use.resource), "detail": what, **more})
         before = self._told.get((use.node, use.boot_id, use.resource))
         if before == now:
             return
@@ -185,7 +198,3 @@ class Conflicts:
 def _both_write(use: DoubleUse) -> str:
     """The words for a conflict in a hand-over, or "" for another one."""
     return f"{use.says} on {use.node}" if use.node in use.holders else ""
-
-
-def _says(device: Device) -> str:
-    return f"{device.name} is {device.in_use or 'in use'}"

@@ -5,16 +5,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 from lab_node import ME, OTHER, SECOND, B, Node, run
 from lab_reconciling import Round
-from lab_volumes import X, resource, volume
+from lab_volumes import X, Y, resource, volume
 
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.view import NoCluster, Opinion, Stance, Use
+from enforcer.daemon.reporting import report
 from enforcer.keeper.watchdog_feeding import used
 from enforcer.kernel import abi
 from enforcer.kernel.abi import GuardState
@@ -155,9 +156,21 @@ def test_a_use_of_sectors_that_are_leased_under_another_name_is_a_conflict(turn:
     run(turn.go(3))
     assert [(use.resource, use.holders) for use in turn.wall.mine] == [(resource("y"), ("node-2",))]
     turn.node.store.during = silence
-    monkeypatch.setattr(conflicts, "_says", lambda _: "the same use, in other words")
+    monkeypatch.setattr(conflicts.StackNames, "says", lambda *_: "the same use, in other words")
     run(turn.go(2))
     assert turn.wall.mine and "conflict-over" not in turn.kinds
+
+
+def test_a_stack_is_reported_once_by_the_name_of_its_top(turn: Turn) -> None:
+    turn.node.add(volume(X, 100, 10))
+    turn.node.add(replace(volume(Y, 200, 10), below=(X, SECOND)))
+    turn.node.store.hold(B)
+    turn.node.used.update({X: Usage(holders=("dm-5",)), Y: MOUNTED})
+    run(turn.go(3))
+    assert {use.resource for use in turn.wall.mine} == {resource("x"), resource("y")}
+    (note,) = (said for kind, said in turn.notices if kind == "conflict")
+    assert note == "IN USE ON TWO NODES: wwn-b: vg/y is mounted at /srv here, and leased to node-2"
+    assert len(report.conflicts(turn.wall.mine)) == 1
 
 
 def test_the_holder_hears_of_it_and_shouts_too(turn: Turn, caplog: pytest.LogCaptureFixture) -> None:
