@@ -71,7 +71,7 @@ def rows(layers: Mapping[str, object], *, in_doubt: bool = False) -> Iterator[Ro
         says = f"{text(lease, 'mode')} of {text(lease, 'resource')}, token {number(lease, 'token')}"
         says += f", {text(lease, 'liveness')}, guarantee {text(lease, 'guarantee')}, since {text(lease, 'since')}"
         yield f"store ({text(store, 'kind')})", text(holder, "node"), f"{says}; {use}" if use else says
-    for use_of in mappings(layers, "conflicts"):
+    for use_of in {(text(x, "node"), text(x, "says")): x for x in mappings(layers, "conflicts")}.values():
         leased = text(use_of, "node") in texts(use_of, "holders")  # both sides of a hand-over are
         yield (
             "  double use",

@@ -23,7 +23,7 @@ from enforcer.model.plural import counted
 STYLES = {"permit": "green", "refuse": "bold red", "would-refuse": "yellow"}
 _MOST_WAITING = 3
 _LIVENESS = {"live": "green", "stranded": "bold red", "fenced": "yellow", "rebooted": "yellow"}
-_STATES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow"}
+_STATES = {"live": "green", "elsewhere": "red", "unknown": "yellow", "closing": "yellow", "conflict": "bold red"}
 
 
 def cell(value: object, style: str = "", limit: int = PATH_LIMIT) -> Text:

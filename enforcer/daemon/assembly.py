@@ -22,9 +22,11 @@ import asyncio
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
 
 from enforcer.audit import _inbox
+from enforcer.audit.record import stamp
 from enforcer.cluster import _settling
 from enforcer.daemon._hold import wiring as hold_wiring
 from enforcer.daemon._outdated import wiring as outdated_wiring
@@ -54,6 +56,7 @@ from enforcer.daemon.queries.verbs import Status
 from enforcer.daemon.reload import Configuration, Reload
 from enforcer.daemon.remembering import Remembering, unconfirmed
 from enforcer.daemon.reporting._command_notes import CommandNotes
+from enforcer.daemon.reporting._earlier_runs import last_record
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
@@ -110,6 +113,7 @@ async def put_together(
     start = replace(start, settings=_settling.for_daemon(start.settings))
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
     configuration = Configuration(start.settings, audit_only=start.audit_only)
+    silent_since = last_record(Path(start.settings.paths.log_dir))
     base = stack.enter_context(opened_base(start, configuration, Guarantees(promises), judged))
     outside.push_async_callback(base.store.close)
     kernel = await stack.enter_async_context(gate)
@@ -163,7 +167,7 @@ async def put_together(
     rounds = rounds_wiring.wire(
         base, core, consent, lvm.volumes, named.leases, pools.older, leasing.writers, report, leasing.peer_uses
     )
-    queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked))
+    queries = stack.enter_context(queries_wiring.wired(base, core, rounds.conflicts, report.unasked, mounted.places))
     features: Feature = together(
         queries, leasing, judging, preparing, mounted, disks, named, lvm, fencing, reserving, rounds, kubernetes, pools
     )
@@ -189,6 +193,7 @@ async def put_together(
     tasks.start(*(loop() for loop in features.early_loops))
     await kernel.serve(judging.requests, selftest.hear, lost=tasks.fail)
     await kernel.enforce(base.policy.now)  # before anything is waited for that others could hold up
+    times = {"since": stamp(datetime.now(UTC)), "last_record": silent_since}
     await reconciler.once()
     for begin in features.on_start:
         await begin()
@@ -196,7 +201,7 @@ async def put_together(
     await control.start()
     await notes.take()  # later commands reach the socket
     tasks.start(reconciler.run(), *(loop() for loop in features.loops))
-    facts = {"policy": base.policy.now.digest, "store": base.store.name, "adopted": kernel.adopted}
+    facts = {"policy": base.policy.now.digest, "store": base.store.name, "adopted": kernel.adopted, **times}
     base.recorder.notice("start", f"enforcement {'went on' if kernel.adopted else 'began'}", facts)
     return Parts(devices, base.policy, core.session, reload)
 
@@ -210,4 +215,5 @@ def _control(base: Base, features: Feature) -> Control:
         audit=base.recorder.log,
         group=group_id(base.settings.daemon.group),
         news=base.news,
+        notice=base.recorder.notice,
     )

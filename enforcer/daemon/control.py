@@ -24,6 +24,7 @@ from pathlib import Path
 
 from enforcer import __version__
 from enforcer.audit.writer import AuditLog
+from enforcer.daemon.reporting._commands import Notice, run_by
 from enforcer.daemon.reporting.news import News
 from enforcer.linux.accounts import group_id as group_id  # its place in 0.2.0
 from enforcer.model.errors import EnforcerError, PermissionRefused, UsageError
@@ -66,7 +67,9 @@ class Control:
         group: int | None,
         news: News | None = None,
         for_peer: Mapping[str, PeerVerb] | None = None,
+        notice: Notice | None = None,
     ) -> None:
+        self._notice = notice
         self._path, self._audit, self._group = path, audit, group
         self._reading, self._acting = {"hello": self._hello, **reading}, acting
         self.for_peer = dict(for_peer or {})  # for root alone, and they want to know who asks
@@ -134,7 +137,7 @@ class Control:
                 if verb in self.for_peer:
                     data = await self._run_for(reader, writer, request, uid)
                 else:
-                    data = await self._run(verb, request, uid)
+                    data = await self._run(verb, request, uid, _credentials(writer)[0])
                 reply: Answer = {"ok": True, "data": data}
             except EnforcerError as error:
                 reply = _refused(error)
@@ -143,13 +146,14 @@ class Control:
                 reply = _refused(EnforcerError("an internal error", hint="journalctl -u enforcerd -n 50"))
             await _send(writer, reply)
 
-    async def _run(self, verb: str, request: Mapping[str, object], uid: int) -> Answer:
+    async def _run(self, verb: str, request: Mapping[str, object], uid: int, pid: int) -> Answer:
         if verb in self._reading:
             return await self._reading[verb](request)
         if verb not in self._acting:
             raise UsageError(f"unknown verb {verb!r}", hint="are enforcer and enforcerd of the same version?")
         _only_root(uid)
-        return await self._acting[verb](request)
+        async with run_by(pid, request, self._notice):
+            return await self._acting[verb](request)
 
     async def _run_for(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: Mapping[str, object], uid: int
@@ -240,6 +244,10 @@ def _levels(value: object) -> int:
 
 
 def _uid(writer: asyncio.StreamWriter) -> int:
+    return _credentials(writer)[1]
+
+
+def _credentials(writer: asyncio.StreamWriter) -> tuple[int, int]:
     peer: socket.socket = writer.get_extra_info("socket")
-    _pid, uid, _gid = struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-    return int(uid)
+    pid, uid, _gid = struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    return pid, uid

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Protocol
 
 from enforcer.daemon import probe
+from enforcer.daemon.reporting._earlier_runs import used_numbers
 from enforcer.kernel import abi, program
 from enforcer.kernel.events import EventStream, KernelEvent
 from enforcer.kernel.program import Attached
@@ -154,7 +155,7 @@ async def in_force(pins: Path | None, run_dir: Path, *, protect: bool) -> AsyncI
 
     Raises KernelError, StalePins.
     """
-    attached = await asyncio.to_thread(program.load, program.object_path(), pins)
+    attached = await asyncio.to_thread(program.load, program.object_path(), pins, used_numbers(run_dir))
     with contextlib.ExitStack() as stack:
         stack.callback(_let_go, attached)
         if pins is not None:  # an umount that propagates, or one of /sys, passes no hook and would take all pins along

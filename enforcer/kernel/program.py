@@ -113,14 +113,16 @@ def _recursion_misses(descriptor: int) -> int:
     return int(info.recursion_misses)
 
 
-def load(path: Path, pins: Path | None) -> Attached:
+def load(path: Path, pins: Path | None, used_numbers: int = 0) -> Attached:
     """Bring the object at ``path`` into force: adopt it if it is pinned whole, or else load, attach and pin it.
 
     What was pinned stays in force until the new programs are. ``pins=None`` keeps everything in this process only: it
-    ends with it. Raises KernelError with the verifier's log, StalePins, OSError.
+    ends with it. A new gate numbers its events after ``used_numbers``.
+
+    Raises KernelError with the verifier's log, StalePins, OSError.
     """
     if pins is None:
-        return _load_and_attach(_checked(path))
+        return _load_and_attach(_checked(path), {}, used_numbers)
     digest = object_digest(path)
     _introduce(pins)
     _take_apart(pinned.beside(pins))  # of a daemon that was killed in the middle of this
@@ -129,7 +131,8 @@ def load(path: Path, pins: Path | None) -> Attached:
     with pinned.opened(pins / "maps") as old:
         if pins.exists() and not upgrade.is_understood(old):
             raise StalePins(f"{pins} holds the tables of a newer version, or only a part of them", hint=pinned.DETACH)
-        attached = _load_and_attach(_checked(path), {name: old[name] for name in upgrade.SHARED if name in old})
+        shared = {name: old[name] for name in upgrade.SHARED if name in old}
+        attached = _load_and_attach(_checked(path), shared, 0 if old else used_numbers)
         try:
             if old:
                 if holes := [hook.program for hook in hooks.plan().attach if hook.program not in attached.programs]:
@@ -202,9 +205,11 @@ def _take_apart(pins: Path) -> None:
         log.warning("some process still holds programs of the gate before this one; bpftool link show names it")
 
 
-def _load_and_attach(path: Path, shared: Mapping[str, int] | None = None) -> Attached:
+def _load_and_attach(path: Path, shared: Mapping[str, int] | None = None, used_numbers: int = 0) -> Attached:
     """Load the object and attach its programs. ``shared``: tables that are there already, by name."""
     with _loaded(path, shared or {}) as (attached, programs):
+        if used_numbers:
+            Table(attached.maps["stats"], abi.Stats, "stats").put(0, abi.Stats(next_intent=used_numbers))
         for hook in hooks.plan().attach:
             if hook.program in programs:  # if not, the self-test keeps the daemon from getting ready
                 attached._links[hook.program] = _attach(programs[hook.program], hook)

@@ -83,6 +83,24 @@ def test_an_outdated_mount_admits_nothing_until_it_is_unmounted_and_keeps_others
     check(story, stack=stack)
 
 
+def test_who_calls_no_mounted_disk_free_and_the_log_has_the_mount_that_no_gate_saw():
+    def state(node):
+        return next(each["state"] for each in ask(node, "who")["devices"] if each["name"] == "sda")
+
+    def story(site):
+        one, two = site.nodes
+        theirs = hold(site, "mount")
+        mount_early(site)
+        sleep(DOWN_S + 2 * READY_S)
+        assert state(one) == "conflict"
+        assert [x["source_path"] for x in records(two) if x["kind"] == "mounted" and x["target"]] == ["/dev/sda"]
+        end(theirs)
+        adopted(site)
+        assert state(two) == "mounted"
+
+    check(story)
+
+
 def test_an_outdated_array_admits_no_mount_until_it_is_assembled_again():
     def story(site):
         two = site.nodes[1]

@@ -108,9 +108,7 @@ class Reactions:
             case EventKind.NO_ANSWER:
                 self._no_answer(event)
             case EventKind.UMOUNT:
-                verdict = self._verdict(
-                    Effect.PERMIT, 0, Source.POLICY, "an umount is never refused for want of an answer"
-                )
+                verdict = self._verdict(Effect.PERMIT, 0, Source.POLICY, "an umount needs no lease")
                 self._recorder.verdict(self._intent(event, UseKind.UMOUNT), verdict)
             case EventKind.ALARM if event.mode == Alarm.UNLEASED_SUPERBLOCK and (bar := self._bar(event.dev)):
                 self._refused_superblock(event, bar)

@@ -27,7 +27,7 @@ from enforcer.model.escape import from_bytes
 from enforcer.model.events import GONE, MOUNTED
 from enforcer.model.intent import Effect, Intent, Verdict
 from enforcer.model.mounted import GuardedMount, MountedBy
-from enforcer.model.resource import DevNum, UseKind
+from enforcer.model.resource import Device, DevNum, UseKind
 from enforcer.storage.mount_points import mount_points
 from enforcer.storage.mounts import Mount
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -67,8 +67,13 @@ class Mounts:
         root: Path,
         *,
         changed: Callable[[str, GuardedMount], None] = lambda *_: None,
+        found: Callable[[Device, GuardedMount], None] = lambda *_: None,
     ) -> None:
-        """``root``: where /proc and /sys are. ``changed(event, mount)`` hears of mounts and umounts."""
+        """``root``: where /proc and /sys are. ``changed(event, mount)`` hears of mounts and umounts.
+
+        ``found`` hears of each filesystem that was mounted without a daemon.
+        """
+        self._found = found
         self._devices, self._tables, self._policy, self._news = devices, tables, policy, news
         self._memory, self._root = memory, root
         self.changed = changed
@@ -225,6 +230,8 @@ class Mounts:
             return
         self._told[block.id] = now
         self._news.begins(MOUNTED, block.id, now.facts())
+        if before is None and not mounter.pid and not (dated and block.since_ns):
+            self._found(known.device, now)
         if before is None and self._before is not None:
             self._before.pop(str(block.dev), None)
             if old is None or not _is(old, block):

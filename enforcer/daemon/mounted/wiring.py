@@ -3,24 +3,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+
 from enforcer.audit.failures import Failures
+from enforcer.daemon.backends import make_mount_board
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.mounted._lease_places import with_places
+from enforcer.daemon.mounted._mount_notes import MountNotes
 from enforcer.daemon.mounted.cluster_mounts import ClusterMounts
 from enforcer.daemon.mounted.mount_memory import MountMemory
 from enforcer.daemon.mounted.mounts import Mounts
 from enforcer.daemon.mounted.rule_commands import RuleCommands
+from enforcer.model.lease import HeldLease
 
 
-def wire(base: Base, core: Core) -> Feature:
+@dataclass(frozen=True, kw_only=True)
+class _Mounted(Feature):
+    places: Callable[[Sequence[HeldLease]], Awaitable[tuple[HeldLease, ...]]]
+
+
+def wire(base: Base, core: Core) -> _Mounted:
     memory = MountMemory(base.run_dir / "mounts.json", base.me.boot_id)
     commands = RuleCommands(base.me.node, base.policy, base.recorder.notice, Failures(base.run_dir))
-    own = Mounts(core.devices, core.tables, base.policy, base.news, memory, base.start.root, changed=commands.hear)
+    root = base.start.root
+    notes = MountNotes(core.devices, root, base.me.boot_id, base.recorder.notice)
+    own = Mounts(
+        core.devices, core.tables, base.policy, base.news, memory, root, changed=commands.hear, found=notes.found
+    )
     cluster = ClusterMounts(base.me, base.store, own, base.store_state)
-    return Feature(
+    return _Mounted(
+        places=partial(with_places, base.me.boot_id, own.now, make_mount_board(base.store)),
         reading={"cluster-mounts": cluster.answer},
-        on_kernel_event=(own.hear,),
-        on_verdict=(own.judged,),
+        on_kernel_event=(own.hear, notes.hear),
+        on_verdict=(own.judged, notes.judged),
         on_start=(own.begin,),  # so a subscriber is told of all mounts
-        loops=(cluster.run,),
+        loops=(cluster.run, notes.run),
     )

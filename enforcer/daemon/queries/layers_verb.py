@@ -13,7 +13,7 @@ from dataclasses import asdict, replace
 from enforcer.cluster.store import LeaseStore
 from enforcer.cluster.view import ClusterView, Use
 from enforcer.daemon.control import Answer
-from enforcer.daemon.queries.own_devices import OnLuns, OwnDevices, by_lun
+from enforcer.daemon.queries.own_devices import OnLuns, OwnDevices, _Places, by_lun
 from enforcer.daemon.reporting import report
 from enforcer.model.errors import EnforcerError, UsageError
 from enforcer.model.escape import for_terminal
@@ -28,8 +28,15 @@ class LayersVerb:
     """Asks every layer at once."""
 
     def __init__(
-        self, own: OwnDevices, store: LeaseStore, view: ClusterView, conflicts: Conflicts, looking: Looking
+        self,
+        own: OwnDevices,
+        store: LeaseStore,
+        view: ClusterView,
+        conflicts: Conflicts,
+        looking: Looking,
+        places: _Places | None = None,
     ) -> None:
+        self._places = places
         self._own, self._store, self._view, self._conflicts, self._looking = own, store, view, conflicts, looking
 
     async def answer(self, request: Mapping[str, object]) -> Answer:
@@ -43,7 +50,8 @@ class LayersVerb:
 
     async def _layers(self, chosen: Sequence[Known]) -> list[Answer]:
         try:
-            stored: OnLuns | None = by_lun(await self._store.leases())
+            leases = await self._store.leases()
+            stored: OnLuns | None = by_lun(await self._places(leases) if self._places else leases)
             trouble = ""
         except EnforcerError as error:
             stored, trouble = None, str(error)
@@ -120,7 +128,7 @@ def _key(disk: OnDisk) -> Key | None:
 
 def _kernel(it: Layers, entry: Answer) -> Answer:
     return {
-        "state": it.state,
+        "state": entry["state"],
         "token": it.token,
         "deadline_in_s": None if it.deadline_left_s is None else round(it.deadline_left_s, 1),
         "uses": it.uses,

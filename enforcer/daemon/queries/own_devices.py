@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from enforcer.daemon.own_session import OwnSession
 from enforcer.daemon.reporting import report
@@ -15,6 +15,7 @@ from enforcer.workflow.disks.known import Known
 from enforcer.workflow.inspection.layers import Layers
 from enforcer.workflow.leasing.leases import Leases
 
+_Places = Callable[[Sequence[HeldLease]], Awaitable[tuple[HeldLease, ...]]]  # adds their mount points
 OnLuns = Mapping[str, Sequence[HeldLease]]  # LUN -> its leases
 
 
@@ -65,5 +66,10 @@ class OwnDevices:
         )
 
     def shown(self, known: Known) -> dict[str, object]:
-        """One device, for people."""
-        return report.device(known, self._tables, self.leases)
+        """Describe one device for people. The kernel's table also says "free" to bar new uses of a busy device."""
+        told = report.device(known, self._tables, self.leases)
+        if told["state"] == "free" and self.devices.table.double(known.device):
+            told["state"] = "conflict"
+        elif told["state"] == "free" and known.device.used_by_mount and not told["reader"]:
+            told["state"] = "mounted"
+        return told

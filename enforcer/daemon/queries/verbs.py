@@ -4,17 +4,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 
 from enforcer.cluster.store import LeaseStore, look, look_nearby
 from enforcer.cluster.view import ClusterView
 from enforcer.daemon.control import Answer
 from enforcer.daemon.fencing.fence_verbs import FenceVerbs as FenceVerbs  # its place in 0.2.0
-from enforcer.daemon.queries.own_devices import OwnDevices, by_lun
+from enforcer.daemon.queries.own_devices import OwnDevices, _Places, by_lun
 from enforcer.daemon.reporting import report
 from enforcer.daemon.reporting.report import Disagreement
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import HeldLease, Holder, NodeRecord
+from enforcer.model.resource import Resources
 from enforcer.model.volumes import WISHES
+from enforcer.workflow.disks._stack_names import by_stack
 from enforcer.workflow.inspection.layers import compare
 from enforcer.workflow.leasing.conflicts import Conflicts
 from enforcer.workflow.leasing.store_state import StoreState
@@ -51,7 +54,9 @@ class Who:
         unasked: Unasked | None = None,
         *,
         state: StoreState | None = None,
+        places: _Places | None = None,
     ) -> None:
+        self._places = places
         self._state = state or StoreState()
         self._unasked = unasked
         self._me, self._own, self._store, self._view, self._conflicts = me, own, store, view, conflicts
@@ -65,6 +70,8 @@ class Who:
             stored = tuple(held for held in stored if held.lease.resource.lun != WISHES)
             said = await self._disagreements(stored, nodes)
             doubt = self._doubt()
+            if self._places and _request.get("nearby") is not True:
+                stored = await self._places(stored)
         except EnforcerError as error:
             stored, nodes, trouble = (), (), str(error)
             said, doubt = [], f"the store did not answer: {error}"
@@ -103,15 +110,21 @@ class Who:
     async def _disagreements(self, stored: Sequence[HeldLease], nodes: Sequence[NodeRecord]) -> list[Disagreement]:
         own = self._own
         found = [*report.disagreeing(stored, nodes, own.leases.held(), self._me.node, self._me.boot_id)]
-        by_luns = [(use.resource.lun, said) for use in self._conflicts.known for said in report.conflicts([use])]
-        by_luns += await self._unasked() if self._unasked else ()
+        for stack in by_stack(self._conflicts.known):
+            luns = tuple(dict.fromkeys(use.resource.lun for use in stack))
+            found += [Disagreement(said, luns) for said in report.conflicts(stack)]
+        by_luns = [*await self._unasked()] if self._unasked else []
         by_luns += own.devices.others.unlike
         by_luns += [(held.lease.resource.lun, said) for held in stored for said in report.kept([held], own.leases.kept)]
         found += [Disagreement(said, (lun,)) for lun, said in by_luns]
         found += [Disagreement(said, luns, path) for path, luns, said in own.leases.paths.astray_luns()]
         on_luns = by_lun(stored)
+        reported = Resources(use.resource for use in self._conflicts.known if use.boot_id == self._me.boot_id)
         async for known in in_portions(own.devices.known.values()):
-            found += [Disagreement(said, device=known.device.name) for said in compare(own.layers(known, on_luns))]
+            layers = own.layers(known, on_luns)
+            if any(map(reported.meet, known.device.resources)):  # the line of its stack says that it lacks a lease
+                layers = replace(layers, enforced=False)
+            found += [Disagreement(said, device=known.device.name) for said in compare(layers)]
         return found
 
 

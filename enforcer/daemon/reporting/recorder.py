@@ -21,6 +21,8 @@ from enforcer.audit.journal import Journal
 from enforcer.audit.view import Record
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon.reporting._command_notes import wait_for_command
+from enforcer.daemon.reporting._commands import login_for
+from enforcer.daemon.reporting._earlier_runs import EventNumbers
 from enforcer.daemon.reporting.tally import Tally
 from enforcer.kernel.selftest import RECORD
 from enforcer.linux.accounts import group_id
@@ -119,7 +121,7 @@ class Recorder:
 
     def notice(self, kind: str, reason: str, facts: Mapping[str, object] | None = None) -> None:
         """A record that is no intent: start, stop, adoption, an alarm."""
-        self.log.submit(audit_record.notice(self._origin, kind, reason, facts))
+        self.log.submit(audit_record.notice(self._origin, kind, reason, {**(facts or {}), **login_for(kind)}))
 
     def self_test(self, dev: DevNum | None, pid: int) -> None:
         """The record of a refusal that ``enforcer selftest`` has asked for."""
@@ -140,9 +142,15 @@ def recording(
     """The audit log of this node. Its last record is that the daemon has stopped, and whether the gate stays."""
     path, origin = Path(settings.paths.log_dir) / "audit.jsonl", audit_record.Origin(me.node, me.boot_id)
     wait_for_command(Path(settings.paths.run_dir))
-    recorder = Recorder(path, origin, group_id(settings.daemon.group), judged=judged, journal=journal)
+    numbers = EventNumbers(Path(settings.paths.run_dir), path.parent, me.boot_id)
+
+    def hear(intent: Intent, verdict: Verdict) -> None:
+        numbers.use(intent.id)
+        judged(intent, verdict)
+
+    recorder = Recorder(path, origin, group_id(settings.daemon.group), judged=hear, journal=journal)
     try:
         yield recorder
     finally:
-        recorder.notice("stop", "enforcerd stopped", {"gate stays": pinned})
+        recorder.notice("stop", "enforcerd stopped", {"gate stays": pinned, "pinned": pinned})
         recorder.close()

@@ -17,6 +17,7 @@ from enforcer.audit.verify import verify
 from enforcer.audit.writer import AuditLog
 from enforcer.daemon import control, lock
 from enforcer.daemon.reporting._command_notes import CommandNotes
+from enforcer.daemon.reporting._earlier_runs import EventNumbers, last_record, used_numbers
 from enforcer.linux import _login
 from enforcer.settings import Settings
 
@@ -73,6 +74,24 @@ def test_a_daemon_writes_the_note_and_an_older_one_leaves_it_to_the_next_writer(
     times = {each["kind"]: each["boot_ns"] for each in verified(settings)}
     assert list(times) == (["start", "stop", "on", "off"] if older else ["start", "on", "stop", "off"])
     assert times["on"] < times["stop"]
+
+
+def test_a_new_gate_goes_on_after_all_numbers_of_this_boot_even_those_of_an_older_version(tmp_path):
+    EventNumbers(tmp_path, tmp_path, "abcdef01")
+    assert used_numbers(tmp_path) == 0
+    (tmp_path / "audit.jsonl").write_text('{"id":"E-000000-9000"}\n{"id":"E-abcdef-1500"}\n')
+    numbers = EventNumbers(tmp_path, tmp_path, "abcdef01")
+    assert used_numbers(tmp_path) == 2000
+    numbers.use(2001)
+    (tmp_path / "audit.jsonl").unlink()
+    EventNumbers(tmp_path, tmp_path, "abcdef01")
+    assert used_numbers(tmp_path) == 3000
+
+
+def test_the_note_of_a_command_does_not_prove_that_a_daemon_ran(settings, tmp_path):
+    (tmp_path / "audit.jsonl").write_text('{"time":"2025-07-01T10:00:00.000Z"}\n')
+    record(settings, "off", "off")
+    assert last_record(tmp_path) == "2025-07-01T10:00:00.000Z"
 
 
 def test_a_log_that_cannot_be_written_gives_a_sentence(settings, tmp_path):
