@@ -20,6 +20,7 @@ from enforcer._hold.exposure import CODE
 from enforcer._hold.initramfs import BadImage, Image
 from enforcer._hold.listing import COMMAND, LIST, SCRIPT, Listing
 from enforcer.audit.loose import mappings, text, texts
+from enforcer.cli import _recorded
 from enforcer.cli.output import Output
 from enforcer.health import answers
 from enforcer.linux.distribution import text_of
@@ -113,6 +114,8 @@ class _Command:
         if self._is_refused(self._client.ask("hold", {"turn_on": True})):
             return
         done.changed = before is None
+        if done.changed:
+            self._record("--hold", "on")
         self._rebuild(self._listing())
         if not initramfs.find(self._root):
             done.notes.append("no initramfs was found in /boot; if this node boots with one, rebuild it yourself")
@@ -130,8 +133,12 @@ class _Command:
         if not done.dry_run:
             self._ask("Switch the hold off, and rebuild the initramfs?")
             switch.turn_off(self._root)
+            self._record("--no-hold", "off")
             self._rebuild(None)
             self.say("The hold is off.")
+
+    def _record(self, option: str, state: str) -> None:
+        _recorded.note(settings.for_repair(), f"enforcer setup {option}", f"the hold was switched {state}")
 
     def _is_refused(self, plan: Mapping[str, object]) -> bool:
         for each in mappings(plan, "obstacles"):

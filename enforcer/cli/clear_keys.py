@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TextIO
 
 from enforcer._control_client import Client
@@ -27,7 +27,16 @@ _OF_OTHERS = "A node that uses the LUN now can get write errors, and is no longe
 class ClearKeys:
     """``nodes``: the names that keys may belong to. A daemon is not needed, but one that answers is believed."""
 
-    def __init__(self, leftovers: Leftovers, lun: str, nodes: Collection[str], client: Client, output: Output) -> None:
+    def __init__(
+        self,
+        leftovers: Leftovers,
+        lun: str,
+        nodes: Collection[str],
+        client: Client,
+        output: Output,
+        record: Callable[[str, Mapping[str, object]], None] = lambda *_: None,
+    ) -> None:
+        self._record = record
         self._leftovers = leftovers
         self._keys = leftovers.keys_of(lun)
         self._nodes = nodes
@@ -68,6 +77,8 @@ class ClearKeys:
             after = self._keys.remove(keys, self._leftovers.node, report)
         except OSError as error:
             raise self._failed(error) from None
+        if gone := [f"{key:#x}" for key in sorted(keys - after.keys)]:
+            self._record(f"reservation keys were removed from {self._name}", {"resource": self._keys.lun, "keys": gone})
         if stay := after.keys & keys | self._leftovers.own(self._keys.lun, after):
             raise EnforcerError(f"the storage keeps the key {min(stay):#x} on {self._name}", hint="run it again")
         self._output.line(f"removed; {self._name} is {'still' if after.type else 'not'} reserved")

@@ -17,6 +17,7 @@ from pathlib import Path
 from enforcer import settings
 from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text, texts
+from enforcer.cli import _recorded
 from enforcer.cli.output import Output
 from enforcer.cli.verbs.drain import held
 from enforcer.install.pair.services import run_command
@@ -55,6 +56,7 @@ def run(options: Namespace, output: Output) -> int:
             notice = f"the old session runs out within {before_s:g} s, and no lease is granted meanwhile"
             output.line(notice, at_once=True)
         _replace(client, run_dir, watchdog, 2 * before_s + _SPARE_S)
+        _recorded.note(chosen, "enforcer store new-session", "this node's session was replaced")
         ttl_s = _ttl_s(client.ask("status"))
         if ttl_s != (wanted_s := _wanted_s(chosen, run_dir)):
             raise EnforcerError(f"the new session has a ttl of {ttl_s:g} s, not {wanted_s} s", hint="enforcer status")

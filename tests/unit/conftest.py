@@ -33,6 +33,14 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "thorough: takes its time, so `make unit` and `make test` leave it to CI")
 
 
+@pytest.fixture(autouse=True)
+def recorded_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """List the commands that have recorded themselves. None may reach the audit log of this machine."""
+    commands: list[str] = []
+    monkeypatch.setattr("enforcer.cli._recorded.note", lambda _settings, command, *_: commands.append(command))
+    return commands
+
+
 gc.disable()  # there is no garbage while thousands of tests are collected
 
 

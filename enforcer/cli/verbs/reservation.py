@@ -9,6 +9,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
 from enforcer._control_client import Client
@@ -48,6 +49,7 @@ def run(options: Namespace, output: Output) -> int:
 def _clear(options: Namespace, output: Output) -> int:
     from enforcer import settings
     from enforcer._planning.this_node import WAIT_S, remembered
+    from enforcer.cli import _recorded
     from enforcer.cli.clear_keys import ClearKeys
     from enforcer.ways_out.leftovers import Leftovers
 
@@ -58,7 +60,8 @@ def _clear(options: Namespace, output: Output) -> int:
     lun = _lun(options, find(options.device, leftovers.devices))
     nodes = (remembered(Path(chosen.paths.state_dir, "seen.json")) or {}).get(lun, ())
     words = Output(sys.stderr) if options.json else output
-    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), words)
+    record = partial(_recorded.note, chosen, "enforcer reservation clear")
+    clearing = ClearKeys(leftovers, lun, nodes, Client(options.socket, timeout=WAIT_S), words, record)
     removed = clearing.run(force=options.force, answers=None if options.yes else sys.stdin or io.StringIO())
     if options.json:
         output.json({"schema": 1, "lun": lun, "removed": [f"{key:#x}" for key in sorted(removed)]})

@@ -10,6 +10,7 @@ from argparse import Namespace
 from pathlib import Path
 
 from enforcer import settings
+from enforcer.cli import _recorded
 from enforcer.cli.output import Output
 from enforcer.model.errors import Exit, PermissionRefused, UsageError
 
@@ -22,13 +23,15 @@ def run(options: Namespace, output: Output) -> int:
     if os.geteuid():
         raise PermissionRefused("only root may switch the protection off", hint="sudo enforcer unlock")
     seconds = math.ceil(options.minutes * 60)
-    protection.unlock(Path(settings.paths_for_repair(options.config).bpffs), seconds)
+    chosen = settings.for_repair(options.config, only_if_pinned=True)
+    protection.unlock(Path(chosen.paths.bpffs), seconds)
     said = (
         f"the protection is off for {options.minutes:g} min; the policy still holds"
         if seconds
         else "the unlock is over"
     )
     syslog.syslog(syslog.LOG_AUTHPRIV | syslog.LOG_WARNING, f"enforcer unlock: {said}")
+    _recorded.note(chosen, "enforcer unlock", f"enforcer unlock: {said}", {"unlocked_s": seconds})
     if options.json:
         output.json({"schema": 1, "unlocked_s": seconds})
     else:

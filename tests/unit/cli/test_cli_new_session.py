@@ -72,6 +72,10 @@ def test_a_watchdog_that_does_not_stop_keeps_its_keeper(
     assert "systemctl reboot" in capsys.readouterr().err and (node.where / "session.json").exists()
 
 
+def test_a_new_session_is_recorded(node: Node, recorded_commands: list[str]) -> None:
+    assert node.type()[0] == 0 and recorded_commands == ["enforcer store new-session"]
+
+
 def test_a_watchdog_that_stops_is_no_obstacle(node: Node) -> None:
     node.feeds(nowayout="0", state="inactive")
     assert node.type() == (0, ["stop", "start", "restart"])

@@ -38,7 +38,7 @@ def is_untouched(node):
     return not switch.is_on(node.root) and not node.tools
 
 
-def test_the_command_names_the_stacks_ends_the_finding_and_can_be_repeated_and_taken_back(node):
+def test_the_command_names_the_stacks_ends_the_finding_and_can_be_repeated_and_taken_back(recorded_commands, node):
     done = setup(with_stacks(node), "--hold", "--yes")
     assert done["stacks"] == ["vg/thin, vg/pool", "the md array books"] and done["disks"] == [wwn("sda"), wwn("sdb")]
     assert done["ok"] and done["changed"] and done["rebuilt"] == [str(node.root / IMAGE)] and node.found() == []
@@ -46,6 +46,7 @@ def test_the_command_names_the_stacks_ends_the_finding_and_can_be_repeated_and_t
     assert setup(node, "--no-hold", "--dry-run")["changed"] and switch.is_on(node.root)
     assert setup(node, "--no-hold", "--yes")["rebuilt"] and len(node.found()) == 2 and not switch.is_on(node.root)
     assert not setup(node, "--no-hold", "--yes")["changed"] and len(node.tools) == 2
+    assert recorded_commands == ["enforcer setup --hold", "enforcer setup --no-hold"]
 
 
 def test_nothing_changes_without_a_yes_and_the_stacks_are_named_first(node, monkeypatch):

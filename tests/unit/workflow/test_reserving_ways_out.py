@@ -332,7 +332,7 @@ async def test_clear_lists_warns_asks_and_removes(world, by):
 
 
 @story
-async def test_the_command_finds_the_lun_and_prints_json(world, monkeypatch, capsys):
+async def test_the_command_finds_the_lun_and_prints_json(recorded_commands, world, monkeypatch, capsys):
     _, two = await taken_over(world)
     (key,) = world.array.keys.values()
     made = leftovers(two)
@@ -340,6 +340,7 @@ async def test_the_command_finds_the_lun_and_prints_json(world, monkeypatch, cap
     monkeypatch.setattr("enforcer.ways_out.leftovers.Leftovers", lambda _: made)
     monkeypatch.setattr("os.geteuid", lambda: 0)
     assert main(["reservation", "clear", LUN.lun, "--yes", "--json", "--socket", "/nonexistent"]) == 0
+    assert recorded_commands == ["enforcer reservation clear"]
     said = capsys.readouterr()
     fits(json.loads(said.out), "reservation-clear")
     assert json.loads(said.out)["removed"] == [hex(key)] and "evicted" in said.err and world.array.keys == {}
