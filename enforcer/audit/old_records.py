@@ -31,6 +31,11 @@ def fenced_boots(reason: str) -> list[str]:
     return found[1].split(" and ") if found else []
 
 
+def reworded(reason: str) -> str:
+    """Replace the reason that versions up to 0.5.0 gave for every umount."""
+    return "an umount needs no lease" if reason == "an umount is never refused for want of an answer" else reason
+
+
 def is_for_a_reader(reason: str) -> bool:
     """Tell whether a permit was given under a lease in the mode PR."""
     return ", for a reader" in reason

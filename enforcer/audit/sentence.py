@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from datetime import datetime, tzinfo
 from typing import Final
 
+from enforcer.audit import loose
+from enforcer.audit._signed import signed
 from enforcer.audit.view import HolderView, Record, parse_time
 from enforcer.model.escape import for_terminal
 from enforcer.model.intent import Effect
@@ -31,7 +33,7 @@ _DONE = {
 def sentence(record: Record, zone: tzinfo | None = None) -> str:
     """``/dev/sdb1 is in use on node-1 since 12:03; not mounted (EBUSY)``, without a full stop."""
     if not record.effect:
-        return for_terminal(record.reason or record.kind, LIMIT)
+        return signed(for_terminal(record.reason or record.kind, LIMIT), loose.text(record.raw, "user"))
     done = _DONE.get(record.kind, "done")
     name = for_terminal(record.device_name or "the device", 160)
     if record.effect == Effect.PERMIT:

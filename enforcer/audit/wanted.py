@@ -87,7 +87,7 @@ class Wanted:
     def by_resource(self, resource: str) -> Wanted:
         """What was done to a resource, or to the whole LUN that it is a part of."""
         names = {resource, resource.partition("/")[0]}
-        return self.also(lambda record: record.device is not None and not names.isdisjoint(record.device.resources))
+        return self.also(lambda record: not names.isdisjoint(_resources(record)))
 
     def by_event(self, event: str) -> Wanted:
         return self.also(lambda record: record.id == event, _quoted(event))
@@ -109,6 +109,17 @@ class Wanted:
     def by_device(self, mask: str) -> Wanted:
         """What was done to a device, by any of its names."""
         return self.by_names(device_names, mask)
+
+
+def _resources(record: Record | Line) -> tuple[str, ...]:
+    """List the resources of a request, or of a note that reports a use."""
+    if record.device is not None:
+        return record.device.resources
+    if record.kind not in ("mounted", "conflict", "conflict-over"):
+        return ()
+    if isinstance(record, Record):
+        return texts(record.raw, "resources") or (text(record.raw, "resource"),)
+    return record.resources or (record.resource,)
 
 
 def _quoted(value: str) -> str:
@@ -133,7 +144,9 @@ def device_names(record: Record | Line) -> list[str]:
     device = record.device
     if device is None:
         own = text(record.raw, "resource") if isinstance(record, Record) else record.resource
-        return [record.source_path, record.target, *_of_lun(own or old_records.conflict(record.reason)[0])]
+        resources = (own or old_records.conflict(record.reason)[0], *_resources(record))
+        luns = (name for each in resources for name in _of_lun(each))
+        return [record.source_path, record.target, *luns, *_of_lvm(record.source_path)]
     aliases = dict.fromkeys((*device.aliases, *device.resources, *_judged_names(record)))
     names = [record.source_path, record.target, device.dev, device.name, f"/dev/{device.name}"]
     names += [name for alias in aliases for name in _of_lun(alias)]

@@ -10,6 +10,7 @@ from datetime import tzinfo
 from typing import Final
 
 from enforcer.audit import loose, old_records
+from enforcer.audit._signed import signed
 from enforcer.audit.sentence import in_zone, local, since
 from enforcer.audit.view import DeviceView, HolderView, Record, parse_time
 from enforcer.cli import advice
@@ -63,7 +64,8 @@ def why(record: Record, zone: tzinfo | None = None) -> str:
     """The table's column: the holder where there is one, else the reason."""
     holder = record.holder
     if holder is None:
-        return in_zone(record.reason, zone) or record.why or record.source
+        said = in_zone(old_records.reworded(record.reason), zone) or record.why or record.source
+        return signed(said, loose.text(record.raw, "user"))
     if holder.liveness == Liveness.LIVE or not holder.liveness:
         return f"in use on {holder.node}{since(holder, record, zone)}"
     return f"{held_by(holder, record, zone)}, {holder.liveness}"
@@ -107,7 +109,7 @@ def explain(record: Record, *, rule_place: str = "", zone: tzinfo | None = None)
         ("wanted", _wanted(record)),
         ("when", _at(record, zone)),
         ("decided", _decided(record)),
-        ("because", in_zone(record.reason, zone)),
+        ("because", in_zone(old_records.reworded(record.reason), zone)),
         ("rule", _rule(record, rule_place)),
         ("device", _device(record.device)),
         ("took", _took(record)),

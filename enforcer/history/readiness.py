@@ -58,7 +58,7 @@ class Trials:
     def take(self, lines: list[Line]) -> None:
         """The next records."""
         for line in [line for line in lines if line.kind == "conflict"]:
-            if resource := conflict_of(line)[0]:
+            for resource in line.resources or filter(None, conflict_of(line)[:1]):
                 self.conflicts[resource] = max(line.time, self.conflicts.get(resource, ""))
         lines = [x for x in lines if (x.source not in _UNTRIED if x.effect == "permit" else x.effect)]
         self.decided.update([line.rule or line.default for line in lines])

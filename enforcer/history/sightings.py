@@ -15,6 +15,8 @@ from urllib.parse import quote
 
 from enforcer.audit import old_records
 from enforcer.audit.line import Line, LineHolder
+from enforcer.history._notes import reason_of
+from enforcer.history._outages import Outages
 from enforcer.history.scan import each_in_seconds, seconds
 from enforcer.model.events import LEASE_GONE
 from enforcer.model.lease_names import PREFIX
@@ -57,7 +59,7 @@ class Note(NamedTuple):
 class Sightings:
     """Takes the records of any number of logs, each log in its order. Numbers are kept in arrays: they are many."""
 
-    def __init__(self, *, examples: bool = True) -> None:
+    def __init__(self, *, examples: bool = True, outages: Outages | None = None) -> None:
         def numbers() -> array[float]:
             return array("d")
 
@@ -80,6 +82,7 @@ class Sightings:
         self.examples: dict[tuple[tuple[str, ...], str], Line] = {}  # one record for each device, with its names
         self.mount_points: dict[str, str] = {}  # by resource: where it was last mounted, or else was to be
         self._with_examples = examples
+        self._outages = outages or Outages()
 
     def take(self, lines: list[Line]) -> None:
         """The next records."""
@@ -114,8 +117,8 @@ class Sightings:
 
     def take_mount_points(self, lines: list[Line]) -> None:
         """Note only where each resource is mounted."""
-        for line in [line for line in lines if line.target and line.kind == "mount"]:
-            for resource in line.device.resources if line.device else ():
+        for line in [line for line in lines if line.target and line.kind in ("mount", "mounted")]:
+            for resource in line.device.resources if line.device else line.resources:
                 if line.effect != "refuse" or resource not in self.mount_points:
                     self.mount_points[resource] = line.target
 
@@ -153,22 +156,28 @@ class Sightings:
             self.spans[old[0], node, line.boot_id, ANY_MODE, node].extend((old[1] & _TOKENS, PERMITTED, at_s, at_s))
         elif kind == "handover":
             self.handed_over.add((line.boot_id, token))
+        if kind != LEASE_GONE:  # most notes are
+            self._note_of_node(line, at_s, before)
+
+    def _note_of_node(self, line: Line, at_s: float, before: Line | None) -> None:
+        kind, node = line.kind, line.node
+        self.gaps += self._outages.take(line, before)
+        if kind == "mounted" and self._with_examples:
+            self.examples.setdefault((line.resources, f"{line.source_path} {line.target}"), line)
         elif kind == "cut":
             self.cut[line.boot_id].append(at_s)
-        elif kind in ("conflict", "conflict-over") and (found := conflict_of(line))[0]:
-            (self.conflicts if kind == "conflict" else self.calm).append(Note(at_s, node, *found))
+        elif kind == "conflict" and (found := conflict_of(line))[0]:
+            by_lun = {each.partition("/")[0]: each for each in reversed(line.resources or found[:1])}
+            self.conflicts += [Note(at_s, node, each, found[1]) for each in by_lun.values()]
+        elif kind == "conflict-over" and (found := conflict_of(line))[0]:
+            self.calm += [Note(at_s, node, each, found[1]) for each in line.resources or found[:1]]
         elif kind == "fence-confirm":
             for boot_id in line.boot_ids or old_records.fenced_boots(line.reason):
-                self.fenced.setdefault(boot_id, Note(at_s, node, "", line.reason))
+                self.fenced.setdefault(boot_id, Note(at_s, node, "", reason_of(line)))
         elif kind == "gap" and before is not None:
             why = f"{counted(line.lost, 'record was', 'records were')} lost" if line.lost else "a line is damaged"
             self.gaps.append((node, seconds(before.time), at_s, why))
-        elif kind == "start" and before is not None and before.kind != "adopt" and before.time <= line.time:
-            why = (
-                "enforcerd was stopped"
-                if before.kind == "stop"
-                else "enforcerd ended without a stop record in this period"
-            )
-            self.gaps.append((node, seconds(before.time), at_s, why))
-            if before.kind != "conflict":  # else this daemon has just found it
-                self.calm.append(Note(at_s, node, "", ""))
+        elif kind == "start" and line.since:  # this daemon has found its conflicts after that
+            self.calm.append(Note(seconds(line.since) - 0.001, node, "", ""))
+        elif kind == "start" and before and before.kind not in ("adopt", "conflict") and before.time <= line.time:
+            self.calm.append(Note(at_s, node, "", ""))

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from itertools import repeat
 
 from enforcer.audit.line import Line
-from enforcer.audit.view import corrected
+from enforcer.history._notes import reason_of
 from enforcer.history.scan import STOPPED
 
 #: Kinds of notes that an administrator must not overlook.
 ALARMS = frozenset(
     {"conflict", "alarm", "gap", "cut", "lease-lost", "fence-run", "fence-confirm", "fence-failed", "fence-unproven"}
-)
+) | {"detach", "off"}
 GROUPS = ("lun", "rule", "program", "holder")
 _LATEST = 20  # alarms
 _EXACT_US = 10_000  # longer times are kept in whole milliseconds, so that there are few different ones
@@ -93,9 +93,7 @@ class Summing:
                     self._last[case] = (line.time, line.id, line.node)
             elif line.kind in ALARMS:
                 self._alarms[line.kind] += 1
-                self._latest[line.node, line.kind].append(
-                    Alarm(line.time, line.node, line.kind, corrected(line.reason))
-                )
+                self._latest[line.node, line.kind].append(Alarm(line.time, line.node, line.kind, reason_of(line)))
 
     def result(self) -> Summary:
         """Of all that was taken."""

@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
 
-from enforcer.history.holds import Hold, Key, boots_by_node, excludes, holds, overlaps
+from enforcer.history._outages import STOPPED, NoGate, Outages
+from enforcer.history.holds import Boots, Hold, Key, boots_by_node, excludes, holds, overlaps
 from enforcer.history.scan import seconds, written
 from enforcer.history.sightings import ANY_MODE, Sightings
 
@@ -33,7 +35,7 @@ class Lease:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """``kind``: overlap, fenced, takeover or gap."""
+    """``kind``: overlap, fenced, takeover, gap or no-gate."""
 
     time: str
     kind: str
@@ -84,6 +86,7 @@ MARKS = {
     "-": "perhaps",
     "=": "held",
     "?": "no daemon",
+    "#": "no gate",
     "w": "would refuse",
     "x": "refused",
     "T": "takeover",
@@ -96,27 +99,33 @@ _Refused = tuple[str, Iterable[float], str, str]  # node, times, resource, mark
 
 
 def timeline(
-    seen: Sightings, since_s: float, until_s: float, wanted: Callable[[str], bool], *, leases: bool = True
+    seen: Sightings,
+    since_s: float,
+    until_s: float,
+    wanted: Callable[[str], bool],
+    *,
+    leases: bool = True,
+    outages: Outages | None = None,
 ) -> Timeline:
     """Between two moments (seconds since 1970, 0 for as far as the logs go), for the LUNs that are ``wanted``.
 
     Without ``leases``, those are listed only for the first LUN.
     """
     since_s, until_s = _span(seen, since_s, until_s)
-    stopped = [
-        (x.node, seconds(x.time), until_s, "enforcerd was stopped") for x in seen.latest.values() if x.kind == "stop"
-    ]
+    stopped = [(x.node, seconds(x.time), until_s, STOPPED) for x in seen.latest.values() if x.kind == "stop"]
+    lasting = outages.lasting(until_s) if outages else stopped
     gaps = sorted(
-        (gap for gap in (*seen.gaps, *stopped) if gap[1] <= until_s and gap[2] >= since_s), key=lambda g: g[1]
+        (gap for gap in (*seen.gaps, *lasting) if gap[1] <= until_s and gap[2] >= since_s), key=lambda g: g[1]
     )
     found = Timeline(written(since_s), written(until_s))
-    found.gaps = [Event(written(a), "gap", node, f"{why}: {b - a:.0f} s") for node, a, b, why in gaps[-LISTED:]]
+    found.gaps = [*map(_gap, gaps[-LISTED:])]
     ahead, keys = dict[tuple[str, str], float](), _keys(seen)
     refused, double = _refused(seen), _double_uses(seen, since_s)
     boots = boots_by_node(seen)
     for lun in filter(wanted, sorted({*keys, *refused, *double})):
         held, lanes = holds(seen, keys[lun], boots, ahead), _Lanes(since_s, until_s)
-        events = [each for each in (*double[lun], *_events(seen, held, since_s)) if since_s <= each[0] <= until_s]
+        happened = (*double[lun], *_events(seen, held, since_s), *_fenced_users(seen, double[lun], boots))
+        events = [each for each in happened if since_s <= each[0] <= until_s]
         held = [hold for hold in held if hold.begin_s <= until_s and hold.end_s >= since_s]
         stopped_by_mark = lanes.draw(held, refused[lun], events, gaps)
         if held or events or stopped_by_mark.total():
@@ -221,6 +230,21 @@ def _events(seen: Sightings, held: list[Hold], since_s: float) -> Iterator[_Happ
             left.pop((hold.resource, hold.node), None)
 
 
+def _fenced_users(seen: Sightings, double: list[_Happened], boots: Boots) -> Iterator[_Happened]:
+    """Yield the fencings of nodes that took part in a double use. Such a node may have had no lease."""
+    for at_s, _, node, _, resource in double if seen.fenced else ():
+        at = bisect_right(boots[node], at_s, key=lambda boot: boot[0])
+        if at and (note := seen.fenced.get(boots[node][at - 1][1])):
+            yield note.at_s, "fenced", node, note.text, resource
+
+
+def _gap(gap: tuple[str, float, float, str]) -> Event:
+    node, from_s, to_s, why = gap
+    return Event(
+        written(from_s), "no-gate" if isinstance(gap, NoGate) else "gap", node, f"{why}: {to_s - from_s:.0f} s"
+    )
+
+
 def _lease(hold: Hold) -> Lease:
     times = (written(at_s) if at_s < math.inf else "" for at_s in (hold.begin_s, hold.sure_s, hold.end_s))
     since, certain, until = times
@@ -257,10 +281,10 @@ class _Lanes:
         within = [
             (node, mark, [x for x in times if self._since_s <= x <= self._until_s]) for node, times, _, mark in refused
         ]
-        nodes = {*self._lanes, *(node for node, _, times in within if times)}
-        for node, from_s, to_s, _ in gaps:
-            if node in nodes:
-                self._fill(node, from_s, to_s, b"?")
+        nodes = {*self._lanes, *(node for node, _, times in within if times), *(each[2] for each in events)}
+        for gap in gaps:
+            if gap[0] in nodes:
+                self._fill(*gap[:3], b"#" if isinstance(gap, NoGate) else b"?")
         counts = Counter[str]()
         for node, mark, times in within:
             counts[mark] += len(times)

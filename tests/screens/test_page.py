@@ -8,13 +8,22 @@ import json
 import re
 
 import pytest
-from lab_day import BOTH, enforcer, hostile_day
+from lab_day import BOTH, enforcer, hostile_day, records
 
 from tools.lab import browser
 
 LOOK = """<script>onload = () => document.body.textContent = JSON.stringify(Array.from(frames, ({document: page}) => {
   const all = [...page.querySelectorAll("*")];
+  const shown = (...labels) => {
+    for (const label of page.querySelectorAll("label")) if (labels.includes(label.textContent)) label.click();
+    const visible = query => [...page.querySelectorAll(query)].filter(each => each.getClientRects().length);
+    return {
+      rows: visible("body > table:last-of-type tbody tr").map(row => [1, 2].map(at => row.cells[at].textContent)),
+      lanes: visible("figure > span").map(each => each.textContent),
+    };
+  };
   return {
+    filtered: [shown("node-2"), shown("refuse"), shown("all")],
     tags: all.map(each => each.localName),
     attributes: all.flatMap(each => [...each.attributes].map(({name, value}) => [name, value])),
     text: page.body.textContent,
@@ -36,7 +45,7 @@ def luminance(colour):
 
 
 @pytest.mark.parametrize(("width", "dark"), [(360, True), (1280, False)])
-def test_it_fits_the_screen_and_no_element_or_attribute_comes_from_the_log(tmp_path, width, dark):
+def test_it_fits_the_screen_and_filters_and_no_element_or_attribute_comes_from_the_log(tmp_path, width, dark):
     pages = {tmp_path / "plain.html": BOTH, tmp_path / "hostile.html": ("--file", hostile_day(tmp_path / "log"))}
     for page, logs in pages.items():
         assert enforcer("audit", "--html", page, *logs).code == 0
@@ -50,6 +59,11 @@ def test_it_fits_the_screen_and_no_element_or_attribute_comes_from_the_log(tmp_p
     links = [value for name, value in hostile["attributes"] if name == "href"]
     assert links and {*links} <= {f"#{value}" for name, value in hostile["attributes"] if name == "id"}
     assert not [value for _, value in hostile["attributes"] if "evil" in value]
+    of_node, refused, every = plain["filtered"]
+    assert len(every["rows"]) == len(records())
+    assert of_node["rows"] == [row for row in every["rows"] if row[0] == "node-2"]
+    assert of_node["lanes"] == [name for name in every["lanes"] if name.endswith("node-2")] != []
+    assert refused["rows"] == 3 * [["node-2", "refuse"]]
     assert not plain["too_wide"] and not hostile["too_wide"]
     assert (plain["paper"] == "rgb(255, 255, 255)") is not dark
     edges = [edge for label in plain["labels"] for edge in label]

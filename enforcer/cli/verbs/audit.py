@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import sys
@@ -37,6 +38,8 @@ def run(options: Namespace, output: Output) -> int:
     """Show the records or a view of them, or verify the logs. Raises EnforcerError."""
     _give_back_word(options)
     _check(options)
+    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack characters of the log; a file must not
+        sys.stdout.reconfigure(encoding="utf-8" if options.csv or options.html else None, errors="replace")
     if options.verify:
         from enforcer.cli.viewer import verified
 

@@ -4,26 +4,35 @@
 from __future__ import annotations
 
 import contextlib
+import io
+import sys
 from argparse import Namespace
+from datetime import timedelta
 
 from enforcer.audit import reader
+from enforcer.audit.log_file import is_pipe
 from enforcer.audit.unread import status
 from enforcer.audit.view import Record
+from enforcer.audit.wanted import Wanted
 from enforcer.cli import words
 from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import choice, records
+from enforcer.cli.viewer._mount_points import MountPoints
+from enforcer.linux.presence import exists
 from enforcer.model.errors import EnforcerError, Exit
 from enforcer.model.escape import for_terminal
 
 SUMMARY, EXAMPLE, arguments = VERBS["explain"]  # 0.1.0 had them here
+_MOST = 20  # events with one number
 
 
 def run(options: Namespace, output: Output) -> int:
-    """Explain the newest record of an event, or the latest refusal. Raises EnforcerError if there is none."""
+    """Explain each event with this number, or the latest refusal. Raises EnforcerError if there is none."""
     logs, last = choice.Logs(choice.paths_of(options.file)), options.id == "last"
     wanted = reader.ALL.by_refusal() if last else reader.ALL.by_event(options.id)
-    record = next(records.newest_first(logs, wanted, 1), None)
+    found = list(records.newest_first(logs, wanted, 1)) if last else _with_number(logs, wanted)
+    record = found[0] if found else None
     unread = logs.unread(record.when if record else None) if last or record is None else []
     for sentence in choice.named(unread):
         choice.remark(sentence)
@@ -37,14 +46,35 @@ def run(options: Namespace, output: Output) -> int:
         raise error
     if unread:
         choice.remark("cannot tell whether there was a later refusal")
+    if len(found) > 1:
+        count = f"{len(found)}{' or more' * (len(found) == _MOST)}"
+        shown = "this is the newest" if options.json else "the newest comes last"
+        choice.remark(f"several events ({count}) have the number {options.id}; {shown}")
     if options.json:
         output.json(record.raw)
         return Exit.OK
     from enforcer.cli import render
 
-    found = words.explain(record, rule_place=_rule_place(record))
-    output.draw(*render.explanation(found, record.effect))
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="replace")
+    for number, each in enumerate(MountPoints(logs.whole()).filled(found[::-1])):
+        if number:
+            output.line()
+        output.draw(*render.explanation(words.explain(each, rule_place=_rule_place(each)), each.effect))
     return Exit.OK
+
+
+def _with_number(logs: choice.Logs, wanted: Wanted) -> list[Record]:
+    """List the events, newest first. Older versions used numbers again within a boot, so only that boot is searched."""
+    if any(exists(path) and is_pipe(path) for path in logs.paths):
+        return list(records.newest_first(logs, wanted, _MOST))
+    newest = next(records.newest_first(logs, wanted, 1), None)
+    if newest is None:
+        return []
+    with contextlib.suppress(OverflowError):
+        if newest.when:  # and one more day, for a clock that was set
+            wanted = wanted.by_time(newest.when - timedelta(days=1, microseconds=newest.boot_ns // 1000))
+    return list(records.newest_first(choice.Logs(logs.paths), wanted, _MOST)) or [newest]
 
 
 def _rule_place(record: Record) -> str:

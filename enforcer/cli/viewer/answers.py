@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,7 @@ from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Words, c
 from enforcer.cli.viewer.ticks import ticks
 from enforcer.cli.words import milliseconds
 from enforcer.history.scan import seconds
+from enforcer.history.timeline import MARKS
 
 if TYPE_CHECKING:
     from enforcer._planning.objections import Objections
@@ -100,8 +102,18 @@ def _more(count: int, where: str = "--json has all") -> Iterator[Block]:
         yield Words(f"and {count:,} more; {where}", "quiet")
 
 
-def of_timeline(found: Timeline, *, leases: bool, complete: bool = True, page: bool = False) -> Iterator[Block]:
-    """Who held what. ``leases``: list them, too. ``complete``: all records were read. ``page``: it has more room."""
+def of_timeline(
+    found: Timeline,
+    *,
+    leases: bool,
+    complete: bool = True,
+    page: bool = False,
+    volumes: Mapping[str, str] | None = None,
+) -> Iterator[Block]:
+    """Who held what. ``leases``: list them, too. ``complete``: all records were read. ``page``: it has more room.
+
+    ``volumes`` has names for resources, in the place of their UUIDs.
+    """
     places = _places(found.mount_points)
     yield Words("Who held what", "title")
     if double := sum(bool(each.overlaps) for each in found.luns):
@@ -128,26 +140,36 @@ def of_timeline(found: Timeline, *, leases: bool, complete: bool = True, page: b
         counts = f"{counted(each.lease_count, 'lease')}, {counted(each.refusals, 'refusal')}"
         would = f", {counted(each.would_refuse, 'would-be refusal')}" if each.would_refuse else ""
         yield Words(f"{each.lun}{places.get(each.lun, '')}: {counts}{would}", "heading", row)
-        yield Lanes(_lanes(each), moment(found.since), moment(found.until), axis)
-        yield from _of_lun(each, leases=leases)
+        yield Lanes(_lanes(each, volumes or {}), moment(found.since), moment(found.until), axis)
+        yield from _of_lun(each, volumes or {}, leases=leases)
     yield from _more(len(found.luns) - len(shown), "name a LUN or a mask to see them")
     if found.gaps:
         yield Words("Gaps", "heading")
-        yield _events(found.gaps[-_TOP:])
+        worst = sorted(found.gaps, key=lambda each: each.kind == "no-gate")[-_TOP:]
+        yield _events(sorted(worst, key=lambda each: each.time))
         yield from _more(len(found.gaps) - _TOP, "--until shows earlier ones")
 
 
-def _lanes(lun: Lun) -> Mapping[str, str]:
+def _part(resource: str, volumes: Mapping[str, str]) -> str:
+    return volumes.get(resource) or resource.partition("/")[2] or "all"
+
+
+def _lanes(lun: Lun, volumes: Mapping[str, str]) -> Mapping[str, str]:
     """One lane for each node, or for each partition and node."""
     if set(lun.parts) <= {lun.lun}:
         return lun.lanes
-    parts = ((name.partition("/")[2] or "all", lanes) for name, lanes in lun.parts.items())
-    return {f"{part} {node}": lane for part, lanes in parts for node, lane in lanes.items()}
+    found: dict[str, str] = {}
+    graver = partial(max, key="".join(MARKS).index)
+    for resource, lanes in lun.parts.items():
+        for node, lane in lanes.items():
+            name = f"{_part(resource, volumes)} {node}"
+            found[name] = "".join(map(graver, found[name], lane)) if name in found else lane
+    return found
 
 
-def _of_lun(lun: Lun, *, leases: bool) -> Iterator[Block]:
+def _of_lun(lun: Lun, volumes: Mapping[str, str], *, leases: bool) -> Iterator[Block]:
     if leases and lun.leases:
-        rows = [(x.node, x.resource.partition("/")[2] or "all", x.token, moment(x.since), _end(x)) for x in lun.leases]
+        rows = [(x.node, _part(x.resource, volumes), x.token, moment(x.since), _end(x)) for x in lun.leases]
         yield Grid(("holder", "part", "token", "from", "to"), rows, prose=True)
         yield from _more(lun.lease_count - len(rows), "--until shows earlier ones")
     if lun.events:

@@ -23,7 +23,7 @@ from enforcer.audit.reading import Batch, Reading
 from enforcer.audit.rotation import ending
 from enforcer.audit.unread import SAID, Unread
 from enforcer.audit.view import Record
-from enforcer.audit.wanted import Filter, Wanted, device_names
+from enforcer.audit.wanted import Filter, Wanted, _resources, device_names
 from enforcer.cli._places import audit_log
 from enforcer.cli.when import since
 from enforcer.linux.presence import exists
@@ -217,11 +217,11 @@ def looked_up(options: Namespace, logs: Logs, wanted: Wanted) -> Iterator[Wanted
 def _mounted_at(mask: str, log: Path) -> Iterator[str]:
     """The resources of the last mount at a place; for a glob, of all that fit. A raw write names no mount point."""
     mounts = reader.ALL.by_names(lambda record: (record.target,), mask.rstrip("/") or mask)
-    mounts = mounts.also(lambda record: record.kind == "mount" and bool(record.device and record.device.resources))
+    mounts = mounts.also(lambda record: record.kind in ("mount", "mounted") and bool(_resources(record)))
     most = None if re.search(r"[*?[]", mask) else 1
     with contextlib.suppress(EnforcerError):  # the reading for the answer meets the same trouble, and names it
         for record in islice(Reading().newest_first(log, mounts, most), most):
-            yield from record.device.resources if record.device else ()
+            yield from _resources(record)
 
 
 def why_none(options: Namespace, logs: Logs) -> str:

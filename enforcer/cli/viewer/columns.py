@@ -7,6 +7,7 @@ import csv
 import io
 import re
 from collections.abc import Callable, Iterable
+from datetime import UTC, tzinfo
 
 from enforcer.audit.sentence import local
 from enforcer.audit.view import Record
@@ -21,11 +22,11 @@ ALARM = "!!!!!!"
 _BOOT_ID = re.compile(r"(?<=boot [0-9a-f]{8})-[0-9a-f-]{27}")
 
 
-def _why(record: Record) -> str:
+def _why(record: Record, zone: tzinfo | None = None) -> str:
     """What matters most comes first, because the end may be cut off."""
     if record.holder and record.holder.liveness not in ("live", ""):
-        return f"{record.holder.liveness}: {words.held_by(record.holder, record)}"
-    return _BOOT_ID.sub("", words.why(record))
+        return f"{record.holder.liveness}: {words.held_by(record.holder, record, zone)}"
+    return _BOOT_ID.sub("", words.why(record, zone))
 
 
 COLUMNS: dict[str, Callable[[Record], str]] = {
@@ -73,7 +74,7 @@ def chosen(text: str | None, otherwise: Iterable[str]) -> tuple[str, ...]:
 
 def csv_line(record: Record, names: Iterable[str]) -> str:
     """RFC 4180, each cell in quotes. One that a spreadsheet would take for a formula begins with an apostrophe."""
-    exact = {"time": record.time, "effect": record.effect}
+    exact = {"time": record.time, "effect": record.effect, "why": _why(record, UTC)}
     cells = (exact[name] if name in exact else COLUMNS[name](record) for name in names)
     line = io.StringIO()
     writer = csv.writer(line, quoting=csv.QUOTE_ALL, lineterminator="")

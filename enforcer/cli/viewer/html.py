@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, tostring
 
+from enforcer.cli.viewer._filter import Filter
 from enforcer.cli.viewer.page import Block, Grid, Index, Lanes, Legend, Tick, Words
 from enforcer.history.timeline import MARKS
 from enforcer.model.escape import PATH_LIMIT, for_terminal
@@ -30,7 +31,7 @@ def page(blocks: Iterable[Block]) -> str:
     SubElement(head, "meta", name="viewport", content="width=device-width, initial-scale=1")
     policy = {"http-equiv": "Content-Security-Policy", "content": "default-src 'none'; style-src 'unsafe-inline'"}
     SubElement(head, "meta", policy)
-    SubElement(head, "style").text = Path(__file__).with_name("page.css").read_text()
+    style, chosen = SubElement(head, "style"), Filter()
     _add(head, "title", _TITLE)
     _add(body, "h1", _TITLE)
     contents = _add(body, "nav")
@@ -51,14 +52,19 @@ def page(blocks: Iterable[Block]) -> str:
             case Words(text, tone):
                 _add(body, _TAGS.get(tone, "p"), text, tone)
             case Grid():
-                _grid(_add(body, "table", kind="bars" if block.bars else ""), block)
+                _grid(table := _add(body, "table", kind="bars" if block.bars else ""), block)
+                for line, cells in zip(table[1], () if block.bars else block.rows, strict=False):
+                    for column, value in zip(block.header, cells, strict=True):
+                        chosen.mark(line, column, str(value))
             case Lanes():
-                _lanes(_add(body, "figure"), block)
+                _lanes(_add(body, "figure"), block, chosen)
             case Legend():
                 legend = _add(body, "p", kind="legend")
                 for mark, meaning in list(MARKS.items())[1:]:
                     _lane(_add(legend, "span"), mark, "12", ()).tail = meaning
         body[-1].tail = "\n"
+    body[2:2] = list(chosen.buttons())
+    style.text = Path(__file__).with_name("page.css").read_text() + chosen.style()
     return f"<!DOCTYPE html>\n{tostring(root, 'unicode', method='html')}\n"
 
 
@@ -105,10 +111,10 @@ def _index(section: Element, index: Index) -> None:
             line[-1].set("class", "alarm")
 
 
-def _lanes(figure: Element, lanes: Lanes) -> None:
-    for node, lane in lanes.lanes.items():
-        _add(figure, "span", node)
-        _lane(figure, lane, "100%", lanes.ticks)
+def _lanes(figure: Element, lanes: Lanes, chosen: Filter) -> None:
+    for name, lane in lanes.lanes.items():
+        for element in (_add(figure, "span", name), _lane(figure, lane, "100%", lanes.ticks)):
+            chosen.mark(element, "node", name.rpartition(" ")[2])  # a partition's name may stand before it
     if lanes.ticks:
         axis = SubElement(figure, "svg", {"class": "ticks"}, width="100%", height="16")
         for tick in lanes.ticks:

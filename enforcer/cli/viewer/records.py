@@ -15,6 +15,7 @@ from enforcer.audit.log_file import has_files, is_pipe
 from enforcer.audit.view import Record
 from enforcer.audit.wanted import Wanted
 from enforcer.cli.output import Output
+from enforcer.cli.viewer._mount_points import MountPoints
 from enforcer.cli.viewer.choice import Logs, named, remark
 from enforcer.linux.presence import exists
 from enforcer.model.errors import UsageError
@@ -31,10 +32,11 @@ def shower(options: Namespace, logs: Logs, output: Output) -> Show:
         return lambda records: _each(records, lambda record: output.json(record.raw))
     from enforcer.cli.viewer import columns
 
+    places = MountPoints((*logs.whole(), *logs.copies))
     if options.csv:
         names = columns.chosen(options.columns, columns.COLUMNS)
         output.line(",".join(names))
-        return lambda records: _each(records, lambda x: output.line(columns.csv_line(x, names), at_once=True))
+        return lambda some: _each(places.filled(some), lambda x: output.line(columns.csv_line(x, names), at_once=True))
     width = output.console.width
     from enforcer.cli.viewer.table import AuditTable
 
@@ -48,7 +50,8 @@ def shower(options: Namespace, logs: Logs, output: Output) -> Show:
     def show(records: Sequence[Record]) -> None:
         # One file may hold several nodes. It is read whole before its first record comes, unless it is followed.
         several = len(logs.paths) + len(logs.copies) > 1 or len(logs.reading.nodes()) > 1
-        output.draw(tables[of_several if several else of_one].drawn(records), crop=False)
+        shown = of_several if several else of_one
+        output.draw(tables[shown].drawn(places.filled(records) if "target" in shown else records), crop=False)
 
     return show
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""The table of ``enforcer audit``: one line for each record, and columns as wide as what is in them.
+"""The table of ``enforcer audit``: one row for each record, and columns as wide as what is in them.
 
+The reason of a refusal and the sentence of a note go on in indented lines.
 Records come in batches, as long as a log is followed. Columns only grow, and then the header is shown again.
 """
 
@@ -8,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from rich.cells import set_cell_size
 from rich.segment import Segment, Segments
 from rich.style import Style
 
@@ -15,10 +17,12 @@ from enforcer.audit.sentence import local
 from enforcer.audit.view import Record
 from enforcer.cli.viewer.columns import ALARM, COLUMNS
 from enforcer.cli.viewer.fit import fitted, shared, width_of
+from enforcer.model.events import LEASE_GONE
 
 _EFFECTS = {"permit": Style(color="green"), "REFUSE": Style(color="red", bold=True), "would": Style(color="yellow")}
 _ALARM, _DIM, _BOLD = Style(color="red", bold=True, reverse=True), Style(dim=True), Style(bold=True)
 _LEAST = {"time": 8, "event": 18, "effect": 6, "ms": 6, "token": 13}  # what one types or counts with is not cut
+_INDENT = " " * 9  # below the time
 _NOTE_CELLS = ("time", "node", "event", "effect")  # the sentence of a note takes the room of all others
 
 
@@ -72,10 +76,29 @@ class AuditTable:
         yield Segment("".join(f"{cell} " for cell in cells[:at]))
         yield Segment(cells[at], _EFFECTS.get(row[at]))
         yield Segment("".join(f" {cell}" for cell in cells[at + 1 :]).rstrip())
+        if record.effect != "permit" and "why" in self._names:
+            at = self._names.index("why")
+            for line in self._folded(_INDENT + row[at]) if width_of(row[at]) > self._widths[at] else ():
+                yield from (Segment.line(), Segment(line))
 
     def _note(self, record: Record, row: list[str]) -> Iterator[Segment]:
         alarm = COLUMNS["effect"](record) == ALARM
         text = " ".join(
             (*self._cells(row), f"{record.kind.upper() if alarm else record.kind}: {COLUMNS['why'](record)}")
         )
-        yield Segment(fitted(text, self._width or width_of(text), name=False).rstrip(), _ALARM if alarm else _DIM)
+        if record.kind == LEASE_GONE and self._width:  # they are many, and no news
+            text = fitted(text, self._width, name=False)
+        for number, line in enumerate(self._folded(text.rstrip())):
+            yield from [Segment.line()] if number else ()
+            yield Segment(line, _ALARM if alarm else _DIM)
+
+    def _folded(self, text: str) -> Iterator[str]:
+        """Break a line at blanks, and a longer word anywhere."""
+        width = max(self._width or width_of(text), len(_INDENT) + 2)
+        while width_of(text) > width:
+            line = set_cell_size(text, width + 1).rpartition(" ")[0].rstrip()
+            if len(line) <= len(_INDENT):
+                line = set_cell_size(text, width).rstrip()
+            yield line
+            text = _INDENT + text[len(line) :].lstrip()
+        yield text

@@ -31,6 +31,7 @@ _MARKS = {
     "-": "green",
     "=": "bold green",
     "?": "yellow",
+    "#": "bold red",
     "w": "yellow",
     "x": "red",
     "T": "bold cyan",

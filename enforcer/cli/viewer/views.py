@@ -8,7 +8,7 @@ import gc
 import os
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field, make_dataclass, replace
 from datetime import datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -21,9 +21,13 @@ from enforcer.audit.unread import Unread, status
 from enforcer.audit.wanted import Wanted
 from enforcer.cli.output import Output
 from enforcer.cli.viewer import answers, choice
+from enforcer.cli.viewer._listings import LatestRecords, of_doings
 from enforcer.cli.viewer.choice import Logs
 from enforcer.cli.viewer.page import Block, Words
 from enforcer.cli.viewer.pager import paged
+from enforcer.history._doings import Doings
+from enforcer.history._notes import NotedLine
+from enforcer.history._outages import Outages
 from enforcer.history.readiness import Readiness, Trials
 from enforcer.history.scan import LATEST_S, Scope, choose, count_missing
 from enforcer.history.sightings import Sightings
@@ -43,10 +47,13 @@ _TO_CHOOSE_BY = ("caller.pid", "caller.tid", "caller.uid", "caller.exe", "caller
 class _Read:
     """What one pass has found."""
 
+    seen: Sightings
+    outages: Outages
+    doings: Doings
     scope: Scope = field(default_factory=Scope)
     summing: Summing = field(default_factory=Summing)
     trials: Trials = field(default_factory=Trials)
-    seen: Sightings = field(default_factory=Sightings)
+    latest: LatestRecords = field(default_factory=LatestRecords)
 
 
 @contextlib.contextmanager
@@ -89,14 +96,20 @@ def run(options: Namespace, output: Output) -> int:
     if "timeline" in views:
         masks = [*names, *(options.device or ())]
         try:
-            held = _timeline(read.seen, options, masks)
+            held = _timeline(read, options, masks)
         except EnforcerError as error:
             raise _in_doubt(error, unread) from None
         found |= asdict(held) if options.json else {}
         shows = shows or any(each.overlaps for each in held.luns)
         at = top if any(each.overlaps for each in held.luns) else len(blocks)  # the worst news comes first
         leases = bool(masks or options.at) or len(held.luns) == 1
-        blocks[at:at] = answers.of_timeline(held, leases=leases, complete=not unread, page=bool(options.html))
+        mounts, commands = read.doings.mounts({each.lun for each in held.luns}), sorted(read.doings.commands)
+        found |= {"mounts": [x._asdict() for x in mounts], "commands": [x._asdict() for x in commands]}
+        overlapping = {each.lun for each in held.luns if each.overlaps}
+        blocks[at:at] = of_doings(mounts, commands, overlapping, 200 if options.html else 10)
+        blocks[at:at] = answers.of_timeline(
+            held, leases=leases, complete=not unread, page=bool(options.html), volumes=read.doings.volume_names()
+        )
     rules = names or read.trials.unready() if "ready" in views else []
     for rule, against in _objections(rules, read.trials, options.socket):
         readiness = _readiness(read, unread, rule, alone=bool(names), objected=bool(against.found))
@@ -106,7 +119,7 @@ def run(options: Namespace, output: Output) -> int:
     if options.json:
         output.json(found)
     elif options.html:
-        _write(blocks, options.html, output)
+        _write([*blocks, *read.latest.blocks()], options.html, output)
     else:
         show(blocks, output, pager=not options.no_pager)
     return status(unread, found=shows) if well else Exit.FAILURE
@@ -139,19 +152,29 @@ def _read(options: Namespace, logs: Logs, views: Sequence[str], wanted: Wanted) 
     """Go through the logs once, and decode only the keys that these views need."""
     by_disk = options.device or ("timeline" in views and options.view[1:])
     by_name = by_disk or options.caller or options.node_pid
-    read = _Read(seen=Sightings(examples=bool(by_disk)))
-    shape: type[Line] = Line
+    outages, doings = Outages(), Doings(*map(_seconds, choice.span(options)))
+    read = _Read(Sightings(examples=bool(by_disk), outages=outages), outages, doings)
+    shape: type[Line] = NotedLine
     if by_disk:  # it has all names of a disk
         from enforcer.history.replay import JudgedLine
 
-        shape = JudgedLine
+        shape = make_dataclass("WholeLine", (), bases=(JudgedLine, NotedLine))
     takers = [each.take for view, each in (("summary", read.summing), ("ready", read.trials)) if view in views]
     unused: tuple[str, ...] = (
         () if "summary" in views else ("latency_us",) if takers else ("latency_us", "caller", "id", "rule")
     )
     logs.reading = Reading(decoder(shape, unused + (() if by_name else _TO_CHOOSE_BY)))
     batches = logs.batches(reader.ALL if "timeline" in views else wanted)
-    unfiltered = read.seen.take_mount_points if list(views) == ["ready"] else read.seen.take
+    if options.html and "ready" not in options.view[:1]:
+        disks = [reader.ALL.by_spellings(choice.spellings_of(name)) for name in options.view[1:]]
+        batches = read.latest.watch(batches, wanted.by_any(disks))
+    see = read.seen.take_mount_points if list(views) == ["ready"] else read.seen.take
+
+    def unfiltered(lines: list[Line]) -> None:
+        see(lines)
+        if "timeline" in views:
+            doings.take(lines)
+
     for lines in choose(batches, wanted if takers else reader.ALL, read.scope, unfiltered):
         for take in takers:
             take(lines)
@@ -172,14 +195,15 @@ def _seconds(moment: datetime | None) -> float:
 
 
 @_without_collections()
-def _timeline(seen: Sightings, options: Namespace, masks: Sequence[str]) -> Timeline:
+def _timeline(read: _Read, options: Namespace, masks: Sequence[str]) -> Timeline:
     since_s, until_s = map(_seconds, choice.span(options))
     return timeline(
-        seen,
+        read.seen,
         since_s,
         until_s,
-        _luns(seen, masks) if masks else lambda _: True,
+        _luns(read.seen, masks) if masks else lambda _: True,
         leases=bool(masks or options.at or options.json),
+        outages=read.outages,
     )
 
 

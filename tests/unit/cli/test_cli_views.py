@@ -154,11 +154,12 @@ def test_the_exception_that_is_offered_lets_that_case_pass_and_no_other(tmp_path
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("width", [80, 120, 200])
-def test_each_record_has_one_line_and_each_view_fits(monkeypatch, tmp_path, width):
+def test_each_record_has_one_row_and_each_view_fits(monkeypatch, tmp_path, width):
     monkeypatch.setenv("COLUMNS", str(width))
     for log in (ONE, hostile_day(tmp_path / "log")):
         lines = [line for line in enforcer("audit", "--file", log).out.splitlines() if not line.startswith("-- ")]
-        assert len(lines) == 1 + len(records(log)) and max(map(cell_len, lines)) <= width
+        rows = [line for line in lines if not line.startswith(" ")]
+        assert len(rows) == 1 + len(records(log)) and max(map(cell_len, lines)) <= width
     for view in ("summary", "timeline"):
         assert max(map(cell_len, enforcer("audit", view, *BOTH).out.splitlines())) <= width
 

@@ -117,6 +117,14 @@ def test_who_shows_it_on_both_in_80_columns(twice: Twice, cluster: Cluster) -> N
         text = printed(node, cluster.cli(f"who {name}").replace("COLUMNS=110", "COLUMNS=80"))
         print(f"-- {node.name}\n{text}")
         assert max(map(len, text.splitlines())) <= 80
+        assert found["devices"][0]["state"] != "free"
+
+
+def test_each_log_has_its_mount_point_and_no_number_twice(twice: Twice, cluster: Cluster) -> None:
+    for node, place in zip(cluster.nodes, (ways.MOUNT_POINT, "/run/twice"), strict=True):
+        assert f"mounted at {place}" in printed(node, cluster.cli(f"audit --kind mounted --device {place}"))
+        numbers = [record["id"] for record in cluster.records(node) if record["id"]]
+        assert len(numbers) == len(set(numbers))
 
 
 def test_a_layer_that_agrees_is_no_disagreement(twice: Twice, blind: Node, cluster: Cluster) -> None:
