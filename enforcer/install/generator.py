@@ -8,11 +8,13 @@ An early copy of this file runs before /opt and /var are mounted. So it imports 
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -27,7 +29,6 @@ from enforcer._next_boot.tables import (
     PREPARE,
     Bond,
     Line,
-    below,
     dependencies,
     dependents,
     direct_dependencies,
@@ -42,6 +43,7 @@ from enforcer._next_boot.tables import (
 )
 from enforcer.install import ungated
 from enforcer.install.drop_ins import drop_in, mask
+from enforcer.install.ungated import _COMMAND, _is_alone, _switch_now
 
 __all__ = [
     "FSTAB",
@@ -76,18 +78,33 @@ def _order(line: Line, directory: Path) -> None:
         drop_in(directory, f"{unit_name(line.device)}.device", name, "[Unit]", f"After={units}")
 
 
-def _prepare_late(line: Line, needed: Sequence[Line], lines: Sequence[Line], directory: Path) -> None:
-    """Put the steps after those of our mounts that the line needs.
+def _prepare_late(ours: Sequence[Line], lines: Sequence[Line], directory: Path) -> None:
+    """Put the steps of each line after those of our mounts that it needs.
 
     Their fsck may take hours, and the daemon takes back steps that no mount follows within a minute.
     """
-    unit = f"{PREPARE}{unit_name(line.target)}.service"
-    first = [each for each in needed if not each.unlocks and not each.needs(line)]
-    if not first or unit not in line.preparation.split() or any(unit in x.required for x in lines if x != line):
-        return
-    later = {*with_dependents(line, lines)}
-    if mounts := " ".join(each.unit for each in first if each not in later):
-        drop_in(directory, unit, "late", "[Unit]", f"After={mounts}")
+    needed = direct_dependencies(lines)
+    required = Counter(unit for line in lines for unit in {*line.required})
+    on_device: dict[str, list[Line]] = {}
+    for line in (line for line in lines if line.device):
+        on_device.setdefault(line.device, []).append(line)
+
+    @functools.cache
+    def before(top: Line) -> set[Line]:
+        found, new = set[Line](), {top}
+        while new:
+            new.update(*(on_device.get(device, ()) for device in {each.device for each in new}))
+            found |= new
+            new = {each for line in new for each in needed[line]} - found
+        return found
+
+    for line in ours:
+        unit = f"{PREPARE}{unit_name(line.target)}.service"
+        if unit in line.preparation.split() and required[unit] == (unit in line.required):
+            first = (x.unit for x in needed[line] if x.ours and not x.unlocks and line not in before(x))
+            if mounts := " ".join(first):
+                with contextlib.suppress(OSError):  # the name is too long for a directory
+                    drop_in(directory, unit, "late", "[Unit]", f"After={mounts}")
 
 
 def _check(line: Line, directory: Path, prefix: str) -> None:
@@ -148,8 +165,9 @@ def _run(program: str, early: Path, **table: str) -> None:
 
 def _free_automounts(waiting: set[Line], directory: Path) -> None:
     """Take ``Before=local-fs.target`` from each automount below a line that waits. It has that even with _netdev."""
-    for line in waiting:
-        if "x-systemd.automount" in line.options and any(below(line.target, top.target) for top in waiting - {line}):
+    tops = Counter(Path(line.target) for line in waiting)
+    for line in (line for line in waiting if "x-systemd.automount" in line.options):
+        if sum(tops[each] for each in (Path(line.target), *Path(line.target).parents)) > 1:
             drop_in(directory, f"{unit_name(line.target)}.automount", "late", *_NO_DEFAULTS)
 
 
@@ -211,17 +229,22 @@ def generate(
     """
     if {"fstab=no", "fstab=0", "fstab=false", "fstab=off"} & set(switches):
         lines = [line for line in lines if line.unlocks]
+    switch = _switch_now(switches, etc)
+    is_ungated = switch == "enforcer=off" or (switch == _COMMAND and _is_alone(etc))
     try:
         if (etc / f"{_HOLD}.conf").exists():
             _serve_hold(lines, normal, prefix, etc)
-        yield from _order_all(lines, normal, early, prefix, switches)
+        yield from _order_all(lines, normal, early, prefix, switches, asks=not is_ungated)
         _keep_trying(lines, normal)
     finally:  # a failure above must not make a second writer
-        if switch := ungated.switch_in(switches):
+        if switch:
             yield from ungated.bar(lines, early, prefix, switch, etc)
 
 
-def _order_all(lines: Sequence[Line], normal: Path, early: Path, prefix: str, switches: Sequence[str]) -> Iterator[str]:
+def _order_all(
+    lines: Sequence[Line], normal: Path, early: Path, prefix: str, switches: Sequence[str], *, asks: bool
+) -> Iterator[str]:
+    """``asks``: fsck asks the daemon."""
     if any(map(_WITHOUT_CRYPTTAB.fullmatch, switches)) or not Path(_CRYPT_GENERATOR).exists():
         lines = [line for line in lines if not line.unlocks]
     ours = {line: why for line, why in troubles(lines, prefix).items() if line.ours}
@@ -234,13 +257,12 @@ def _order_all(lines: Sequence[Line], normal: Path, early: Path, prefix: str, sw
     _free_automounts(waiting, normal)
     _free_remote_target(waiting, early)
     _free_early_targets(waiting, normal)
-    needed = direct_dependencies([*ours])
+    _prepare_late([line for line, why in ours.items() if not why], lines, normal)
     for line, why in reversed(ours.items()):  # the first line of a device has the last word
         try:
             if not why:
                 _order(line, normal)
-                _prepare_late(line, needed[line], lines, normal)
-            if not why and line.device and line.checked and ungated.switch_in(switches) != "enforcer=off":
+            if not why and line.device and line.checked and asks:
                 _check(line, normal, prefix)
         except OSError as error:
             why = error.strerror or str(error)

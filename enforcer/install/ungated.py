@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
-"""Keeps a boot with ``enforcer=off`` or ``enforcer=audit`` from the disks that another node may use.
+"""Keeps systemd from the disks that another node may use: after ``enforcer off``, and in a boot without the gate.
 
 It is part of the generator's early copy (see ``generator.py``).
 """
@@ -10,11 +10,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from enforcer._next_boot import tables
-from enforcer._next_boot.tables import LONGEST_UNIT, Line, unit_name
+from enforcer._next_boot.tables import LONGEST_UNIT, Bond, Line, unit_name
 from enforcer.install.drop_ins import drop_in, mask
 
 ETC = Path("/etc")
 _BOOT_TARGETS = "local-fs remote-fs swap cryptsetup remote-cryptsetup sysinit basic multi-user graphical default"
+_COMMAND, _OFF = "enforcer off", "run/enforcer/off"
 _BY_HAND = "Bring it up by hand only if no other node uses it"
 
 
@@ -30,6 +31,16 @@ def switch_in(switches: Sequence[str]) -> str:
     if "enforcer=off" in said:
         return "enforcer=off"
     return "enforcer=audit" if said[-1:] == ["enforcer=audit"] else ""
+
+
+def _switch_now(switches: Sequence[str], etc: Path) -> str:
+    """The word of the kernel command line, or else the command that has switched the gate off, or ""."""
+    return switch_in(switches) or (_COMMAND if (etc.parent / _OFF).exists() else "")
+
+
+def _unless(switch: str) -> str:
+    """The rest of a condition or an assertion that fails while the switch lasts."""
+    return f"PathExists=!/{_OFF}" if switch == _COMMAND else f"KernelCommandLine=!{switch}"
 
 
 def bar(lines: Sequence[Line], early: Path, prefix: str, switch: str, etc: Path) -> Iterator[str]:
@@ -72,7 +83,7 @@ def _bar(line: Line, early: Path, switch: str) -> None:
     """
     automount = [f"{unit_name(line.target)}.automount"] if "x-systemd.automount" in line.options else []
     for unit in (line.unit, *automount):
-        drop_in(early, unit, "barred", "[Unit]", f"AssertKernelCommandLine=!{switch}")
+        drop_in(early, unit, "barred", "[Unit]", f"Assert{_unless(switch)}")
         for target in _BOOT_TARGETS.split():
             mask(early / f"{target}.target.requires" / unit)
             mask(early / f"{target}.target.wants" / unit)
@@ -80,33 +91,36 @@ def _bar(line: Line, early: Path, switch: str) -> None:
     helpers = [f"systemd-{tool}@{unit_name(line.device or line.source)}.service" for tool in tools]
     for unit in (*helpers, *line.preparation.split()):
         if len(f"{unit}.d") <= LONGEST_UNIT:
-            drop_in(early, unit, "barred", "[Unit]", f"ConditionKernelCommandLine=!{switch}")
+            drop_in(early, unit, "barred", "[Unit]", f"Condition{_unless(switch)}")
 
 
 def _bar_lines(lines: Sequence[Line], early: Path, prefix: str, switch: str) -> Iterator[str]:
     """Bar the lines that rely on the gate, and those that use them. Yield a sentence for each of the former."""
-    for line in _trusting(lines):
-        if line.fstype != "swap" and next(each for each in lines if each.target == line.target) != line:
-            continue  # systemd takes the earlier line
-        lowest = next((each for each in lines if each.unlocks and each.target == line.source), line)
-        users = tables.with_users(lowest, lines)
-        why = next(filter(None, (tables.starts_the_system(each, prefix) for each in users)), "")
+    first = {line.target: line for line in reversed(lines)}  # systemd takes the earlier line
+    unlocking = {line.target: line for line in reversed(lines) if line.unlocks}
+    trusting = (line for line in _trusting(lines) if line.fstype == "swap" or first[line.target] == line)
+    lowest = {line: unlocking.get(line.source, line) for line in trusting}
+    system = {line: why for line in lines if (why := tables.starts_the_system(line, prefix))}
+    spared = {line: system[user] for line, user in tables.dependencies(system, lines, Bond.SHARES).items()}
+    users: dict[Line, list[Line]] = {}
+    for each, low in tables.dependents((x for x in lowest.values() if x not in spared), lines, Bond.SHARES).items():
+        users.setdefault(low, []).append(each)
         try:
-            for each in () if why else users:
-                _bar(each, early, switch)
+            _bar(each, early, switch)
         except OSError as error:
-            why = error.strerror or str(error)
-        if why:
-            yield f"{_danger(line)}. This boot has {switch}, and uses it anyway: {why}"
-            continue
-        others = "".join(f", and {each.place} too" for each in users if each != line)
-        yield f"{_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
+            spared[low] = error.strerror or str(error)
+    for line, low in lowest.items():
+        if low in spared:
+            yield f"{_danger(line)}. This boot has {switch}, and uses it anyway: {spared[low]}"
+        else:
+            others = "".join(f", and {each.place} too" for each in users.pop(low, ()) if each != line)
+            yield f"{_danger(line)}. This boot has {switch}, so it leaves the line out{others}. {_BY_HAND}"
 
 
 def _bar_pools(etc: Path, early: Path, switch: str) -> Iterator[str]:
     """Bar ``enforcer-zfs-import@``, and yield a sentence for each enabled pool."""
     # The unit's own condition would skip it before the assertion is looked at.
-    settings = ("[Unit]", "ConditionKernelCommandLine=", f"AssertKernelCommandLine=!{switch}")
+    settings = ("[Unit]", "ConditionKernelCommandLine=", f"Assert{_unless(switch)}")
     drop_in(early, "enforcer-zfs-import@.service", "barred", *settings)
     for link in sorted(etc.glob("systemd/system/remote-fs.target.wants/enforcer-zfs-import@*.service")):
         mask(early / link.parent.name / link.name)
