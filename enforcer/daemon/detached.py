@@ -8,13 +8,12 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
 
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import NO_SESSION
 from enforcer.cluster.store import LeaseStore, look
-from enforcer.daemon.backends import Guarantees, make_access, make_store
+from enforcer.daemon._store_visit import visited
 from enforcer.health import peers
 from enforcer.linux import atomic_file
 from enforcer.lost.single_instance import is_locked
@@ -24,26 +23,32 @@ from enforcer.model.lease import NodeRecord
 from enforcer.model.places import DETACHED
 from enforcer.settings import Settings, StoreKind, membership
 
-if TYPE_CHECKING:
-    from enforcer.cluster.sanlock.store import SanlockStore
-
 _LIMIT_S = 10.0  # a way out must not hang
 
 
 def tell_peers(settings: Settings) -> str:
     """Return a sentence for the administrator, or "". The caller holds the daemon's lock."""
-    run_dir = Path(settings.paths.run_dir)
-    if not settings.file:  # the defaults stand in for a file with a mistake
-        settings = membership.in_force(settings)
+    try:
+        return _publish(settings)
+    except (EnforcerError, OSError) as error:
+        why = str(error) or "the store did not answer"
+    if _keeper_runs(settings):
+        return f"the other nodes were not notified ({why}); enforcer-keeper tells them as soon as the store answers"
+    if not _may_stay_live(_in_force(settings)):
+        return ""  # the session ends by itself, and the others then call this node silent
+    return f"the other nodes were not notified ({why}), and may count on this gate; try again: enforcerd --detach"
+
+
+def _in_force(settings: Settings) -> Settings:
+    return settings if settings.file else membership.in_force(settings)  # defaults stand in for a file with a mistake
+
+
+def _publish(settings: Settings) -> str:
+    """Return the sentence that names the exposed disks, and keep it for ``status``. Raises EnforcerError, OSError."""
+    settings, run_dir = _in_force(settings), Path(settings.paths.run_dir)
     if settings.store.kind is StoreKind.SQLITE or not (run_dir / "session-id").exists():
         return ""  # sqlite has no peers, and without that file nothing was published in this boot
-    try:
-        said = asyncio.run(tell(settings))
-    except (EnforcerError, OSError) as error:
-        if not _may_stay_live(settings):
-            return ""  # the session ends by itself, and the others then call this node silent
-        why = str(error) or "the store did not answer"
-        return f"the other nodes were not notified ({why}), and may count on this gate; try again: enforcerd --detach"
+    said = asyncio.run(tell(settings))
     with contextlib.suppress(OSError):
         atomic_file.write(run_dir / DETACHED, f"{said}\n", mode=0o644)
     return said
@@ -53,29 +58,24 @@ async def tell(settings: Settings, root: Path = Path("/"), *, removed: bool = Fa
     """Change the state that this boot has published. Raises EnforcerError, OSError."""
     paths = settings.paths
     me = Machine(holder(node_name(settings.node.name), Path(paths.run_dir)), Path(paths.state_dir), root).holder
-    store = make_store(settings, me, make_access(settings), Guarantees())
-    try:
-        async with asyncio.timeout(_LIMIT_S):
-            with request_clock.running(_LIMIT_S):  # nobody tries again, so one slow answer may take all the time
-                if settings.store.kind is not StoreKind.SANLOCK:
-                    await store.open()
-                elif not await cast("SanlockStore", store).open_if_joined():
-                    if removed:
-                        raise StoreUnavailable(NO_SESSION)
-                    return ""  # the others call this node silent
-                records = await (await look(store)).nodes()
+    async with asyncio.timeout(_LIMIT_S):
+        with request_clock.running(_LIMIT_S):  # one slow answer may take all the time
+            async with visited(settings, me) as store:
+                records = await (await look(store)).nodes() if store else ()
                 is_live = any(record.live for record in records if record.holder.node == me.node)
-                if not is_live and (removed or _may_stay_live(settings)):
+                if not is_live and (removed or (store and _may_stay_live(settings))):
                     raise StoreUnavailable(NO_SESSION)  # its old state would count again with the next session
-                return await _change_state(store, me.node, records, removed=removed)
-    finally:
-        await store.close()
+                return await _change_state(store, me.node, records, removed=removed) if store else ""
 
 
 def _may_stay_live(settings: Settings) -> bool:
     """sanlock and an external program decide that by themselves. Any other session needs the keeper."""
     by_itself = settings.store.kind in (StoreKind.SANLOCK, StoreKind.EXTERNAL)
-    return by_itself or is_locked(Path(settings.paths.run_dir) / "keeper.lock")
+    return by_itself or _keeper_runs(settings)
+
+
+def _keeper_runs(settings: Settings) -> bool:
+    return is_locked(Path(settings.paths.run_dir) / "keeper.lock")
 
 
 async def _change_state(store: LeaseStore, node: str, records: Sequence[NodeRecord], *, removed: bool) -> str:

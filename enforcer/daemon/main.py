@@ -10,8 +10,8 @@ with quiet_interrupt():
     import sys
 
     from enforcer import __version__
-    from enforcer.linux import hangup
-    from enforcer.model.errors import EnforcerError, Exit, PermissionRefused
+    from enforcer.linux import _switch, hangup
+    from enforcer.model.errors import BadConfiguration, EnforcerError, Exit, PermissionRefused
     from enforcer.model.escape import for_terminal
     from enforcer.model.options import Parser, path
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from enforcer.daemon.starting import Starting
     from enforcer.settings import Settings
+
+_DETACH = "enforcerd --detach"
 
 
 def parser() -> Parser:
@@ -54,38 +56,18 @@ def kernel_switch(cmdline: str) -> str:
 
 
 def _detach(chosen: Settings) -> int:
-    import syslog
     from pathlib import Path
 
-    from enforcer.daemon import lock
-    from enforcer.kernel import program
-    from enforcer.ways_out.label import unlabel
-    from enforcer.ways_out.leftovers import Leftovers
+    from enforcer.daemon import _detaching, lock
 
     with lock.held(Path(chosen.paths.run_dir)):
-        there = program.remove_pins(Path(chosen.paths.bpffs))  # first, because the storage may be slow
-        if there:
-            syslog.syslog(syslog.LOG_DAEMON | syslog.LOG_WARNING, "enforcerd --detach has taken the gate out of force")
+        there = _detaching.unload(chosen, _DETACH)
         print("enforcerd: the gate is out of force" if there else "enforcerd: no gate was in force", flush=True)
-        if labelled := unlabel(chosen):
-            print(f"enforcerd: {labelled}", flush=True)
-        if told := _tell_peers(chosen):
-            print(f"enforcerd: {for_terminal(told, 2048)}", flush=True)
-        leftovers = Leftovers(chosen)
-        left = leftovers.give_up_keys()
-        for sentence in (*map(str, left), *leftovers.give_back_devices(left)):
-            print(f"enforcerd: {for_terminal(sentence, 2048)}")
+        if there and (unrecorded := _detaching.record(chosen, _DETACH)):
+            print(f"enforcerd: {for_terminal(unrecorded, 2048)}", flush=True)
+        for sentence in _detaching.clean_up(chosen):
+            print(f"enforcerd: {for_terminal(sentence, 2048)}", flush=True)
     return Exit.OK
-
-
-def _tell_peers(chosen: Settings) -> str:
-    """No fault in the stores' code may keep the rest of this way out from running."""
-    try:
-        from enforcer.daemon.detached import tell_peers
-
-        return tell_peers(chosen)
-    except Exception as error:
-        return f"the other nodes were not notified, and may count on this gate: {error}"
 
 
 def _run(options: Namespace) -> int:
@@ -114,6 +96,8 @@ def _start(options: Namespace, starting: Starting) -> int:
     if switch == "off":
         print("enforcerd: the kernel command line says enforcer=off, so nothing is enforced")
         return Exit.OK
+    if _switch.is_off():
+        raise BadConfiguration("the gate is switched off on this node", hint="enforcer on")
     with quiet_interrupt():
         from enforcer.daemon.policies import load_policy
         from enforcer.kernel import prerequisites
@@ -127,13 +111,20 @@ def _start(options: Namespace, starting: Starting) -> int:
         from enforcer.daemon import lock
         from enforcer.daemon.loop import Loop
         from enforcer.daemon.signals import serve
+        from enforcer.lost import _no_gate
     with lock.held(Path(chosen.paths.run_dir)):
         starting.tell_keeper(Path(chosen.paths.run_dir))
+        _no_gate.await_helper(Path(chosen.paths.run_dir))
+
+        def ready() -> None:
+            starting.end()
+            _no_gate.forget(Path(chosen.paths.run_dir))
+
         audit_only = options.audit_only or switch == "audit"
         pinned = not options.no_pin
         given = bool(options.policy)
         with asyncio.Runner(loop_factory=Loop) as runner:
-            runner.run(serve(chosen, pinned=pinned, audit_only=audit_only, ready=starting.end, policy_given=given))
+            runner.run(serve(chosen, pinned=pinned, audit_only=audit_only, ready=ready, policy_given=given))
     return Exit.OK
 
 

@@ -20,6 +20,7 @@ from enforcer import settings
 from enforcer.cluster.identity import forget_session, holder, node_name, write_session
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
+from enforcer.keeper import _gate_report
 from enforcer.keeper.in_force import InForce, end_promises, renew_s, under_terms
 from enforcer.keeper.progress import Progress
 from enforcer.keeper.revoker import Patience, end_if_hung
@@ -62,7 +63,7 @@ class Keeper:
     ) -> None:
         """``root``: where /sys is. Without ``watches`` it only renews, and neither ends nor weighs any process."""
         self._open_tables = open_tables
-        self._watches = (self._watch_daemon, self._watch_revoker, _keep_weights) if watches else ()
+        self._watches = (self._watch_daemon, self._watch_revoker, self._watch_gate, _keep_weights) if watches else ()
         cpuinfo = Path("/proc/cpuinfo").read_text(errors="replace")
         chosen = under_terms(chosen, cpuinfo)
         self._settings = chosen
@@ -316,6 +317,19 @@ class Keeper:
                 pause_s = began_s + _LOOK_S - time.monotonic()  # a late daemon is watched without a break
 
         await _in_own_thread(watch)
+
+    async def _watch_gate(self) -> None:
+        def watch() -> None:
+            report = _gate_report.GateReport(self._settings, _gate_report.run_helper)
+            while not over.wait(_LOOK_S):
+                report.turn(boot_ns(), has_gate=bool(self._gate_inode()))
+
+        over = threading.Event()
+        threading.Thread(target=watch, name="gate", daemon=True).start()  # a slow helper must not delay our restart
+        try:
+            await asyncio.Future()
+        finally:
+            over.set()
 
     async def _watch_revoker(self) -> None:
         def watch(over: threading.Event) -> None:

@@ -36,6 +36,7 @@ from tools.rig.disks import Disks
 from tools.rig.gate import AskingGate
 
 ROUND_S = 0.3
+WATCH_GATE = getattr(duties.Keeper, "_watch_gate", None)
 
 
 class WholeNode:
@@ -72,6 +73,15 @@ class WholeNode:
 
         return await asyncio.to_thread(tell_peers, self._settings)
 
+    async def let_keeper_tell(self) -> None:
+        """Leave the mark of a detach, and run the keeper's helper in this process, which has the node's boot id."""
+        from enforcer.daemon._gate_gone import publish
+        from enforcer.keeper import _gate_report
+
+        (self._place / "run/detached").touch()
+        _gate_report.run_helper = publish
+        self._report = asyncio.create_task(WATCH_GATE(duties.Keeper(self._settings)))
+
     async def remove(self) -> list[str]:
         from enforcer.install._removal import announce
 
@@ -94,6 +104,7 @@ async def main(place: Path) -> None:
     # The keeper of 0.3.0 has no arguments for this. It must only renew, and leave this machine's processes alone.
     duties.Machine = lambda me, state_dir, *_: Machine(me, state_dir, place / "root")
     duties.Keeper._watch_daemon = duties.Keeper._watch_revoker = duties._keep_weights = lambda *_: asyncio.Future()
+    duties.Keeper._watch_gate = duties._keep_weights
     node = WholeNode(place)
     single_instance.lock("enforcer-keeper", place / "run/keeper.lock")
     print(json.dumps(enforcer.__file__), flush=True)

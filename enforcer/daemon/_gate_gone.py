@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The keeper's helper, which publishes that no gate is loaded. Its argument is the file of the settings."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from enforcer import settings
+from enforcer.daemon import lock
+from enforcer.daemon.detached import _publish
+from enforcer.linux import file_lock
+from enforcer.lost._no_gate import TELLING, TELLING_S
+from enforcer.lost.single_instance import is_locked
+from enforcer.model.errors import EnforcerError
+from enforcer.settings import Settings
+
+
+def publish(chosen: Settings) -> str:
+    """Return why it has failed, or "". A daemon that starts meanwhile waits, and so has the last word."""
+    run_dir = Path(chosen.paths.run_dir)
+    try:
+        with file_lock.held(run_dir / TELLING, TELLING_S):
+            if is_locked(run_dir / lock.LOCK) or Path(chosen.paths.bpffs).exists():
+                return "enforcerd has started meanwhile"
+            _publish(chosen)
+    except (EnforcerError, OSError) as error:
+        return str(error) or "the store did not answer"
+    return ""
+
+
+if __name__ == "__main__":
+    try:
+        found = settings.for_repair(sys.argv[1] or None)
+    except EnforcerError:  # the remembered cluster stands in for a file with a mistake
+        found = settings.for_repair()
+    sys.exit(publish(found) or 0)
