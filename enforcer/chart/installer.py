@@ -22,7 +22,10 @@ from enforcer.install import node, package
 from enforcer.install.kubernetes import files
 from enforcer.install.node import Root
 from enforcer.install.pair.services import Runner
+from enforcer.linux._switch import is_off
 from enforcer.model.errors import EnforcerError
+from enforcer.model.places import DETACHED
+from enforcer.settings import Paths
 
 VALUES = f"{places.RUN}/values.json"
 SAID = f"{places.RUN}/said"
@@ -110,6 +113,8 @@ def _bring_into_force(host: Host, wanted: Values, *, first_rule: bool) -> None:
         host.run(_ENFORCER, "policy", "reload")
     restart.unlink(missing_ok=True)
     reload.unlink(missing_ok=True)
+    if is_off(host.root.at("/")) or host.root.at(f"{Paths().run_dir}/{DETACHED}").exists():
+        raise EnforcerError("the gate is off on this node, and the pod leaves it so", hint="there: enforcer on")
     kubeconfig = [f"--kubeconfig={wanted.kubeconfig}"] if wanted.kubeconfig else []
     host.run(_ENFORCER, "setup", "--kubernetes", *kubeconfig, *(["--audit"] if first_rule else []))
 

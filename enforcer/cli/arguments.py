@@ -9,6 +9,8 @@ from __future__ import annotations
 from argparse import SUPPRESS
 
 from enforcer import __version__
+from enforcer.cli import _recovery_arguments as _recovery
+from enforcer.cli._recovery_arguments import _CLEAR, _SETTINGS
 from enforcer.model.effect import Effect
 from enforcer.model.options import Parser, _columns, count, path
 
@@ -16,16 +18,7 @@ TYPE_CHECKING = False  # typing itself would take a third of an interpreter's st
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_SETTINGS = "/etc/enforcer/enforcer.toml"
-_CONFIRM = "confirm that a node was fenced, so that its leases may be taken over"
-_FENCE = "power off a node with its fence agent, so that its leases may be taken over"
 _LEASE_RUN = "run a command on one node of the cluster at a time"
-_REBUILD = "rebuild a restored etcd from what the nodes really use"
-_MOVE = "switch this node to the new cluster or store in its settings"
-_SESSION = "replace this node's session in etcd, to apply a changed ttl"
-_CLEAR = "clear a veto caused by another machine's mark on a disk"
-_TRIAL = "test reservations on an idle LUN, and print the setting for it"
-_UNKEY = "remove the keys of mount-enforcer from a LUN, without the daemon or the store"
 _SANLOCK = "format a shared disk as the lease store of a cluster"
 _DIRS = "instead of /usr/lib/enforcer/policy.d and /etc/enforcer/policy.d; may be repeated"
 _FILES = "read this log instead of this node's, - for the standard input; may be repeated"
@@ -35,7 +28,7 @@ _GROUPS = {  # in the order of the help text
     "See the current state": ("status", "who", "uses", "top", "events", "metrics"),
     "Find out what happened": ("explain", "audit"),
     "Use disks and leases": ("mount", "umount", "drain", "handover", "lease"),
-    "Recover and maintain": ("fence", "node", "store", "veto", "reservation", "unlock"),
+    "Recover and maintain": ("fence", "node", "store", "veto", "reservation", "unlock", "off", "on"),
     "Set up and configure": ("setup", "policy", "config", "sanlock"),
     "Check the installation": ("doctor", "selftest", "witness", "report", "version"),
 }
@@ -206,25 +199,6 @@ def _drain(parser: Parser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def _fence(parser: Parser) -> None:
-    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    confirm = verbs.add_parser(
-        "confirm", help=_CONFIRM, description=f"{_CONFIRM}. Do it only when you have seen that it is off."
-    )
-    confirm.add_argument("node", metavar="NODE")
-    confirm.add_argument("--boot-id", metavar="ID", help="id of the boot that ended")
-    confirm.add_argument("--force", action="store_true", help="even if the node still looks alive")
-    confirm.add_argument("-y", "--yes", action="store_true", help="do not ask, even on a terminal")
-    confirm.add_argument("--json", action="store_true", help="print JSON")
-    switch = verbs.add_parser("run", help=_FENCE, description=f"{_FENCE}. It is left off.")
-    switch.add_argument("node", metavar="NODE")
-    switch.add_argument("--alive", action="store_true", help="even if the node renews its session")
-    switch.add_argument(
-        "--was-off", action="store_true", help="accept 'already off' from its agent; first check its power yourself"
-    )
-    switch.add_argument("--json", action="store_true", help="print JSON")
-
-
 def _lease(parser: Parser) -> None:
     verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
     run = verbs.add_parser("run", help=_LEASE_RUN, description=f"{_LEASE_RUN}. It ends before another node may begin.")
@@ -246,47 +220,6 @@ def _lease(parser: Parser) -> None:
     release.add_argument("--token", type=int, metavar="N", help="only if the lease still has this token")
     for verb in (acquire, release, listing):
         verb.add_argument("--json", action="store_true", help="print JSON")
-
-
-def _node(parser: Parser) -> None:
-    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    listing = verbs.add_parser("list", help="show every node that the lease store knows")
-    retire = verbs.add_parser("retire", help="make the lease store forget a node that is gone for good")
-    retire.add_argument("name", metavar="NAME", help="a node without a session, whose leases are gone or fenced")
-    for verb in (listing, retire):
-        verb.add_argument("--json", action="store_true", help="print JSON")
-
-
-def _store(parser: Parser) -> None:
-    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    rebuild = verbs.add_parser("rebuild", help=_REBUILD, description=f"{_REBUILD}. Once, on any node.")
-    rebuild.add_argument("--force", action="store_true", help="even if no node has noticed a restore")
-    confirm = verbs.add_parser("confirm", help=_MOVE, description=f"{_MOVE}. It restarts keeper and daemon.")
-    new = verbs.add_parser("new-session", help=_SESSION, description=f"{_SESSION}. The node must hold no lease.")
-    for verb in (confirm, new):
-        verb.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
-    for verb in (rebuild, confirm, new):
-        verb.add_argument("--json", action="store_true", help="print JSON")
-
-
-def _veto(parser: Parser) -> None:
-    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    clear = verbs.add_parser("clear", help=_CLEAR, description=f"{_CLEAR}. Do it only when that machine is off.")
-    clear.add_argument("device", metavar="DEVICE", help="as the refusal names it")
-    clear.add_argument("--json", action="store_true", help="print JSON")
-
-
-def _reservation(parser: Parser) -> None:
-    verbs = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
-    test = verbs.add_parser("test", help=_TRIAL, description=f"{_TRIAL}. It writes no data.")
-    test.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
-    test.add_argument("--json", action="store_true", help="print JSON")
-    clear = verbs.add_parser("clear", help=_UNKEY, description=f"{_UNKEY}. It lists them, and asks first.")
-    clear.add_argument("device", metavar="DEVICE", help="a whole LUN, by any name")
-    clear.add_argument("--force", action="store_true", help="also remove the keys of other nodes")
-    clear.add_argument("--yes", action="store_true", help="do not ask")
-    clear.add_argument("--json", action="store_true", help="print JSON; the list and prompt go to standard error")
-    clear.add_argument("--config", metavar="FILE", help="settings, if not /etc/enforcer/enforcer.toml")
 
 
 def _sanlock(parser: Parser) -> None:
@@ -344,12 +277,6 @@ def _config(parser: Parser) -> None:
     named.add_argument("file", nargs="?", type=path, metavar="FILE", help=f"check this instead of {_SETTINGS}")
     named.add_argument("--config", type=path, metavar="FILE", help="same as the argument")
     check.add_argument("--json", action="store_true", help="print JSON: the mistakes, and what is in force")
-
-
-def _unlock(parser: Parser) -> None:
-    parser.add_argument("--minutes", type=float, default=10.0, metavar="N", help="how long (default: 10); 0 ends it")
-    parser.add_argument("--config", type=path, metavar="FILE", help=f"settings, if not {_SETTINGS}")
-    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def _setup(parser: Parser) -> None:
@@ -453,24 +380,24 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {
     "fence": (
         "fence a node, or confirm that it is off, to free its leases",
         "enforcer fence confirm node-1 --boot-id 1a2b3c4d-0000-4000-8000-000000000000",
-        _fence,
+        _recovery.fence,
     ),
     "lease": (
         "run a command under a named lease, or acquire or release one",
         "enforcer lease run --wait 60 nightly-backup -- /usr/local/bin/backup --all",
         _lease,
     ),
-    "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _node),
+    "node": ("list the nodes of the cluster, or retire one", "enforcer node retire node-3", _recovery.node),
     "store": (
         "rebuild a restored etcd, switch cluster, or replace a session",
         "enforcer store rebuild",
-        _store,
+        _recovery.store,
     ),
-    "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _veto),
+    "veto": (_CLEAR, "enforcer veto clear /dev/sdb1", _recovery.veto),
     "reservation": (
         "test reservations on an idle LUN, or clear its keys",
         "enforcer reservation test /dev/mapper/mpatha",
-        _reservation,
+        _recovery.reservation,
     ),
     "sanlock": (_SANLOCK, "enforcer sanlock init /dev/disk/by-id/wwn-0x6001405a8c6d1b2f", _sanlock),
     "policy": (
@@ -486,7 +413,13 @@ VERBS: dict[str, tuple[str, str, Callable[[Parser], None]]] = {
         _only_json,
     ),
     "report": ("write one file for a bug report, without passwords or keys", "enforcer report", _report),
-    "unlock": ("temporarily let root kill the daemons and change the gate", "enforcer unlock --minutes 30", _unlock),
+    "unlock": (
+        "temporarily let root kill the daemons and change the gate",
+        "enforcer unlock --minutes 30",
+        _recovery.unlock,
+    ),
+    "off": ("switch the gate off until enforcer on, or the next boot", "enforcer off", _recovery.off),
+    "on": ("switch the gate on again", "enforcer on && enforcer status", _recovery.on),
     "setup": (
         "set up this node for etcd, a sanlock pair or Kubernetes; after pip install, install the units",
         "enforcer setup --etcd https://192.0.2.1:2379 --ca /etc/enforcer/ca.pem --cluster san-1",

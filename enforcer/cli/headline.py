@@ -13,6 +13,7 @@ from pathlib import Path
 
 from enforcer.audit.loose import mapping, mappings, number, text
 from enforcer.health import answers
+from enforcer.linux._switch import is_off
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.findings import CODES, Finding, Severity, Verdict
@@ -111,6 +112,8 @@ def without_daemon() -> Headline:
     try:
         Path(settings.paths_for_repair().bpffs).stat()
     except FileNotFoundError:
+        if is_off():
+            return Headline(Verdict.NOT_PROTECTED, "no gate is loaded, because enforcer off has switched it off")
         return Headline(Verdict.NOT_PROTECTED, "enforcerd does not answer, and no gate is loaded")
     except OSError:
         return Headline(Verdict.UNKNOWN, "enforcerd does not answer, and only root can look for the gate")

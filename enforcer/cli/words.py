@@ -14,6 +14,7 @@ from enforcer.audit._signed import signed
 from enforcer.audit.sentence import in_zone, local, since
 from enforcer.audit.view import DeviceView, HolderView, Record, parse_time
 from enforcer.cli import advice
+from enforcer.linux._switch import start_advice
 from enforcer.model.intent import Effect, Source
 from enforcer.model.lease import Guarantee, Liveness
 
@@ -287,7 +288,7 @@ def _by_source(record: Record) -> tuple[str, ...]:
         name = record.device_name or (record.device.dev if record.device else "")
         return ("see what the kernel's table says of the device:", f"enforcer who {name}".rstrip())
     if record.source == Source.FAIL_MODE:
-        return ("systemctl start enforcerd, then try again",)
+        return (f"{start_advice()}, then try again",)
     if record.source in (Source.DEADLINE, Source.STORE):
         return ("see whether the store answers, then try again:", "enforcer status")
     if record.source == Source.PREPARE:

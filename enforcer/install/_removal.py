@@ -33,11 +33,8 @@ def announce(chosen: Settings, root: Path = Path("/")) -> Iterator[str]:
     """Yield sentences for the administrator. The daemon must not run, and the keeper should."""
     if not chosen.file:  # the defaults stand in for a file with a mistake
         chosen = membership.in_force(chosen)
-    try:
-        if disks := _enforced(chosen, root):
-            yield f"from now on this node can write unasked to {some(disks, _MOST_DISKS)}"
-    except (EnforcerError, OSError):
-        yield "from now on this node can write unasked to each disk that it sees"
+    if disks := exposed(chosen, root):
+        yield f"from now on this node can write unasked to {disks}"
     if chosen.store.kind is StoreKind.SQLITE:
         return
     name = node_name(chosen.node.name)
@@ -48,7 +45,15 @@ def announce(chosen: Settings, root: Path = Path("/")) -> Iterator[str]:
     yield f"take the shared disks from this node, and then run on another one: enforcer node retire {quote(name)}"
 
 
-def _enforced(chosen: Settings, root: Path) -> list[str]:
+def exposed(chosen: Settings, root: Path) -> str:
+    """Name the disks that the policy enforces, or return ""."""
+    try:
+        return some(disks, _MOST_DISKS) if (disks := enforced(chosen, root)) else ""
+    except (EnforcerError, OSError):
+        return "each disk that it sees"
+
+
+def enforced(chosen: Settings, root: Path) -> list[str]:
     policy = parse.load(chosen.paths.policy_dirs)
     seen: set[str] = set()
     with contextlib.suppress(OSError, ValueError, TypeError):

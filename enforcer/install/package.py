@@ -19,11 +19,14 @@ from enforcer._hold import switch
 from enforcer.cluster import _settling
 from enforcer.cluster.identity import holder, node_name
 from enforcer.cluster.machine import Machine
+from enforcer.daemon import _detaching
 from enforcer.install import _sanlock_name, generator, layout, left_reservations, ungated
 from enforcer.install.lock_space import LockSpaces, Uses
 from enforcer.install.node import Root
 from enforcer.install.units import NOT_REQUIRES, RESTART, has_systemd, requiring
-from enforcer.kernel import pins, prerequisites, program, upgrade
+from enforcer.kernel import pins, prerequisites, upgrade
+from enforcer.linux._switch import OFF, start_advice
+from enforcer.lost import _no_gate
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
 from enforcer.model.places import CONTROL_SOCKET
@@ -152,7 +155,10 @@ def _end_enforcement() -> None:
         LockSpaces(uses.exist).leave()
     except EnforcerError as error:  # a silent sanlock must not keep the package for ever
         _say(f"{error}\n  hint: {error.hint}")
-    program.remove_pins(Path(chosen.paths.bpffs))
+    if _detaching.unload(chosen, "package removal"):
+        _detaching.record(chosen, "package removal")
+    _no_gate.forget(Path(chosen.paths.run_dir))
+    Path("/", OFF).unlink(missing_ok=True)
     for sentence in leftovers.give_back_devices(left):
         _say(for_terminal(sentence, 2048))
 
@@ -166,7 +172,7 @@ def _announce(chosen: settings.Settings) -> None:
 
 def _refuse_leases(uses: Uses) -> None:
     if uses.exist():
-        hint = "systemctl start enforcerd && enforcer drain; or boot with enforcer=off"
+        hint = f"{start_advice()} && enforcer drain; or boot with enforcer=off"
         raise EnforcerError("this node holds leases, and would lose them while they are in use", hint=hint)
 
 

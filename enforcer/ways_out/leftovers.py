@@ -88,7 +88,7 @@ class Leftovers:
         for lun in sorted({lun for lun, _ in withheld_paths(self._run_dir)}):
             yield from self.give_back_paths(lun, reserved=any(each.lun == lun for each in left))
         for name in dict.fromkeys(removal.name for removal in read_removals(self._run_dir)):
-            yield f"{name} stays cut off from its storage; end its uses, then start enforcerd or reboot this node"
+            yield f"{name} stays cut off from its storage; end its uses, then run enforcer on or reboot this node"
         for file in sorted((self._run_dir / "read-only").glob("[0-9]*")):
             yield f"{file.name} stays read-only for a pod; after that use: blockdev --setrw /dev/block/{file.name}"
 

@@ -9,13 +9,15 @@ to be given, and is never guessed; who forgets it is shown the candidates.
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from argparse import Namespace
 
 from enforcer._control_client import Client
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.cli._doubt import doubt
-from enforcer.cli.arguments import _CONFIRM, _FENCE, VERBS
+from enforcer.cli._recovery_arguments import _CONFIRM, _FENCE
+from enforcer.cli.arguments import VERBS
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError, Exit, UsageError
 from enforcer.model.escape import for_terminal
@@ -78,6 +80,10 @@ def _hint(client: Client, options: Namespace) -> str:
         for lease in mappings(who, "leases")
         if text(mapping(lease, "holder"), "node") == options.node and text(lease, "liveness") != "live"
     }
+    if not boots:  # another record of it may block a disk
+        with contextlib.suppress(EnforcerError):
+            stranded = mappings(client.ask("status"), "stranded")
+            boots = {text(each, "boot_id") for each in stranded if each.get("node") == options.node}
     if not boots and (why := doubt(who)):
         return f"the leases are not known, because {why}"
     if not boots:

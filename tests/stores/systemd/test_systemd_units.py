@@ -16,6 +16,7 @@ UNITS = (
     *("enforcerd.service", "enforcer-keeper.service", "enforcer-revoker.service", "enforcer-drain.service"),
     "enforcer-lock-space.service",
     "enforcer-unlabel.service",
+    "enforcer-off-boot.service",
     "enforcer-before-pacemaker.service",
     "enforcer-prepare@.service",
     "enforcer-zfs-import@.service",

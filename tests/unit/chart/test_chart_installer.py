@@ -460,6 +460,17 @@ def test_the_event_quotes_a_mistake_in_the_values_although_a_unit_prints_it(node
     assert "progres_timeout" in node.visit(settings={"keeper": {"progres_timeout": "30s"}})[2]
 
 
+@pytest.mark.parametrize("mark", ["off", "detached"])
+def test_the_pod_does_not_load_a_gate_that_an_administrator_has_switched_off(node: Node, mark: str) -> None:
+    assert node.visit()[1] == "Installed"
+    file = node.root.at(f"/run/enforcer/{mark}")
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.touch()
+    assert node.visit()[1] == "InstallationFailed"
+    file.unlink()
+    assert node.visit()[1] == "Installed"
+
+
 def test_the_log_has_the_findings_about_the_next_boot(node: Node, capsys: pytest.CaptureFixture[str]) -> None:
     fails = {"code": "boot-fails", "severity": "critical", "message": "fstab:3", "remedy": "edit it", "accepted": False}
     unmounted = fails | {"code": "boot-unmounted", "severity": "warning"}

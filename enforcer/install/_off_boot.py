@@ -1,0 +1,12 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""The command of ``enforcer-off-boot.service``. Without its note, the log would only show a node that was down."""
+
+from __future__ import annotations
+
+import sys
+
+from enforcer import _command_log, settings
+
+if __name__ == "__main__":
+    facts = {"command": "a boot with enforcer=off"}
+    sys.exit(_command_log.record(settings.for_repair(), "off", "this boot has enforcer=off, and no gate", facts) or 0)

@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Switches the gate off until the next boot, and on again. Neither needs the store or a daemon."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from enforcer import _command_log
+from enforcer._hold import udev
+from enforcer.daemon import _detaching, lock
+from enforcer.install.pair.services import Runner
+from enforcer.install.ungated import _is_alone
+from enforcer.linux._switch import OFF
+from enforcer.lost._no_gate import DISARMED
+from enforcer.lost.files import read_beat, write_promises
+from enforcer.lost.removals import read_removals
+from enforcer.model.errors import EnforcerError
+from enforcer.model.findings import some
+from enforcer.model.places import DETACHED
+from enforcer.settings import Settings
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.ways_out import _promised
+
+BOOT_WITHOUT_GATE = "boot with enforcer=off on the kernel command line"
+_COMMAND = "enforcer off"
+_BARS = "run/systemd/generator.early/*.d/60-enforcer-barred.conf"
+_SETTLE_S = 30.0  # only an fsck or an import that has its lease takes longer
+
+
+class Switch:
+    """``runner`` is None without systemd. Methods raise EnforcerError, OSError."""
+
+    def __init__(self, chosen: Settings, disks: DiskAccess, runner: Runner | None) -> None:
+        self._chosen, self._disks, self._runner = chosen, disks, runner
+        self._run_dir, self._mark = Path(chosen.paths.run_dir), disks.root / OFF
+
+    def cut_disks(self) -> list[str]:
+        beat = read_beat(self._run_dir)
+        return sorted({*(beat.cut if beat else ()), *(each.name for each in read_removals(self._run_dir))})
+
+    def check_unused(self) -> Sequence[str]:
+        """Return the disks whose leases promise self-fencing. Raises if one is in use, because peers rely on that."""
+        try:
+            found = _promised.look(self._chosen, self._disks)
+        except ValueError as error:
+            raise EnforcerError(f"cannot read what the leases promise: {error}", hint=BOOT_WITHOUT_GATE) from None
+        if found.uses:
+            cut = self.cut_disks()
+            first = f"this node has cut off {some(cut)} already, so" if cut else "end that use, and try again; or"
+            said = f"the gate stays on, because a lease in use promises self-fencing: {some(found.uses)}"
+            raise EnforcerError(said, hint=f"{first} {BOOT_WITHOUT_GATE}")
+        return found.disks
+
+    def off(self) -> Iterator[str]:
+        """Yield sentences for the administrator. If it fails before the gate is unloaded, all is as before."""
+        with contextlib.ExitStack() as undo:
+            if not self._mark.exists():
+                was_running = self._systemctl("is-active", "enforcerd", check=False) in ("active", "activating")
+                undo.callback(self._stay_on, start=was_running)
+            self._mark.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
+            self._mark.touch(0o644)
+            self._stop_units()
+            with lock.held(self._run_dir):
+                armed = self.check_unused()  # a use may begin until the daemon has ended
+                (self._run_dir / DISARMED).touch(0o644)  # first, or the keeper would miss the gate and stop feeding
+                write_promises(self._run_dir, ())
+                undo.pop_all()
+                was_loaded = _detaching.unload(self._chosen, _COMMAND)
+                if was_loaded:
+                    unrecorded = _detaching.record(self._chosen, _COMMAND)
+                else:
+                    unrecorded = _command_log.record(self._chosen, "off", "the gate stays off until enforcer on")
+                if udev.runs(self._disks.root):
+                    udev.release(self._disks.root)
+                yield from filter(None, [unrecorded])
+                if armed:
+                    yield f"disarmed, so other nodes can take them once this node has no session: {some(armed, 50)}"
+                yield from _detaching.clean_up(self._chosen)
+
+    def on(self) -> Iterator[str]:
+        """Yield sentences for the administrator."""
+        if self._mark.exists() or (self._run_dir / DETACHED).exists():
+            yield from filter(None, [_command_log.record(self._chosen, "on", "enforcer on starts the daemon")])
+            yield "keep other nodes from what you have mounted meanwhile, until enforcer who shows its lease as live"
+        self._mark.unlink(missing_ok=True)
+        (self._run_dir / DETACHED).unlink(missing_ok=True)
+        try:
+            self._systemctl("daemon-reload")
+            self._systemctl("reset-failed", "enforcerd", check=False)
+            self._systemctl("start", "enforcerd")
+        finally:
+            if not Path(self._chosen.paths.bpffs).exists() and self._run_dir.exists():
+                (self._run_dir / DETACHED).touch(0o644)  # a keeper that starts later must know it too
+
+    def _stop_units(self) -> None:
+        trouble = self._systemctl("daemon-reload", check=False)  # the generator bars the lines, and always the pools
+        barred = {each.parent.stem for each in self._disks.root.glob(_BARS)}
+        if self._runner and not barred and not _is_alone(self._disks.root / "etc"):
+            said = f"the gate stays on, because systemd has barred no line: {trouble or 'its generator has failed'}"
+            hint = "to unload it without barring or disarming anything: systemctl stop enforcerd && enforcerd --detach"
+            raise EnforcerError(said, hint=hint)
+        if waiting := self._start_jobs(barred, "waiting"):
+            self._systemctl("cancel", *waiting, check=False)  # the end of one job may end the next
+        # An ordinary stop would spread to each mount that requires the daemon.
+        self._systemctl("stop", "--job-mode=ignore-dependencies", "enforcerd")
+        end_s = time.monotonic() + _SETTLE_S
+        while self._start_jobs(barred, "running") and time.monotonic() < end_s:  # these must still meet the gate
+            time.sleep(0.5)
+
+    def _start_jobs(self, units: set[str], state: str) -> list[str]:
+        jobs = self._systemctl("list-jobs", "--no-legend", "--full")
+        found = re.findall(rf"^ *(\d+) +(\S+) +start +{state}", jobs, re.MULTILINE)
+        return [job for job, unit in found if unit in units or re.sub(r"@.*\.", "@.", unit) in units]
+
+    def _stay_on(self, *, start: bool) -> None:
+        self._mark.unlink(missing_ok=True)
+        (self._run_dir / DISARMED).unlink(missing_ok=True)
+        self._systemctl("daemon-reload", check=False)
+        if start:
+            self._systemctl("start", "--no-block", "enforcerd", check=False)
+
+    def _systemctl(self, *words: str, check: bool = True) -> str:
+        code, said = self._runner(("systemctl", *words)) if self._runner else (0, "")
+        if code and check:
+            raise EnforcerError(f"systemctl {' '.join(words)} has failed: {said}", hint="journalctl -b -n 30")
+        return said
