@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from argparse import Namespace
 from dataclasses import asdict
@@ -18,7 +19,7 @@ from enforcer.model.errors import Exit, NotListening, NotRunning, PermissionRefu
 from enforcer.model.escape import for_terminal
 from enforcer.model.resource import ResourceId
 from enforcer.model.volumes import WISHES
-from enforcer.settings import Settings, membership
+from enforcer.settings import Settings, _terms, membership
 from enforcer.settings.sections import Identity
 
 
@@ -28,9 +29,10 @@ def run(options: Namespace, output: Output) -> int:
         raise PermissionRefused("only root may confirm a change of the cluster", hint="run it with sudo")
     written = settings.load(options.config, as_written=True)
     named = Identity.of(written.store)
-    changed = is_needed(written, Client(options.socket))
+    force = getattr(options, "force", False)  # a caller of 0.5.0 does not pass it
+    changed = is_needed(written, Client(options.socket), force=force)
     runner = run_command if units.has_systemd() else None
-    notes = [*_boot_check.warnings_of(written), *confirm(written, runner)] if changed else []
+    notes = [*_boot_check.warnings_of(written), *confirm(written, runner, force=force)] if changed else []
     membership.take_other_link(written)
     if options.json:
         output.json({"schema": 1, "changed": changed, "store": asdict(named), "notes": notes})
@@ -46,7 +48,7 @@ def run(options: Namespace, output: Output) -> int:
     return Exit.OK
 
 
-def is_needed(written: Settings, client: Client) -> bool:
+def is_needed(written: Settings, client: Client, *, force: bool = False) -> bool:
     """True if these settings wait for a confirmation. Raises EnforcerError if leases forbid it, and OSError."""
     before = membership.in_force(written)
     if before.change is None:
@@ -54,12 +56,16 @@ def is_needed(written: Settings, client: Client) -> bool:
     cluster_change.check_free(before)
     if _has_leases(client, before):
         raise cluster_change.leases_held()
+    if not force:
+        from enforcer.install._old_store import OldStore  # it loads the stores
+
+        asyncio.run(OldStore(_terms.in_force(before), written).check())
     return True
 
 
-def confirm(written: Settings, runner: Runner | None) -> list[str]:
+def confirm(written: Settings, runner: Runner | None, *, force: bool = False) -> list[str]:
     """Move this node, and return notes. Raises EnforcerError, OSError."""
-    return cluster_change.move(membership.in_force(written), written, runner)
+    return cluster_change.move(membership.in_force(written), written, runner, force=force)
 
 
 def _has_leases(client: Client, before: Settings) -> bool:

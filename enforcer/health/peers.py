@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from shlex import quote
 
 from enforcer.model import disk_facts, node_state
+from enforcer.model._moves import to_follow
 from enforcer.model.findings import CODES, Finding, finding, some
 from enforcer.model.lease import NodeRecord
 from enforcer.model.node_state import Gate, Guard, LunGuard, NodeState
@@ -50,6 +52,13 @@ class Peer:
         return dict.fromkeys(self.state.guards, _NO_GATE) if self.is_detached else self.state.guards
 
 
+@dataclass(frozen=True, slots=True)
+class _Moved(Peer):
+    """A node that has left by ``enforcer store confirm``."""
+
+    bars: bool = False  # its LUNs get no new lease
+
+
 def peers_of(records: Iterable[NodeRecord]) -> list[Peer]:
     """Make one peer of all records of a node. After a reboot, a store may have one for each boot."""
     by_node: dict[str, list[NodeRecord]] = {}
@@ -65,7 +74,7 @@ def _peer(records: Sequence[NodeRecord]) -> Peer:
         return Peer(newest.holder.node, newest.live)
     published = disk_facts.read(told.luns)
     state = node_state.read(published.state, published.luns | published.former)
-    return Peer(
+    return (partial(_Moved, bars=disk_facts.MOVED in told.luns) if disk_facts.LEFT in told.luns else Peer)(
         newest.holder.node,
         newest.live,
         published.version or disk_facts.FIRST_VERSION,
@@ -139,6 +148,12 @@ class _Guarded:
 
 def _about(peer: Peer, guarded: _Guarded) -> Iterator[Finding]:
     node = peer.node
+    if isinstance(peer, _Moved):
+        if disks := guarded.seen_by(peer):
+            said = f"{node} has moved to another lease store, and may use {some(disks)} there"
+            said += "; no new lease is granted here for that" * peer.bars
+            yield finding("peer-moved", node, said, to_follow(node), disks)
+        return
     if disks := guarded.written_by(peer):
         said = f"{node} can write unasked to {some(disks)}: {_why(peer, disks)}"
         said += "" if peer.live or peer.is_removed else ". It has no session now"
@@ -177,7 +192,8 @@ def to_return(peer: Peer) -> str:
         wait = " and wait until it is silent" if peer.live else ""
         return f"install it there again; or take the shared disks from {peer.node}{wait}, then {retire}"
     if peer.live:
-        return f"on {peer.node}: systemctl start enforcerd"
+        is_older = peer.version.startswith(("0.4.", "0.5."))  # the first that publish a state
+        return f"on {peer.node}: {'systemctl start enforcerd' if is_older else 'enforcer on'}"
     return f"start enforcerd there; or, if it has left these disks for good, {retire}"
 
 

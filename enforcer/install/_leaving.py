@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """Marks this node's record in the cluster that it leaves.
 
-A node that stays behind would otherwise take the LUNs in that record for those of its cluster, and lease them there.
-The LUNs themselves stay listed, so that they still count as shared.
+Its LUNs stay listed, so that they still count as shared, and the nodes that stay grant nothing new on them.
 """
 
 from __future__ import annotations
@@ -16,13 +15,11 @@ from shlex import quote
 from enforcer.cluster.etcd.access import EtcdAccess
 from enforcer.cluster.etcd.api import Etcd, get, if_modified_at, put
 from enforcer.cluster.etcd.records import Layout, read_holder, read_seen, write_seen
-from enforcer.cluster.external.store import ExternalStore
 from enforcer.cluster.identity import holder
 from enforcer.cluster.machine import Machine
-from enforcer.cluster.sanlock.client import Space
-from enforcer.cluster.sanlock.store import SanlockStore
+from enforcer.daemon._store_visit import visited
 from enforcer.model import request_clock
-from enforcer.model.disk_facts import LEFT, STATE
+from enforcer.model.disk_facts import LEFT, MOVED, STATE
 from enforcer.model.errors import EnforcerError, StoreUnavailable
 from enforcer.model.lease import Holder
 from enforcer.settings import Settings, StoreKind
@@ -30,11 +27,13 @@ from enforcer.settings import Settings, StoreKind
 _LIMIT_S = 10.0
 
 
-async def tell_old_cluster(before: Settings, root: Path = Path("/")) -> str:
-    """Return a note for the administrator, or "". Keeper and daemon must not run."""
+async def tell_old_cluster(before: Settings, root: Path = Path("/"), *, leaves: bool = True) -> str:
+    """Set the mark, or remove it. Return a note for the administrator, or "". Keeper and daemon must not run."""
     run_dir, change = Path(before.paths.run_dir), before.change
-    if change is None or change.remembered is None or before.store.kind in (StoreKind.SQLITE, StoreKind.KUBERNETES):
+    if change is None or change.remembered is None or before.store.kind is StoreKind.SQLITE:
         return ""
+    if before.store.kind is StoreKind.KUBERNETES:
+        return "Nodes that stay with Kubernetes can still lease this node's disks."
     name = before.node.name or os.uname().nodename
     try:
         if change.obstacle or not (run_dir / "session-id").exists():  # the record may be that of a clone's original
@@ -43,13 +42,14 @@ async def tell_old_cluster(before: Settings, root: Path = Path("/")) -> str:
         async with asyncio.timeout(_LIMIT_S):
             with request_clock.running(_LIMIT_S):
                 if before.store.kind is StoreKind.ETCD:
-                    await change_in_etcd(before, me.node, lambda _, entries: _marked(entries))
+                    await change_in_etcd(before, me.node, lambda _, entries: _marked(entries, leaves))
                 else:
-                    await _by_publishing(before, me)
+                    await _by_publishing(before, me, leaves)
     except (EnforcerError, OSError) as error:
         return (
-            f"The old cluster was not notified: {str(error) or 'its store did not answer'}. If nodes stay there, and"
-            f" this machine was one of them, run on one: enforcer node retire {quote(name)}"
+            f"The old cluster was not notified: {str(error) or 'its store did not answer'}. Nodes that stay there"
+            " can still lease this node's disks: move them too. If this machine was one of them, and has left those"
+            f" disks, run on one: enforcer node retire {quote(name)}"
         )
     return ""
 
@@ -73,24 +73,15 @@ async def change_in_etcd(
         await access.close()
 
 
-async def _by_publishing(before: Settings, me: Holder) -> None:
-    old, state_dir = before.store, Path(before.paths.state_dir)
-    store: SanlockStore | ExternalStore
-    if old.kind is StoreKind.SANLOCK:
-        store = SanlockStore(me, Space(old.cluster, old.device, old.host_id, int(old.io_timeout_s)), state_dir)
-    else:
-        store = ExternalStore(me, old.cluster, state_dir, command=old.command, path=old.socket, schema=old.schema)
-    try:
-        if isinstance(store, ExternalStore):
-            await store.open()
-        elif not await store.open_if_joined():
+async def _by_publishing(before: Settings, me: Holder, leaves: bool) -> None:
+    async with visited(before, me) as store:
+        if store is None:
             raise StoreUnavailable("this node is not in its lock space")
         for record in await store.nodes():
             if record.holder.node == me.node and record.luns:
-                await store.publish(_marked(record.luns), record.policy_digest)
-    finally:
-        await store.close()
+                await store.publish(_marked(record.luns, leaves), record.policy_digest)
 
 
-def _marked(entries: Iterable[str]) -> frozenset[str]:
-    return frozenset({LEFT, *(entry for entry in entries if not entry.startswith(STATE))})
+def _marked(entries: Iterable[str], leaves: bool) -> frozenset[str]:
+    kept = frozenset(entry for entry in entries if not entry.startswith(STATE))
+    return kept | {LEFT, MOVED} if leaves else kept - {LEFT, MOVED}

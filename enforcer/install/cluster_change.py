@@ -7,23 +7,26 @@ behind: a keeper in the new cluster would keep the node from cutting a disk that
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import fcntl
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from enforcer import _command_log
 from enforcer.install import units
 from enforcer.install.lock_space import LockSpaces
 from enforcer.install.pair.services import Runner, Services
 from enforcer.keeper.watchdog_hold import Sight
 from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.kernel.tables import Tables
+from enforcer.linux._switch import start_advice
 from enforcer.lost.files import read_promises
 from enforcer.lost.named import read_named
 from enforcer.model.errors import EnforcerError
 from enforcer.settings import Settings, StoreKind, _terms, membership
-from enforcer.settings.sections import CONFIRM
+from enforcer.settings.sections import CONFIRM, Identity
 from enforcer.ways_out.label import unlabel
 
 _LOCKS = {"enforcerd": "enforcerd.lock", "enforcer-keeper": "keeper.lock"}  # by unit, in the order of stopping
@@ -55,7 +58,7 @@ def check_free(before: Settings) -> None:
         raise leases_unknown(str(error), "reboot") from None
     tables = sight.tables()
     if tables is None and membership.has_joined_in_this_boot(before.paths):
-        raise leases_unknown("the gate is detached", "systemctl start enforcerd")
+        raise leases_unknown("the gate is detached", start_advice())
     if tables is not None and _has_lease_in_mode_audit(tables):
         raise leases_held()
 
@@ -68,19 +71,27 @@ def _has_lease_in_mode_audit(tables: Tables) -> bool:
     )
 
 
-def move(before: Settings, written: Settings, runner: Runner | None) -> list[str]:
+def move(before: Settings, written: Settings, runner: Runner | None, *, force: bool = False) -> list[str]:
     """Confirm ``written``, and return notes for the administrator. Raises EnforcerError, OSError.
 
     ``runner`` is None without systemd. Then keeper and daemon must not run.
+    ``force``: also if another node holds one of its LUNs in the old store.
     """
+    from enforcer.install._old_store import OldStore  # it loads the stores
+
     check_free(before)  # before anything is stopped
     _check_watchdog(written)
-    notes = []
+    old = OldStore(_terms.in_force(before), written)
     with _stopped(runner), _locked(Path(before.paths.run_dir)):
         check_free(before)
-        if untold := _tell_old_cluster(before):
-            notes.append(untold)
-        membership.confirm(written)
+        notes = asyncio.run(old.leave(force=force))
+        try:
+            membership.confirm(written)
+        except OSError:
+            asyncio.run(old.stay())
+            raise
+        said = f"this node uses {Identity.of(written.store)} instead of {Identity.of(before.store)}"
+        notes += filter(None, [_command_log.record(written, "store-confirm", said, {"forced": force})])
         if before.store.kind is StoreKind.SANLOCK:  # its watchdog would reset the node once the old disk is removed
             try:
                 LockSpaces(in_use=lambda: False).leave()
@@ -104,14 +115,6 @@ def _check_watchdog(written: Settings) -> None:
             f"{terms.lost.watchdog} has nowayout, and would reset this node under the new settings",
             hint=f"{keep}boot with enforcer=off, and run {CONFIRM} then",
         )
-
-
-def _tell_old_cluster(before: Settings) -> str:
-    import asyncio
-
-    from enforcer.install._leaving import tell_old_cluster  # it loads three stores
-
-    return asyncio.run(tell_old_cluster(_terms.in_force(before)))
 
 
 @contextlib.contextmanager

@@ -21,6 +21,7 @@ entry                             means
 ``about-disk:unleased:LUN``       it may use this guarded LUN without a lease, any for ``*``, none for ``-``
 ``about-disk:use:KIND:RESOURCE``  it can write there without a lease; KIND is ``system`` for its own system, or ``data``
 ``about-disk:left``               it has left this cluster by ``enforcer store confirm``
+``about-disk:moved``              beside ``left``, from 0.6.0 on: no other node may get a new lease on its LUNs here
 ``about-disk:state:JSON``         the state of its gate, and its findings (``node_state.py``)
 ``about-disk:joined:NUMBER``      on sanlock, the generation of its host in which it has written that state
 ``about-disk:retired:WHO``        that session of that node is retired; only where the store cannot forget it
@@ -51,6 +52,7 @@ _HOST, _SYSTEM_ID, _UNLEASED = f"{_DISK}host:", f"{_DISK}system-id:", f"{_DISK}u
 ANY_LUN, _NO_LUN, _MOST_UNLEASED = "*", "-", 20
 STATE = f"{_DISK}state:"
 USE, LEFT = f"{_DISK}use:", f"{_DISK}left"
+MOVED = f"{_DISK}moved"
 JOINED = f"{_DISK}joined:"
 MOST_KEPT, MOST_WHY = 20, 200
 FIRST_VERSION = "0.1.0"

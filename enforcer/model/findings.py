@@ -86,6 +86,12 @@ CODES: dict[str, Code] = {
         "make that node enforce the same rules; to compare the nodes: enforcer status --cluster",
         published=False,
     ),
+    "peer-moved": _critical(
+        Verdict.NOT_PROTECTED,
+        "a node that shares disks has moved to another store",
+        "move this node too; or, if that node has left these disks for good: enforcer node retire",
+        published=False,
+    ),
     "unguarded-here": _critical(
         Verdict.NOT_PROTECTED,
         "this node can write unasked to another node's disk",
@@ -244,7 +250,8 @@ CODES: dict[str, Code] = {
     "protection-gap": _warning(Verdict.BUT, "this kernel cannot shield all of the gate from root", "enforcer doctor"),
 }
 NEVER_ACCEPTED = "two-writers"
-BETWEEN_NODES = ("peer-unguarded", "unguarded-here", "peer-unknown", "peer-silent")  # their subject is a node
+#: Their subject is a node.
+BETWEEN_NODES = ("peer-unguarded", "peer-moved", "unguarded-here", "peer-unknown", "peer-silent")
 _RANKS = {code: rank for rank, code in enumerate(CODES)}
 
 

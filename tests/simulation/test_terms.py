@@ -187,6 +187,6 @@ def test_only_a_member_that_stays_vouches_for_a_lun(fate):
         assert works(site, "open"), "a holder goes on"
         _name_another_cluster(one, "smi", "sim")
         ask(one, "policy-reload")
-        assert works(site, "mount", disk=1)
+        assert works(site, "mount", disk=1) == (fate != "confirmed")
 
     check(story)

@@ -109,8 +109,8 @@ MUTANTS = (
         "cluster-left-with-a-late-lease",
         "A confirmation sees a lease that was granted while the daemon stopped.",
         "enforcer/install/cluster_change.py",
-        "        check_free(before)\n        if untold",
-        "        if untold",
+        "        check_free(before)\n        notes = asyncio",
+        "        notes = asyncio",
         "tests/unit/cluster/test_membership.py::test_a_lease_that_comes_at_the_last_moment_is_seen",
     ),
 )

@@ -48,6 +48,8 @@ STOP_S = 3.0  # for the write that stops the store
 LINEARIZABLE = "/kv/"  # other answers tell the revision of the member that gave them, which may lag behind
 TXN = "/kv/txn"
 REBUILD = "enforcer store rebuild"
+# The old etcd would give a moved node's disks away by its own clock, while that node renews its session in the new one.
+_TO_MOVE = "to move to a new etcd, replace its members one by one, or drain all nodes and stop the old etcd first"
 
 log = logging.getLogger(__name__)
 
@@ -191,7 +193,7 @@ class SameCluster:
         if past is Past.FOREIGN:
             return StoreStopped(
                 f"this is another etcd cluster ({found}) than the one that holds this node's leases ({known.id})",
-                hint=f"correct the endpoints in enforcer.toml; if etcd was recreated or restored: {remedy}",
+                hint=f"correct the endpoints in enforcer.toml; {_TO_MOVE}; if etcd was recreated or restored: {remedy}",
             )
         fell = known.set_back < known.revision
         how = f"revision {known.set_back} after {known.revision}" if fell else "it has lost a grant"

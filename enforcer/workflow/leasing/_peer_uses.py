@@ -5,6 +5,7 @@ The last round tells of such uses, so an ordinary grant asks the store nothing m
 read. So does a grant if that round is old, or if this node had not listed the LUN by then: only a node that sees the
 LUN listed is sure to keep its lease while it uses the disk (``LocalLeases``).
 
+A node that has moved to another store may use each LUN that it listed, until it returns or is retired.
 A node whose record cannot be read may use any disk, until it writes the record again, or is retired.
 A store that finds uses by itself raises for such a record, and only for the LUNs in question.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from shlex import quote
 from typing import NamedTuple
@@ -21,8 +22,8 @@ from typing import NamedTuple
 from enforcer.cluster.claims import fence_command
 from enforcer.cluster.rosters import HasRosters
 from enforcer.cluster.store import FindsUses, LeaseStore
-from enforcer.model.deadlines import ROUND_S
-from enforcer.model.disk_facts import UnleasedUse, uses_in
+from enforcer.model._moves import CURRENT_S, to_follow
+from enforcer.model.disk_facts import MOVED, UnleasedUse, uses_in
 from enforcer.model.errors import EnforcerError
 from enforcer.model.lease import (
     SELF_FENCING,
@@ -37,17 +38,19 @@ from enforcer.model.lease import (
 )
 from enforcer.model.request_clock import during
 from enforcer.model.resource import Mode, ResourceId, Resources
-from enforcer.model.roster import Role, boot_of
+from enforcer.model.roster import Boot, Role, boot_of
 from enforcer.model.steps import STORE
 from enforcer.storage.names import is_node_only
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import Hold
 
-_CURRENT_S = 3 * ROUND_S
-
 
 class _UnknownUses(EnforcerError):
     """A node's uses cannot be read."""
+
+
+class _Moved(EnforcerError):
+    """A node leases the disk in another store."""
 
 
 class _Use(NamedTuple):
@@ -73,6 +76,7 @@ class PeerUses:
         self._parsed: dict[int, frozenset[UnleasedUse]] = {}  # by the id of the entries in ``_records``
         self._by_lun: dict[str, list[_Use]] = {}
         self._listed = frozenset[str]()  # by this node, in the same look
+        self._moved: dict[str, str] = {}  # LUN -> a node that has moved
         self._learnt_s = -math.inf
         self._all_known = True
         self._self_fenced = set[_Use]()  # of silent nodes, which had leased them and could not say so any more
@@ -88,6 +92,7 @@ class PeerUses:
         known = self._parsed
         self._parsed = {id(x.luns): known[id(x.luns)] if id(x.luns) in known else uses_in(x.luns) for x in records}
         self._records = records
+        self._moved = self._moved_in(x for x in records if self._moved or id(x.luns) not in known)
         self._listed = frozenset[str]().union(*[x.luns for x in records if x.holder == self._me])
         self._by_lun = {}
         for use in self._uses_of(records):
@@ -107,6 +112,11 @@ class PeerUses:
         for node in (x.holder.node for x in records if x.luns_unknown and x.holder.node != self._me.node):
             hint = f"restart enforcerd on {node}; if that node is off: enforcer node retire {quote(node)}"
             raise _UnknownUses(f"the record of {node} in the lease store cannot be read", hint=hint)
+
+    def _moved_in(self, records: Iterable[NodeRecord]) -> dict[str, str]:
+        own = {self._me.boot_id, *(self._me.after or ())}
+        others = (x for x in records if x.holder.node != self._me.node and x.holder.boot_id not in own)
+        return {lun: x.holder.node for x in others if MOVED in x.luns for lun in x.luns}
 
     def _uses_of(self, records: Sequence[NodeRecord]) -> list[_Use]:
         """This machine's own records do not count, whichever name they have."""
@@ -132,6 +142,18 @@ class PeerUses:
         fenced = await self._store.fences() if uses else {}
         return [x.as_lease() for x in uses if boot_of(x.holder) not in fenced]
 
+    @property
+    def records(self) -> Sequence[NodeRecord]:
+        """The records of the last round."""
+        return self._records
+
+    async def of_data(
+        self, records: Sequence[NodeRecord], counts: Callable[[ResourceId], bool]
+    ) -> list[tuple[Boot, ResourceId]]:
+        """List the uses in these records that may last, without those of systems. Raises StoreUnavailable."""
+        uses = [use for use in self._uses_of(records) if not use.system and counts(use.resource)]
+        return [(boot_of(use.holder), use.resource) for use in await self._lasting(uses)]
+
     def status(self, held: Iterable[tuple[Lease, Hold]]) -> dict[str, object]:
         """Name the leases under which this node writes to the system of a running node, as after a repair."""
         found = [
@@ -148,11 +170,14 @@ class PeerUses:
     ) -> Denied | None:
         """Ask before the grant, so that a known use costs nobody a lease, and again after it."""
         known = [use for r in wanted for use in self._by_lun.get(r.lun, ()) if use.resource.meets(r)]
-        if not known and ((self._all_known and not granted) or self._is_current(wanted)):
+        has_moved = bool(self._moved) and any(r.lun in self._moved for r in wanted)
+        if not (known or has_moved) and ((self._all_known and not granted) or self._is_current(wanted)):
             return None
         try:
             async with asyncio.timeout(left_s):
                 found = await during(STORE, self._read(wanted, mode))
+        except _Moved as error:
+            return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         except (EnforcerError, TimeoutError) as error:
             why = str(error) or "the lease store did not answer"
             remedy = error.hint if isinstance(error, _UnknownUses) else "enforcer status"
@@ -160,7 +185,7 @@ class PeerUses:
         return _refusal(found) if found else None
 
     def _is_current(self, wanted: Collection[ResourceId]) -> bool:
-        current = self._search is None and asyncio.get_running_loop().time() - self._learnt_s < _CURRENT_S
+        current = self._search is None and asyncio.get_running_loop().time() - self._learnt_s < CURRENT_S
         current &= self._all_known
         unknown = [r for r in wanted if not (current and r.lun in self._listed) and not is_node_only(r.lun)]
         return not unknown or self._devices.alone
@@ -174,8 +199,14 @@ class PeerUses:
         if self._search is None:
             self._check_all_known(read)
         records = self._with_last_told(read)
+        moved = self._moved_in(records)
+        for lun in sorted(r.lun for r in wanted if r.lun in moved and not is_node_only(r.lun)):
+            said = f"{moved[lun]} has moved to another lease store, and may use {lun} there"
+            raise _Moved(said, hint=to_follow(moved[lun]))
         told = self._uses_of(records)
-        found = [use for use in told if meets(use.resource) and (use.system or mode is not Mode.CW)]
+        return await self._lasting([use for use in told if meets(use.resource) and (use.system or mode is not Mode.CW)])
+
+    async def _lasting(self, found: list[_Use]) -> list[_Use]:
         fenced = await self._store.fences() if found else {}
         found = [use for use in found if boot_of(use.holder) not in fenced and use not in self._self_fenced]
         for lun in {use.resource.lun for use in found}:

@@ -191,15 +191,17 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
         assert area.read().sequence == written, "quiet nodes take no step"
 
     two.ask("stop")
-    assert two.ask("detach") == f"node-2 can write unasked to {LUN}, which node-1 guards: its gate is detached"
+    two.ask("let_keeper_tell")
     one.comes_to_find(("peer-unguarded", "node-2"))
+    assert two.ask("detach") == f"node-2 can write unasked to {LUN}, which node-1 guards: its gate is detached"
     assert one.rows() == [("node-1", "ok", "on"), ("node-2", "critical", "off")]
     exposed, _next_step = two.ask("remove")
     assert exposed.endswith(f"can write unasked to {LUN}")
     assert answer("status", "--cluster", socket=one.socket)["nodes"][1]["removed"] is True
     if cluster.kind != "kubernetes":  # the record of a node that has left says nothing of its gate
         assert two.ask("leave") == ""
-        pace.until(LONG_S, lambda: one.rows()[1] == ("node-2", "unknown", "unknown"), one.rows)
+        one.comes_to_find(("peer-moved", "node-2"))
+        assert one.rows()[1] == ("node-2", "critical", "unknown") and one.ask("mount")
 
     two.process.kill()
     two.process.wait()
