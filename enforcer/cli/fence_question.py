@@ -12,6 +12,7 @@ from enforcer.audit.sentence import in_zone
 from enforcer.cli.output import Output
 from enforcer.model.errors import EnforcerError
 from enforcer.model.escape import for_terminal
+from enforcer.model.findings import some
 from enforcer.model.lease import UNHEARD
 from enforcer.model.volumes import WISHES
 
@@ -45,6 +46,8 @@ def _would_free(who: Mapping[str, object], node: str, boot_id: str) -> Iterator[
         yield f"  {text(lease, 'resource')}  {use}".rstrip()
     if leases[MOST_LEASES:]:
         yield f"  and {len(leases) - MOST_LEASES} more"
+    if reported := [text(each, "resource") for each in mappings(who, "conflicts") if each.get("node") == node]:
+        yield f"This ends its report that it uses {some(reported)} too."
     if leases and (doubt := text(leases[0], "doubt", 1024)):
         yield f"{doubt}."
 

@@ -60,6 +60,7 @@ from enforcer.daemon.reporting._earlier_runs import last_record
 from enforcer.daemon.reporting.news import to_all
 from enforcer.daemon.reserving import wiring as reserving_wiring
 from enforcer.daemon.rounds import wiring as rounds_wiring
+from enforcer.daemon.rounds._blockers import Blockers
 from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
 from enforcer.linux.accounts import group_id
@@ -181,7 +182,11 @@ async def put_together(
     reconciler = rounds.reconciler_for(features)
     selftest = SelftestVerb(devices, base.recorder, base.settings.paths, to_all(*features.on_kernel_event))
     reload = Reload(configuration, base.policy, kernel.tables, devices, core.uncounted, base.recorder, pending.settings)
-    health = health_wiring.wire(base, report, accept, status=status, reload=reload.answer)
+    assert leasing.peer_uses is not None
+    blockers = Blockers(base.me, base.store, base.store_state, devices, rounds.conflicts, leasing.peer_uses).as_leases
+    health = health_wiring.wire(
+        base, report, accept, status=status, reload=reload.answer, blockers=blockers, places=mounted.places
+    )
     notes = CommandNotes(Path(base.settings.paths.log_dir), base.recorder.log)
     verbs = Feature(acting={"selftest": selftest.answer, _inbox.VERB: notes.take})
     control = _control(base, together(features, health, verbs))

@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from shlex import quote
+from typing import cast
 
 from enforcer.audit.loose import mapping, mappings, text, texts
 from enforcer.model.findings import Finding, finding, some
@@ -26,13 +27,26 @@ def sections(leases: Iterable[HeldLease]) -> dict[str, object]:
     found: dict[str, list[object]] = {"stranded": []}
     for (section, node, boot_id), own in sorted(boots.items()):
         entry: dict[str, object] = {"node": node, "boot_id": boot_id}
-        entry["resources"] = sorted(str(held.lease.resource) for held in own)
+        entry["resources"] = sorted({str(held.lease.resource) for held in own})
         flags = {
             "reserved": all(held.liveness is Liveness.PREEMPTIBLE for held in own),
             "name_in_use": any(held.namesake for held in own),
         }
         found.setdefault(section, []).append(entry | {key: True for key, holds in flags.items() if holds})
     return {**found}
+
+
+def with_blockers(
+    status: Mapping[str, object], blockers: Iterable[HeldLease], fenced: Container[tuple[str, str]]
+) -> dict[str, object]:
+    """Add the other records of silent boots to the section ``stranded``, which keeps one entry for each boot."""
+    boots: dict[tuple[str, str], dict[str, object]] = {}
+    for boot in (*mappings(status, "stranded"), *mappings(sections(blockers), "stranded")):
+        entry = boots.setdefault((text(boot, "node"), text(boot, "boot_id")), {**boot})
+        entry["resources"] = sorted({name for x in (entry, boot) for name in cast("list[str]", x["resources"])})
+        if not boot.get("reserved"):
+            entry.pop("reserved", None)
+    return {**status, "stranded": [boots[each] for each in sorted(boots) if each not in fenced]}
 
 
 def findings(status: Mapping[str, object]) -> Iterator[Finding]:

@@ -277,3 +277,24 @@ def test_the_holder_stays_current_through_a_conflict_an_outage_and_a_restart():
         assert works(site, "mount")
 
     check(story)
+
+
+def test_the_conflict_report_of_a_dead_node_is_stranded_and_its_command_frees_the_repair(monkeypatch):
+    def story(site):
+        one, two = site.nodes
+        use = hold(site, "mount")
+        mount_early(site)
+        sleep(DOWN_S + 3 * READY_S)
+        assert ask(one, "status")["stranded"] == []
+        two.power_off()
+        end(use)
+        sleep(TTL_S + 6)
+        assert not works(site, "fsck")
+        (boot,) = ask(one, "status")["stranded"]
+        ask(one, "fence-confirm", node=boot["node"], boot_id=boot["boot_id"])
+        assert ask(one, "status")["stranded"] == []
+        sleep(READY_S)
+        assert works(site, "fsck")
+
+    monkeypatch.setattr("enforcer.daemon.rounds.wiring.FEW_USES_BYTES", 1)  # the report is its only record
+    check(story, takeover="none")

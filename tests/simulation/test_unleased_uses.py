@@ -69,6 +69,7 @@ def test_the_root_lun_of_a_dead_node_can_be_repaired_after_proof(proof):
         sleep(TTL_S + 6)
         remedy = refusal(site, "fsck", 1)["remedy"]
         assert f"fence confirm node-0 --boot-id {one.boot.id}" in remedy and "node retire node-0" in remedy
+        assert "stranded" not in _codes(two)
         if proof == "boot":  # from another disk
             one.power_on()
             sleep(READY_S)
@@ -77,6 +78,27 @@ def test_the_root_lun_of_a_dead_node_can_be_repaired_after_proof(proof):
         assert works(site, "fsck", 1)
 
     check(story, takeover="cut", agents="by-hand")
+
+
+def test_the_use_of_a_dead_node_is_stranded_only_where_it_blocks_and_until_its_command_is_run():
+    def story(site):
+        one, two = site.nodes
+        _unguard(one)
+        hold(site, "mount")
+        sleep(2 * READY_S)
+        assert "stranded" not in _codes(two)
+        one.power_off()
+        sleep(TTL_S + 6)
+        for verb in ("status", "cluster-status"):
+            (found,) = (each for each in ask(two, verb)["findings"] if each["code"] == "stranded")
+            assert f"fence confirm node-0 --boot-id {one.boot.id}" in found["remedy"]
+        _add_rule(two, "wwn-*")
+        assert "stranded" not in _codes(two)
+        _add_rule(two, "wwn-*", 'mode = "enforce"')
+        ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+        assert "stranded" not in _codes(two) and works(site, "mount", 1)
+
+    check(story, takeover="none")
 
 
 def test_a_holder_is_not_refused_but_learns_that_a_peer_has_booted_from_its_disk():
@@ -289,5 +311,22 @@ def test_a_late_withdrawal_does_not_erase_a_use_that_has_begun_again(killed):
             play(site, [Step("kill-daemon")])
         assert until(lambda: not any(fault for fault, _ in on_the_way), 20, every_s=0.01)
         assert _published(site) and "node-0" in refusal(site, "mount", 1)["reason"]
+
+    check(story)
+
+
+def test_a_dead_writer_that_only_the_roster_names_is_stranded():
+    def story(site):
+        one, two = site.nodes
+        hold(site, "mount")
+        one.power_off()
+        sleep(TTL_S + 6)
+        history, ttls = site.etcd.snapshot()  # as if it had died between its release and its leave
+        site.etcd.restore(([*history, {key: x for key, x in history[-1].items() if "/res/" not in key}], ttls))
+        sleep(READY_S)
+        (boot,) = ask(two, "status")["stranded"]
+        assert boot["reserved"] and not leases(two)
+        ask(two, "fence-confirm", node=boot["node"], boot_id=boot["boot_id"])
+        assert "stranded" not in _codes(two)
 
     check(story)

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+import contextlib
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
+from enforcer.audit.loose import mapping
 from enforcer.cluster.store import LeaseStore, TellsAbsences, look
 from enforcer.daemon.control import Answer, Verb
 from enforcer.daemon.health.report import Report
@@ -18,6 +20,9 @@ from enforcer.model.lease import HeldLease, Liveness, NodeRecord
 from enforcer.model.resource import Mode
 from enforcer.model.volumes import WISHES
 
+_Blockers = Callable[[], Awaitable[Sequence[HeldLease]]]
+_Places = Callable[[Sequence[HeldLease]], Awaitable[Sequence[HeldLease]]]
+_FENCES_S = 1.0
 _WITH_DISKS = 50
 _MOST_LEASES = 1000
 # Not peer-unguarded: the peer may have reloaded at the same moment, and not have published yet.
@@ -30,8 +35,16 @@ class HealthVerbs:
     """``status`` and ``reload`` are the verbs without findings."""
 
     def __init__(
-        self, report: Report, store: LeaseStore, accept: Callable[[], Sequence[str]], status: Verb, reload: Verb
+        self,
+        report: Report,
+        store: LeaseStore,
+        accept: Callable[[], Sequence[str]],
+        status: Verb,
+        reload: Verb,
+        blockers: _Blockers | None = None,
+        places: _Places | None = None,
     ) -> None:
+        self._blockers, self._places = blockers, places
         self._report = report
         self._store = store
         self._accept = accept
@@ -39,9 +52,22 @@ class HealthVerbs:
         self._reload = reload
 
     async def status(self, request: Mapping[str, object]) -> Answer:
-        told = await self._status(request)
+        told, blockers = await asyncio.gather(self._status(request), self._find_blockers())
+        if blockers or told.get("stranded"):
+            told = _stranded.with_blockers(told, blockers, await self._fenced(told))
         found = await self._report.findings(told)
         return {**told, "health": _health(found), "findings": _as_json(found)}
+
+    async def _fenced(self, status: Answer) -> Container[tuple[str, str]]:
+        """The last round may be older than a ``fence confirm``, which must not be advised once more."""
+        if status.get("stranded") and mapping(status, "store").get("reachable"):
+            with contextlib.suppress(EnforcerError, TimeoutError):
+                async with asyncio.timeout(_FENCES_S):
+                    return await self._store.fences()
+        return ()
+
+    async def _find_blockers(self) -> Sequence[HeldLease]:
+        return await self._blockers() if self._blockers else ()
 
     async def reload(self, request: Mapping[str, object]) -> Answer:
         """Add the findings that a policy can cause, and those of settings that it has not applied."""
@@ -59,6 +85,7 @@ class HealthVerbs:
         try:
             now = await look(self._store)
             found, leases = await now.nodes(), await now.leases()
+            leases = await self._places(leases) if self._places else leases
             records = await self._store.as_peers(found) if isinstance(self._store, TellsAbsences) else found
             mine = [each for each in mine if each.code not in (*BETWEEN_NODES, "stranded")]  # the new look has these
         except EnforcerError as error:
@@ -66,7 +93,8 @@ class HealthVerbs:
         silences = self._report.silences
         session_s = 0 if self._store.name == "external" else self._store.gone_after_s  # only it knows its time
         heard = partial(silences.last_heard, session_s=session_s)
-        view = await asyncio.to_thread(_view, me, mine, records, self._accept(), leases, self._store.name, heard)
+        draw = partial(_view, blockers=() if trouble else await self._find_blockers())
+        view = await asyncio.to_thread(draw, me, mine, records, self._accept(), leases, self._store.name, heard)
         return {"node": me.node, **view, "listening_since": silences.listening_since, "trouble": trouble}
 
 
@@ -78,12 +106,13 @@ def _view(
     leases: Sequence[HeldLease] = (),
     store: str = "",
     heard: Callable[[str], str] = lambda _: "",
+    blockers: Sequence[HeldLease] = (),
 ) -> Answer:
     others = peers.peers_of(record for record in records if record.holder.node != me.node)
     nodes = sorted([me, *others], key=lambda each: each.node)
     silent = {peer.node for peer in others if not peer.live}
     leases = [_as_seen(held, silent) if store == "kubernetes" else held for held in leases]
-    holders = {**_stranded.sections(leases), "store": {"kind": store}}
+    holders = {**_stranded.sections([*leases, *blockers]), "store": {"kind": store}}
     found = {peer.node: [*_published(peer)] for peer in others}
     found[me.node] = [*mine, *ranked(_stranded.findings(holders), accept)]
     for each in ranked(_stranded.with_holders(peers.among(nodes), holders), accept):
@@ -137,7 +166,7 @@ def _published(peer: peers.Peer) -> Iterator[Finding]:
     if peer.is_removed:
         yield finding("gate-off", "", "it has removed mount-enforcer", peers.to_return(peer))
     elif peer.is_detached:
-        yield finding("gate-off", "", "its gate is detached", "on that node: systemctl start enforcerd")
+        yield finding("gate-off", "", "its gate is detached", peers.to_return(replace(peer, live=True)))
     for each in peer.state.findings if peer.state is not None and peer.live else ():
         clause = CODES[each.code].clause if each.code in CODES else "it has a finding of a later version"
         subjects = each.subject + (f" and {each.number - 1} more" if each.subject and each.number > 1 else "")

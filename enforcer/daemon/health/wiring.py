@@ -15,7 +15,7 @@ from enforcer.daemon.feature import Feature
 from enforcer.daemon.health._forecast import Forecast
 from enforcer.daemon.health.coverage import Coverage
 from enforcer.daemon.health.report import Report
-from enforcer.daemon.health.verbs import HealthVerbs
+from enforcer.daemon.health.verbs import HealthVerbs, _Blockers, _Places
 from enforcer.model.findings import Finding
 from enforcer.settings import Store, StoreKind, membership
 from enforcer.workflow.ticks import tick
@@ -63,8 +63,17 @@ def make_report(
     return Report(base.me, base.policy, coverage, sections, accept, cluster, warnings)
 
 
-def wire(base: Base, report: Report, accept: Callable[[], Sequence[str]], *, status: Verb, reload: Verb) -> Feature:
-    verbs = HealthVerbs(report, base.store, accept, status, reload)
+def wire(
+    base: Base,
+    report: Report,
+    accept: Callable[[], Sequence[str]],
+    *,
+    status: Verb,
+    reload: Verb,
+    blockers: _Blockers | None = None,
+    places: _Places | None = None,
+) -> Feature:
+    verbs = HealthVerbs(report, base.store, accept, status, reload, blockers, places)
     return Feature(
         reading={"status": verbs.status, "cluster-status": verbs.cluster},
         acting={"policy-reload": verbs.reload},

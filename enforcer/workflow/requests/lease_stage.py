@@ -64,7 +64,9 @@ class LeaseStage:
             why = device.problem if device and device.problem else "what it touches could not be resolved"
             return request.refuse(Source.POLICY, why)
         if double := self._devices.table.double(device):
-            remedy = "end one of the two uses and check the filesystem; enforcer who"
+            remedy = (
+                "end one of the two uses and check the filesystem; enforcer who; if that node is off: enforcer status"
+            )
             return request.refuse(Source.STORE, double, remedy)
         objection = None if self._leases.covered(device) else await self._objection(request, device)
         if objection is not None:
