@@ -23,6 +23,12 @@ class NoGate(Gap):
     __slots__ = ()
 
 
+class StillNoGate(NoGate):
+    """One whose length is not known, because it outlasts the logs."""
+
+    __slots__ = ()
+
+
 @dataclass(slots=True)
 class _Node:
     started: str = ""
@@ -58,7 +64,7 @@ class Outages:
             if node.stop and node.stop is not node.off:
                 yield name, seconds(node.stop.time), off_s, STOPPED
             if node.off:
-                yield NoGate((name, off_s, until_s, f"{_why(node.off)}, and not back in these logs"))
+                yield StillNoGate((name, off_s, until_s, f"{_why(node.off)}, and not back in these logs"))
 
 
 def _until_start(node: _Node, start: Line) -> Iterator[Gap]:

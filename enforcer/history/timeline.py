@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
 
-from enforcer.history._outages import STOPPED, NoGate, Outages
+from enforcer.history._outages import STOPPED, NoGate, Outages, StillNoGate
 from enforcer.history.holds import Boots, Hold, Key, boots_by_node, excludes, holds, overlaps
 from enforcer.history.scan import seconds, written
 from enforcer.history.sightings import ANY_MODE, Sightings
@@ -240,9 +240,10 @@ def _fenced_users(seen: Sightings, double: list[_Happened], boots: Boots) -> Ite
 
 def _gap(gap: tuple[str, float, float, str]) -> Event:
     node, from_s, to_s, why = gap
-    return Event(
-        written(from_s), "no-gate" if isinstance(gap, NoGate) else "gap", node, f"{why}: {to_s - from_s:.0f} s"
-    )
+    said = f"{why}: {to_s - from_s:.0f} s"
+    if isinstance(gap, StillNoGate):
+        said = f"{why}: at least {to_s - from_s:.0f} s" if to_s - from_s >= 1 else why
+    return Event(written(from_s), "no-gate" if isinstance(gap, NoGate) else "gap", node, said)
 
 
 def _lease(hold: Hold) -> Lease:

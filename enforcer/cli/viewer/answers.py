@@ -191,7 +191,11 @@ def _events(events: Sequence[Event]) -> Grid:
 
 
 def of_readiness(
-    found: Readiness, mount_points: Mapping[str, str] | None = None, against: Objections | None = None
+    found: Readiness,
+    mount_points: Mapping[str, str] | None = None,
+    against: Objections | None = None,
+    *,
+    enforces_here: bool = False,
 ) -> Iterator[Block]:
     """Whether a rule can enforce."""
     requests, places = counted(found.decided, "request"), _places(mount_points)
@@ -222,6 +226,9 @@ def of_readiness(
             yield Words(line, "code", warned=True) if advice.offers_confirm(line) else Words(line)
         yield from (Words(line, "code") for line in case.exception.split("\n") if line)
     if objected:
+        return
+    if enforces_here:
+        yield Words("It enforces on this node already. For the others: enforcer status --cluster", "good")
         return
     yield Words("If all of these are meant to fail, on each node" if found.cases else "On each node", "heading")
     if found.rule in DEFAULTS:

@@ -111,10 +111,10 @@ def run(options: Namespace, output: Output) -> int:
             held, leases=leases, complete=not unread, page=bool(options.html), volumes=read.doings.volume_names()
         )
     rules = names or read.trials.unready() if "ready" in views else []
-    for rule, against in _objections(rules, read.trials, options.socket):
+    for rule, against, enforces in _objections(rules, read.trials, options.socket):
         readiness = _readiness(read, unread, rule, alone=bool(names), objected=bool(against.found))
         found |= {**asdict(readiness), "objections": [*map(asdict, against.found)], "doubts": against.doubts}
-        blocks += answers.of_readiness(readiness, read.seen.mount_points, against)
+        blocks += answers.of_readiness(readiness, read.seen.mount_points, against, enforces_here=enforces)
         well = well and (readiness.ready or not names)
     if options.json:
         output.json(found)
@@ -224,8 +224,8 @@ def _luns(seen: Sightings, masks: Sequence[str], *, strict: bool = True) -> Call
     return found.__contains__
 
 
-def _objections(rules: Sequence[str], trials: Trials, socket: Path) -> Iterator[tuple[str, Objections]]:
-    """Yield each rule with what speaks against it besides refusals. A use that began before the daemon has none."""
+def _objections(rules: Sequence[str], trials: Trials, socket: Path) -> Iterator[tuple[str, Objections, bool]]:
+    """Yield each rule, what speaks against it besides refusals, and whether it enforces on this node."""
     if not rules:
         return
     from enforcer import settings
@@ -239,7 +239,8 @@ def _objections(rules: Sequence[str], trials: Trials, socket: Path) -> Iterator[
         policy = None  # then the log alone tells which disks a rule has
     for rule in rules:
         own = policy if policy and (policy.rule(rule) or rule in answers.DEFAULTS) else None
-        yield rule, objections.against_logged_rule(own, node, rule, trials.judged_by(rule), trials.conflicts)
+        against = objections.against_logged_rule(own, node, rule, trials.judged_by(rule), trials.conflicts)
+        yield rule, against, bool(own and (found := own.rule(rule)) and found.mode == "enforce")
 
 
 def _readiness(read: _Read, unread: Sequence[Unread], rule: str, *, alone: bool, objected: bool) -> Readiness:

@@ -75,6 +75,11 @@ def test_no_gate_and_no_daemon_are_told_apart_with_true_times(tmp_path, notes, g
     assert [(each["kind"], int(each["text"].split()[-2])) for each in found] == gaps
 
 
+def test_a_gate_that_is_still_off_gets_no_duration(tmp_path):
+    (gap,) = answer("audit", "timeline", *logged(tmp_path / "log", START, note(5, "off")))["gaps"]
+    assert gap["text"].endswith("not back in these logs")
+
+
 def test_a_mount_is_found_and_shown_by_the_mount_point_of_its_note(logs):
     row = enforcer("audit", "--csv", "--device", "/srv/db", "--kind", "mount", *logs).out
     assert PERMIT["id"] in row and "/srv/db" in row

@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 
 import pytest
 from lab_day import DAY, DB, ONE, WEB, answer, enforcer, later, log_of, records
+
+from enforcer import settings
 
 PERMIT = next(each for each in records(ONE) if each.get("token") and each.get("target") == "/srv/db")
 JULY = "2025-07-01T01:12:00.000Z"
@@ -156,3 +159,14 @@ def test_the_table_costs_the_same_for_each_record_of_a_longer_log(tmp_path):
     calls(1)  # it imports
     few, more, many = map(calls, (30, 60, 330))
     assert many - few < 12 * (more - few)
+
+
+@pytest.mark.parametrize("mode", ["audit", "enforce"])
+def test_ready_advises_no_promotion_of_a_rule_that_enforces(tmp_path, monkeypatch, mode):
+    (tmp_path / "10-db.toml").write_text(
+        f'[[rule]]\nid = "db"\nmode = "{mode}"\non = ["mount"]\nmatch.device = "{DB}*"\n'
+    )
+    (tmp_path / "log").write_text(json.dumps(use(0, "a", 1, [DB])) + "\n")
+    chosen = settings.parse(f'paths.policy_dirs = ["{tmp_path}"]')
+    monkeypatch.setattr(settings, "load", lambda *_, **__: chosen)
+    assert ("policy promote" in enforcer("audit", "ready", "db", "--file", tmp_path / "log").out) is (mode == "audit")
