@@ -19,6 +19,7 @@ import signal
 import subprocess
 import time
 import urllib.request
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -113,7 +114,7 @@ class EtcdServer:
     def _log(self, member: Member) -> Path:
         return self.workdir / f"{member.name}.log"
 
-    def _start(self, member: Member) -> None:
+    def _start(self, member: Member, *more: str) -> None:
         """Start the process of one member."""
         secure = f",https://127.0.0.1:{member.tls_port}" if member.tls_port else ""
         command = [
@@ -130,6 +131,7 @@ class EtcdServer:
             "--logger=zap",
             "--log-level=warn",
             *self.options,
+            *more,
         ]
         if _knows(program(), "--unsafe-no-fsync"):
             command.append("--unsafe-no-fsync")
@@ -165,6 +167,23 @@ class EtcdServer:
                 raise EtcdError(f"{self.members[member].name} does not become the leader")
             target = _post(self.members[member], "/maintenance/status", {})["header"]["member_id"]
             _post(self.members[leader], "/maintenance/transfer-leadership", {"targetID": target})
+
+    def replace(self, index: int, new: Member) -> None:
+        """Remove a member other than the first, and add a new one in its place. Raises TooLate, EtcdError, OSError."""
+        old = _post(self.members[index], "/maintenance/status", {})["header"]["member_id"]
+
+        def is_done(change: str, body: Mapping[str, object]) -> bool:
+            with contextlib.suppress(OSError):  # etcd takes a change only if its members have been connected for 5 s
+                return bool(_post(self.members[0], f"/cluster/member/{change}", body))
+            return False
+
+        self.lead(0)
+        pace.until(60, lambda: is_done("remove", {"ID": old}), "etcd removes no member", every_s=1)
+        self.kill(index)
+        pace.until(60, lambda: is_done("add", {"peerURLs": [new.peer_url]}), "etcd adds no member", every_s=1)
+        self.members[index] = new
+        self._start(new, "--initial-cluster-state=existing")
+        self.start()
 
     def records(self, prefix: str, *, wait_s: float = 20.0) -> dict[str, Record]:
         """All keys below a prefix, by a linearizable read through any member. Raises EtcdError."""
@@ -252,7 +271,7 @@ def _b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def _post(member: Member, path: str, body: dict[str, str]) -> dict[str, Any]:
+def _post(member: Member, path: str, body: Mapping[str, object]) -> dict[str, Any]:
     """One request to a member's gateway. Raises OSError."""
     request = urllib.request.Request(member.url + "/v3" + path, json.dumps(body).encode())
     try:
