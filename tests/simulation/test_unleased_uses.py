@@ -329,4 +329,4 @@ def test_a_dead_writer_that_only_the_roster_names_is_stranded():
         ask(two, "fence-confirm", node=boot["node"], boot_id=boot["boot_id"])
         assert "stranded" not in _codes(two)
 
-    check(story)
+    check(story, takeover="reserve")
