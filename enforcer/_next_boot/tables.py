@@ -222,6 +222,9 @@ def parse_crypttab(data: bytes) -> list[Line]:
     lines = []
     for number, text in enumerate(data.split(b"\n"), 1):
         fields = tuple(map(os.fsdecode, text.partition(b"\0")[0].split()[:4]))
+        loose = tuple(os.fsdecode(text).partition("\0")[0].split()[:4])
+        if OPTION in "".join(loose[3:]).split(","):  # the generator gives systemd a clean copy of such a line
+            fields = loose
         if len(fields) < 2 or fields[0].startswith("#"):
             continue
         name, source, key, listed = (*fields, "", "")[:4]

@@ -130,3 +130,9 @@ def test_links_in_a_mount_point_are_followed_up_to_an_automount_which_is_never_l
     assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/auto/db"
     mounts.write_text(mounts.read_text() + "3 2 8:0 / /auto rw - ext4 /dev/sda rw\n")
     assert Links(tmp_path, enters_mounts=True).resolve("/srv/db") == "/looked-at/db"
+
+
+@pytest.mark.parametrize("text", ["a /dev/a /k _ {}", "a /dev/a /k_ {}", "a_/dev/a_/k_{}", "a /dev/a /k {}_# note"])
+def test_a_line_of_crypttab_keeps_its_option_and_its_key_beside_a_no_break_space(text):
+    (line,) = tables.parse_crypttab(text.replace("_", "\xa0").format("luks,x-enforcer").encode())
+    assert line.ours and line.fields[:3] == ("a", "/dev/a", "/k")
