@@ -28,6 +28,7 @@ from enforcer.ways_out import _promised
 BOOT_WITHOUT_GATE = "boot with enforcer=off on the kernel command line"
 _COMMAND = "enforcer off"
 _BARS = "run/systemd/generator.early/*.d/60-enforcer-barred.conf"
+_LAST_BAR = "enforcer-zfs-import@.service"
 _SETTLE_S = 30.0  # only an fsck or an import that has its lease takes longer
 
 
@@ -97,9 +98,11 @@ class Switch:
                 (self._run_dir / DETACHED).touch(0o644)  # a keeper that starts later must know it too
 
     def _stop_units(self) -> None:
-        trouble = self._systemctl("daemon-reload", check=False)  # the generator bars the lines, and always the pools
+        if self._runner is None:
+            return
+        failed, trouble = self._runner(("systemctl", "daemon-reload"))  # the generator bars the lines
         barred = {each.parent.stem for each in self._disks.root.glob(_BARS)}
-        if self._runner and not barred and not _is_alone(self._disks.root / "etc"):
+        if (failed or _LAST_BAR not in barred) and not _is_alone(self._disks.root / "etc"):
             said = f"the gate stays on, because systemd has barred no line: {trouble or 'its generator has failed'}"
             hint = "to unload it without barring or disarming anything: systemctl stop enforcerd && enforcerd --detach"
             raise EnforcerError(said, hint=hint)

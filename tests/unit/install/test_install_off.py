@@ -171,3 +171,9 @@ def test_off_keeps_the_gate_if_no_line_is_barred_and_names_another_way_out(node,
 def test_on_does_not_claim_a_gate_in_a_boot_that_enforces_nothing(node, word):
     node.machine.write("proc/cmdline", f"ro {word}\n")
     assert f"reboot without {word}" in node.is_refused("on")
+
+
+def test_off_keeps_the_gate_if_systemd_has_not_loaded_the_bars(node):
+    working = node.systemctl
+    node.systemctl = lambda command: ("daemon-reload" in command, working(command)[1])
+    assert "enforcerd --detach" in node.is_refused("off", "--yes")
