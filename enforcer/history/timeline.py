@@ -240,9 +240,7 @@ def _fenced_users(seen: Sightings, double: list[_Happened], boots: Boots) -> Ite
 
 def _gap(gap: tuple[str, float, float, str]) -> Event:
     node, from_s, to_s, why = gap
-    said = f"{why}: {to_s - from_s:.0f} s"
-    if isinstance(gap, StillNoGate):
-        said = f"{why}: at least {to_s - from_s:.0f} s" if to_s - from_s >= 1 else why
+    said = why if isinstance(gap, StillNoGate) else f"{why}: {to_s - from_s:.0f} s"
     return Event(written(from_s), "no-gate" if isinstance(gap, NoGate) else "gap", node, said)
 
 

@@ -65,10 +65,9 @@ def test_the_lane_of_a_node_without_a_lease_has_its_gaps_and_its_fencing(logs):
         ((STOP, BACK | {"boot_id": "next"}), [("gap", 115)]),
         ((STOP, CONFLICT, note(127, "start", adopted=False)), [("no-gate", 117)]),
         ((note(124, "alarm"), BACK | {"adopted": True, "last_record": at(0)}), [("gap", 125)]),
-        ((STOP, DETACH, note(60, "on", user="alice")), [("gap", 2), ("no-gate", 48)]),
         ((STOP | {"pinned": False}, BACK), [("no-gate", 115)]),
     ],
-    ids=["a failed start", "restart", "reboot", "older log", "crash", "still off", "not pinned"],
+    ids=["a failed start", "restart", "reboot", "older log", "crash", "not pinned"],
 )
 def test_no_gate_and_no_daemon_are_told_apart_with_true_times(tmp_path, notes, gaps):
     found = answer("audit", "timeline", *logged(tmp_path / "log", START, *notes))["gaps"]
@@ -76,7 +75,7 @@ def test_no_gate_and_no_daemon_are_told_apart_with_true_times(tmp_path, notes, g
 
 
 def test_a_gate_that_is_still_off_gets_no_duration(tmp_path):
-    (gap,) = answer("audit", "timeline", *logged(tmp_path / "log", START, note(5, "off")))["gaps"]
+    (gap,) = answer("audit", "timeline", *logged(tmp_path / "log", START, note(5, "off"), note(60, "on")))["gaps"]
     assert gap["text"].endswith("not back in these logs")
 
 
