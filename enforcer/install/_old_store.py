@@ -9,6 +9,7 @@ import os
 from collections.abc import Container, Sequence
 from dataclasses import replace
 from pathlib import Path
+from shlex import quote
 from typing import NamedTuple
 
 from enforcer.cluster.claims import fence_command
@@ -39,6 +40,8 @@ class _Found(NamedTuple):
     held: Sequence[str] = ()  # clauses
     silent: Sequence[Holder] = ()  # among their holders
     may_grant: bool = False  # a node that stays shares a LUN with this one
+    systems: Sequence[str] = ()  # clauses; no drain ends such a use, so it refuses nothing
+    unreadable: Sequence[str] = ()  # nodes
     answered: bool = True
 
 
@@ -86,8 +89,12 @@ class OldStore:
         except BaseException:
             await self.stay()
             raise
-        forced = f"The new store does not know that {some(found.held)}. Keep all moved nodes from those disks."
-        return [*filter(None, [untold, forced if found.held else ""])]
+        notes = [untold] if untold else []
+        if not found.answered:
+            notes.append("The old store did not say whether another node holds this node's disks.")
+        if unknown := [*found.held, *found.systems]:
+            notes.append(f"The new store does not know that {some(unknown)}. Keep all moved nodes from those disks.")
+        return notes
 
     async def stay(self) -> None:
         """Remove the mark."""
@@ -123,7 +130,9 @@ class OldStore:
 
         luns = self._luns.union(*(disk_facts.read(x.luns).luns for x in stored.nodes if is_me(x.holder)))
         staying = [x for x in stored.nodes if not is_me(x.holder) and disk_facts.LEFT not in x.luns]
-        uses = [(x.holder, use.resource) for x in staying for use in disk_facts.uses_in(x.luns) if not use.system]
+        told = [(x.holder, use) for x in staying for use in disk_facts.uses_in(x.luns) if use.resource.lun in luns]
+        systems = sorted(f"the system of {user.node} lives on {use.resource}" for user, use in told if use.system)
+        uses = [(user, use.resource) for user, use in told if not use.system]
         with contextlib.suppress(EnforcerError, OSError):  # all nodes use a disk such as SBD's
             guarded = {*enforced(self._before, self._root)} if uses else set()
             uses = [(user, resource) for user, resource in uses if resource.lun in guarded]
@@ -134,7 +143,9 @@ class OldStore:
         }
         live = {boot_of(x.holder) for x in stored.nodes if x.live}
         silent = [user for user in held.values() if stored.nodes and boot_of(user) not in live]
-        return _Found(sorted(held), silent, any(x.live and not luns.isdisjoint(x.luns) for x in staying))
+        may_grant = any(x.live and not luns.isdisjoint(x.luns) for x in staying)
+        unreadable = [x.holder.node for x in staying if x.luns_unknown and x.holder.node != me.node]
+        return _Found(sorted(held), silent, may_grant, systems, unreadable)
 
 
 def _refuse(found: _Found) -> None:
@@ -142,3 +153,6 @@ def _refuse(found: _Found) -> None:
         said = f"{some(found.held)} in the old store, and the new one would grant that a second time"
         commands = "; ".join(dict.fromkeys(map(fence_command, found.silent)))
         raise EnforcerError(said, hint=commands or f"drain all nodes first (docs/runbook.md); {_FORCE}")
+    for node in found.unreadable:
+        hint = f"restart enforcerd on {node}; if that node is off: enforcer node retire {quote(node)}; {_FORCE}"
+        raise EnforcerError(f"the record of {node} in the old store cannot be read, so it may use any disk", hint=hint)

@@ -5,13 +5,15 @@ from dataclasses import replace
 
 import pytest
 from lab_site import TTL_S, ask, away, check, edit_settings, end, hold, refusal, works
-from test_unleased_uses import _unguard
+from test_unleased_uses import _boot_from, _unguard
 
+from enforcer.cluster.etcd.api import put
 from enforcer.daemon import detached
 from enforcer.install import _leaving
 from enforcer.install._old_store import OldStore
 from enforcer.model.disk_facts import LEFT
 from enforcer.model.errors import EnforcerError
+from tools.simulation.etcd import ROOT
 from tools.simulation.loop import VirtualLoop
 from tools.simulation.scheduler import sleep, world
 from tools.simulation.steps import Step
@@ -97,7 +99,8 @@ def test_the_mark_of_an_older_version_gives_only_the_finding():
 def test_an_old_store_that_does_not_answer_keeps_no_node():
     def story(site):
         with away(site.nodes[1]):
-            assert "not notified" in leave(site.nodes[1])[0]
+            untold, unchecked = leave(site.nodes[1])
+        assert "not notified" in untold and "did not say" in unchecked
 
     check(story)
 
@@ -151,5 +154,22 @@ def test_a_use_without_a_lease_refuses_the_move_of_a_node_that_enforces_its_disk
         hold(site, "mount")
         sleep(8)
         assert isinstance(leave(site.nodes[1]), EnforcerError) is is_enforced_here
+
+    check(story)
+
+
+def test_the_system_disk_of_a_node_that_stays_is_named_and_refuses_no_move():
+    def story(site):
+        _boot_from(site.nodes[0], "sda")
+        assert "the system of node-0 lives on" in leave(site.nodes[1])[0]
+
+    check(story)
+
+
+def test_a_record_that_cannot_be_read_refuses_the_move():
+    def story(site):
+        site.nodes[0].boot.kill("daemon", 1000)
+        site.etcd.call("/v3/kv/txn", {"compare": [], "success": [put(f"{ROOT}seen/node-0", b"{}")]}, "a fault")
+        assert "node-0 in the old store cannot be read" in str(leave(site.nodes[1]))
 
     check(story)
