@@ -14,8 +14,10 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from lab_cluster import GFS_CLUSTERD, Cluster
@@ -27,8 +29,11 @@ from enforcer import settings
 from enforcer._control_client import Client
 from enforcer.cluster.external import store as external_store
 from enforcer.cluster.sanlock.area import Area
+from enforcer.cluster.sanlock.store import SanlockStore
 from enforcer.daemon import detached
-from enforcer.model.errors import NotRunning
+from enforcer.install._old_store import OldStore
+from enforcer.model.errors import EnforcerError, NotRunning
+from enforcer.settings.sections import Change, Identity
 from tools.lab import pace
 from tools.rig import many_luns
 
@@ -158,6 +163,13 @@ def become_healthy(one: Whole, two: Whole) -> None:
     pace.until(LONG_S, lambda: one.rows() == [("node-1", "ok", "on"), ("node-2", "ok", "on")], "two healthy nodes")
 
 
+def check_before_a_move(node: Whole) -> None:
+    before = settings.load(node.place / "enforcer.toml")
+    before = replace(before, change=Change(Identity(settings.StoreKind.SQLITE), Identity.of(before.store)))
+    with mock.patch.object(SanlockStore, "open_if_joined", return_value=False):  # as in a boot without the gate
+        asyncio.run(OldStore(before, settings.parse(""), node.place / "root").check())
+
+
 def take_turns(first: Whole, second: Whole) -> None:
     pace.until(LONG_S, lambda: first.ask("mount") == 0, f"a mount on {first.name}", every_s=0.3)
     assert second.ask("mount") == errno.EBUSY
@@ -215,6 +227,10 @@ def test_a_node_names_a_peer_in_mode_audit_a_detached_one_and_one_of_0_3(
     assert "node-1" in said[2]
     assert [each for each in said if "about-" in each or '"gate"' in each] == []
     assert json.loads((two.place / "state/seen.json").read_text()) == {LUN: ["node-1"]}
+    if cluster.kind != "external":  # that is asked only once the daemon has stopped
+        pace.until(LONG_S, lambda: one.ask("mount") == 0, "a mount on node-1", every_s=0.3)
+        with pytest.raises(EnforcerError, match=f"node-1 holds {LUN}"):
+            check_before_a_move(two)
 
 
 @pytest.mark.parametrize("cluster", ["external"], indirect=True)

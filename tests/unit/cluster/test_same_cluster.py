@@ -60,6 +60,7 @@ def test_another_cluster_is_no_answer_even_after_a_restart(
     for _ in range(2):
         with pytest.raises(StoreUnavailable, match=r"another etcd cluster \(18\)") as refused:
             ask(tmp_path, other)
+    assert "drain all nodes and stop the old etcd first" in refused.value.hint
     assert "correct the endpoints" in refused.value.hint and f"rm {tmp_path / FILE}" in refused.value.hint
     assert ask(tmp_path, first) == first, "and the right one is believed again"
     assert ask(tmp_path, other, "another name") == other, "which is another cluster by our own word"
