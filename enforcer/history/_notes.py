@@ -27,7 +27,7 @@ _WITHOUT = NotedLine()
 
 def keys_of(line: Line) -> NotedLine:
     """Return those keys. They are empty if a program has decoded a plain ``Line``."""
-    return line if hasattr(line, "user") else _WITHOUT  # type: ignore[return-value]
+    return line if hasattr(line, "user") else _WITHOUT  # type: ignore[return-value]  # it has these keys
 
 
 def reason_of(note: Line) -> str:

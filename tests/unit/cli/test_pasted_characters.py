@@ -8,7 +8,7 @@ import random
 
 import pytest
 from lab_day import enforcer
-from test_next_boot import PLAIN, node  # noqa: F401
+from test_next_boot import PLAIN, node  # noqa: F401, a fixture
 
 from enforcer import settings
 from enforcer._next_boot import garbled
@@ -20,6 +20,7 @@ from enforcer.model.errors import EnforcerError
 from enforcer.policy import cases, never, parse
 from enforcer.policy.document import LocatedErrors
 
+# Each test names the imported fixture again.
 # ruff: noqa: F811
 UNSEEN = "\xa0\u2009\u202f\u3000\u200b\u2060\xad"
 RULE = '[[rule]]\nid = "san"\non = ["mount"]\nmatch = { device = ["wwn-0x5*", "vg:data"], fstype = "xfs" }\n'
