@@ -7,11 +7,12 @@ from dataclasses import replace
 
 import pytest
 
+from enforcer.kernel.abi import Guard, GuardState
 from tools.simulation import runs
 from tools.simulation.block import File
 from tools.simulation.plans import Plan
 from tools.simulation.play import READY_S, calm, play
-from tools.simulation.scheduler import sleep
+from tools.simulation.scheduler import sleep, until
 from tools.simulation.steps import Step
 from tools.simulation.storage import Setup
 from tools.simulation.uses import Use
@@ -84,6 +85,20 @@ def unreserved(site):
     play(site, [Step("restart", 1)])
 
 
+def unchecked(site):
+    """The daemon's request for a lease has only just reached etcd."""
+    Use(site, Step("open", 1, disk=1))
+    assert until(lambda: site.etcd.records(f"res/{site.luns[1].name}"), 1, every_s=0.0001)
+    kernel = site.nodes[1].boot.kernel
+    kernel.gate.tables.guard.put(kernel.block.disks()[1].dev.to_kernel(), Guard(state=GuardState.LIVE))
+
+
+def foreign_mark(site):
+    """The daemon reads the disk as it was before the mark."""
+    site.luns[1].read = lambda _, length: bytes(length)
+    play(site, [Step("stranger", disk=1, for_s=2), Step("open", 1, at_s=1, disk=1)])
+
+
 def simulation(site):
     socket.socket()
 
@@ -106,9 +121,17 @@ def test_nobody_complains_about_a_plain_mount():
     assert not _complaints(lambda _: None)
 
 
-@pytest.mark.parametrize("breaks", [*BREAKS, own_disk, no_end, unreserved, simulation])
+@pytest.mark.parametrize("breaks", [*BREAKS, own_disk, no_end, unreserved, unchecked, foreign_mark, simulation])
 def test_the_judge_of_that_name_complains(breaks):
     assert breaks.__name__.replace("_", "-") in _complaints(breaks)
+
+
+def test_nobody_complains_about_a_refusal_for_a_live_mark():
+    def refused(site):
+        play(site, [Step("stranger", disk=1, for_s=5), Step("open", 1, at_s=1, disk=1)])
+        assert site.counts["vetoes"] == 1
+
+    assert not _complaints(refused)
 
 
 def test_a_lost_session_excuses_no_eviction_of_a_later_use():

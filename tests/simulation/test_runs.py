@@ -53,7 +53,15 @@ def test_no_judge_complains_about_a_story(player, name):
 def test_no_judge_complains_about_a_seed(first):
     said = simulate("--seed", first, "--seeds", 5, "--no-shrink")
     counts = {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", said.splitlines()[-1])}
-    assert counts["seeds"] == 5 and counts["faults"] > 250 and counts["drills"] == 10 and counts["takeovers"] >= 3
+    assert counts["seeds"] == 5 and counts["uses"] > 5
+    if first % 10 == 1:  # the long ones
+        assert counts["faults"] > 250 and counts["drills"] == 10 and counts["takeovers"] >= 3
+
+
+def test_it_can_go_on_after_a_failure_and_totals_the_failures_by_class():
+    said = simulate("--seed", 6, "--seeds", 2, "--keep-going", "--mutant", "grant-needs-no-checks", code=1)
+    assert said.count("FAILED (safety: unchecked)") == 2
+    assert "safety: 2  6 (unchecked)  7 (unchecked)\nrefused failover: 0\nwrong warning: 0\n" in said
 
 
 def test_a_seed_replays_exactly_whatever_ran_before_it():
@@ -79,11 +87,14 @@ def test_a_wrong_value_is_named(option):
     assert "'seven'" in simulate(option, "seven", code=2)
 
 
-def test_an_interrupt_ends_it_without_a_traceback():
-    with subprocess.Popen(COMMAND, cwd=CHECKOUT, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as run:
+def test_an_interrupt_ends_it_with_its_totals_and_without_a_traceback():
+    command = (*COMMAND, "--seed", "6", "--seeds", "50", "--keep-going")
+    with subprocess.Popen(command, cwd=CHECKOUT, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as run:
         run.stdout.readline()
         run.send_signal(signal.SIGTERM)
-        assert (run.communicate()[1], run.returncode) == (b"", 130)
+        said, errors = run.communicate()
+        assert (errors, run.returncode) == (b"", 130)
+        assert b"wrong warning: " in said and b"seeds: " in said
 
 
 INTERRUPTED = """

@@ -33,6 +33,7 @@ from pathlib import Path
 from tools.mutants import (
     _failover,
     _terms,
+    beliefs,
     chaos,
     cluster,
     cut,
@@ -66,6 +67,7 @@ TABLES = (
     *(story, stress, opens, cut, modes, volumes, guests, paths, proofs, reserved, kubernetes, running, pools),
     _failover,
     _terms,
+    beliefs,
     *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)

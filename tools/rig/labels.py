@@ -52,6 +52,15 @@ def ext4_head(uuid: bytes = b"", *, mounts: int = 0, mounted_s: int = 0, needs_r
     return bytes(data)
 
 
+def ext4_with_mmp(host: str, sequence: int, written_s: int) -> bytes:
+    """A mounted ext4 of four blocks of 1 KiB, up to the end of its MMP block (struct mmp_struct)."""
+    data = bytearray(ext4_head(b"with mmp", needs_recovery=True))
+    struct.pack_into("<I", data, 1024 + 0x04, 4)
+    struct.pack_into("<I", data, 1024 + 0x60, 0x104)
+    struct.pack_into("<HQ", data, 1024 + 0x166, 5, 2)
+    return bytes(data) + struct.pack("<IIQ64s944x", 0x4D4D50, sequence, written_s, host.encode())
+
+
 def volume_names(volume: int) -> tuple[str, str]:
     """Name and uuid of the map of a volume of :func:`lvm_head`."""
     return f"vg-lv{volume}", f"LVM-{VG}{volume:032}"

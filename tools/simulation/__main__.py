@@ -17,7 +17,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--seeds", type=_positive, help="so many seeds (default: 50)")
     parser.add_argument("--story", metavar="NAME", help="play this story instead of seeds")
     parser.add_argument("--trace", action="store_true", help="print all nodes, etcd and the array on one time line")
-    parser.add_argument("--keep-going", action="store_true", help="go on after a failure, and do not shrink it")
+    parser.add_argument("--keep-going", action="store_true", help="run all seeds, and total the failures by class")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first failure, and do not shrink it")
     parser.add_argument(
         "--mutant", metavar="NAME", nargs="+", default=(), help="with these of tools/mutants, in memory"

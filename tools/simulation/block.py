@@ -65,10 +65,16 @@ class File:
     key: int = 0  # in the gate's table; 0 if the gate has not counted it
     writes: bool = False
     dirty: bool = False  # it only reads, but keeps the unwritten pages of another file
+    reads: bool = False  # it only reads, so the gate neither judges nor counts it
     mirror: bool = False
     direct: bool = False  # it goes past the cache
     unprotected: bool = False  # it is older than the gate, and has not had a lease yet
     overtaken: str = ""  # the boot that has written here since this file began to
+
+    @property
+    def is_older(self) -> bool:
+        """Tell whether it is a use that the gate has not counted."""
+        return not (self.key or self.reads or self.dirty or self.holder.startswith("dm-"))
 
 
 class BlockLayer:
@@ -169,6 +175,12 @@ class BlockLayer:
     def disks(self) -> list[Device]:
         """List the disks that are present, in the order of their LUNs."""
         return sorted((each for each in self.devices.values() if each.login), key=lambda x: x.lun.name if x.lun else "")
+
+    def target(self, luns: list[Lun], disk: int) -> Device | None:
+        """Find the device that a step means by this number. None if its disk is gone."""
+        if upper := [each for each in self.devices.values() if each.lun and not each.login]:
+            return upper[disk % len(upper)]
+        return next((each for each in self.disks() if each.lun is luns[disk]), None)
 
     def is_open(self, device: Device) -> bool:
         return any(device in (file.device, file.device.whole) for file in self.files)

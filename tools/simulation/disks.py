@@ -15,6 +15,7 @@ from enforcer.model.resource import DevNum
 from enforcer.storage import caches
 from enforcer.storage.disk_access import OpenDisk
 from enforcer.storage.usage import Usage, Writer
+from enforcer.storage.vetoes.look import HEAD_BYTES
 from enforcer.storage.vetoes.medium import SgIo
 from tools.rig import disks
 from tools.rig.array import ScsiPath
@@ -105,6 +106,7 @@ class _Open(OpenDisk):
         self._access = access
         self._block = kernel.block
         self._conditions = kernel.conditions
+        self._on_command = kernel.on_command
         self._device = device
         self._changed = changed
 
@@ -119,6 +121,8 @@ class _Open(OpenDisk):
         return self._device.paths()[0]
 
     def read(self, offset: int, length: int) -> bytes:
+        if (offset, length) == (0, HEAD_BYTES):
+            self._on_command(self._device, "marks")
         self._conditions.cue("sectors")
         self._travel("sectors")
         lun = self._device.lun
@@ -142,6 +146,7 @@ class _Open(OpenDisk):
 
     def _flush(self) -> None:
         """BLKFLSBUF reports no write error, and the pages are lost then."""
+        self._on_command(self._device, "flush")
         self._conditions.cue("flush")
         for file in [x for x in self._block.files if x.device is self._device and x.dirty and x.writes]:
             with contextlib.suppress(OSError):

@@ -20,6 +20,7 @@ from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import DevNum
 from tools.rig.gate import FakeGate, c_text
+from tools.rig.tables import DictTable
 from tools.simulation.block import Device, File
 from tools.simulation.conditions import Conditions
 from tools.simulation.scheduler import sleep, world
@@ -51,11 +52,23 @@ class Frame:
         return {"syscall_nr": self.syscall_nr, "fstype": c_text(self.fstype, abi.FSTYPE_BYTES)}
 
 
+class _GuardTable(DictTable):
+    def __init__(self, written: Callable[[DevNum], None]) -> None:
+        super().__init__()
+        self._written = written
+
+    def put(self, key: int, value: Any) -> None:
+        super().put(key, value)
+        self._written(DevNum.from_kernel(key))
+
+
 class Gate(FakeGate):
     """Its tables outlive the daemon, as pinned ones do. ``files``: all that are open, counted or not."""
 
     def __init__(self, files: list[File], conditions: Conditions, pin: Callable[[], None]) -> None:
         super().__init__()
+        self.on_entry: Callable[[DevNum], None] = lambda _: None  # hears of each write to the guard table
+        self.tables.guard = cast(Any, _GuardTable(lambda dev: self.on_entry(dev)))
         self.attached = False
         self.events: list[KernelEvent] = []  # of the whole boot
         self._files = files

@@ -6,24 +6,29 @@ from __future__ import annotations
 import itertools
 import re
 import time
+from collections import Counter
 from collections.abc import Mapping
+from functools import partial
 
-from enforcer.kernel.abi import GuardFlag
+from enforcer.kernel.abi import GuardFlag, GuardState
+from enforcer.model.resource import DevNum
 from tools.simulation import messages
 from tools.simulation._promises import Promises
+from tools.simulation.beliefs import Beliefs
 from tools.simulation.block import Device, File
 from tools.simulation.etcd import Etcd, Json
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import world
-from tools.simulation.storage import Lun, Setup
+from tools.simulation.storage import STRANGER, Lun, Setup
 
 _OF_RENEWALS = ("kill-keeper", "stop-keeper", "slow-state", messages.RESTORED)
 
 
 class Judges:
-    """``boots``: the kernel of each boot so far."""
+    """``boots``: the kernel of each boot so far. ``counts``: of what has happened, for the report."""
 
     def __init__(self, setup: Setup, luns: list[Lun], etcd: Etcd) -> None:
+        self.counts = Counter[str]()
         self.boots: list[Kernel] = []
         self._setup = setup
         self._luns = luns
@@ -32,11 +37,23 @@ class Judges:
         self._sessions: set[str] = set()
         self._unreserved: set[tuple[str, str, str]] = set()  # such leases, if a warning came before them
         self._promises = Promises(etcd, setup.ttl_s, luns)
+        self._beliefs = Beliefs()
         self.switched_off: set[str] = set()  # the boots that a fence agent has ended
 
     @property
     def kernels(self) -> list[Kernel]:
         return [kernel for kernel in self.boots if kernel.host.on]
+
+    def watch(self, kernel: Kernel) -> None:
+        """Begin to judge a new boot."""
+        self.boots.append(kernel)
+        kernel.gate.on_entry = partial(self._of_entry, kernel)
+        kernel.on_command = partial(self._beliefs.command, kernel)
+
+    def _of_entry(self, kernel: Kernel, dev: DevNum) -> None:
+        device = kernel.block.devices.get(dev)
+        if device and kernel.gate.entry(device).state == GuardState.LIVE:
+            self._beliefs.of_usable(kernel, device)
 
     def changed(self, who: str) -> None:
         """Judge a revision of etcd that this process has written."""
@@ -64,6 +81,7 @@ class Judges:
         """Judge the present moment. Call it when a use begins or ends, and when store, array or paths change."""
         leases = self._etcd.records("res/")
         self._follow_sessions(leases)
+        self._beliefs.follow(leases, self.kernels)
         for kernel in self.kernels:
             self._promises.of_deadline(kernel)
         files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
@@ -99,9 +117,8 @@ class Judges:
                 self.not_renewed(kernel, "has lost its session")
             if boot in self._lapsed:
                 kernel.conditions.note(messages.LAPSE)
-                used = {
-                    x.device.lun.name for x in kernel.block.files if x.device.lun and not x.holder.startswith("dm-")
-                }
+                files = (x for x in kernel.block.files if not (x.reads or x.holder.startswith("dm-")))
+                used = {x.device.lun.name for x in files if x.device.lun}
                 if any(key.partition("/")[0] in used and each["boot_id"] != boot for key, each in leases.items()):
                     kernel.conditions.note(messages.OUSTED)
                 if boot in self._sessions and boot not in holders and not used:
@@ -129,6 +146,7 @@ class Judges:
 
     def begins(self, kernel: Kernel, file: File) -> None:
         """Judge a file that has just become a writer."""
+        self._beliefs.of_new_writer(kernel, file)
         device = file.device
         inside = {str(boot_id) for _, boot_id in device.lun.array.inside} if device.lun else set()
         for boot_id in inside - {kernel.boot_id}:
@@ -144,7 +162,8 @@ class Judges:
 
     def is_free(self, lun: Lun) -> bool:
         files = (file for kernel in self.kernels for file in kernel.block.files if not file.holder.startswith("dm-"))
-        return all(file.device.lun is not lun for file in files) and not self._etcd.records(f"res/{lun.name}/")
+        is_used = any(file.device.lun is lun and not file.reads for file in files)
+        return not (is_used or self._etcd.records(f"res/{lun.name}/"))
 
     def starts_mirror(self, kernel: Kernel, members: list[Device], refused: list[Device]) -> None:
         """Without the product, the mirror would have got the ``refused`` disks too."""
@@ -179,9 +198,12 @@ class Judges:
             world.wrong("own-disk", f"{kernel.boot_id} writes to {device.name}, and cannot open it again")
 
     def refusal(self, kernel: Kernel, reason: str) -> None:
-        """Every writer here is a node of the cluster, so no veto may name a stranger."""
+        """A veto may blame only the stranger's mark, and never that of the node's own running use."""
+        marks = {mark.host for lun in self._luns for mark in lun.marks.values()}
+        self.counts["vetoes"] += f"mounted on {STRANGER}" in reason
+        is_own = kernel.node in marks and f"mounted on {kernel.node}" in reason
         remapped = "the array has put" in reason and not self._had(kernel, messages.REMAPPED)
-        if remapped or any(words in reason for words in messages.FALSE_REFUSALS):
+        if is_own or remapped or any(words in reason for words in messages.FALSE_REFUSALS):
             world.wrong("false-veto", f"{kernel.boot_id}: {reason}")
 
     def warning(self, kernel: Kernel, text: str) -> None:

@@ -60,6 +60,7 @@ class Kernel:
         self.gate = Gate(self.block.files, conditions, lambda: self.machine.write("sys/fs/bpf/maps/deadline", ""))
         self.uevents: Uevents | None = None  # the daemon's socket
         self.superblocks: list[Superblock] = []
+        self.on_command: Callable[[Device, str], None] = lambda *_: None  # hears of a flush, or a read of the marks
         self._void_permit = void_permit
 
     def _announce(self, action: str, device: Device) -> None:

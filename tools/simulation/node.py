@@ -21,6 +21,7 @@ from enforcer.daemon.loop import Loop
 from enforcer.daemon.service import Service
 from enforcer.keeper.duties import Keeper
 from enforcer.lost import single_instance
+from enforcer.model.resource import DevNum
 from tools.rig.uevents import Uevents
 from tools.simulation._agents import Agent, Switch
 from tools.simulation._revoker import Revoker
@@ -62,6 +63,7 @@ on = ["mount", "swap", "write-open", "dm-load"]
 match = { device = "wwn-*" }
 mode = "enforce"
 """
+_GHOSTS_S = 0.5  # between two counts
 _FILES = {
     "proc/cpuinfo": "",
     "proc/diskstats": "",
@@ -155,7 +157,7 @@ class Boot:
             self.kernel.machine.write(path, text)
         self.kernel.machine.show_mounts(())
         (self.host.root / "run").mkdir()
-        node.judges.boots.append(self.kernel)
+        node.judges.watch(self.kernel)
         self.multipathd = Multipathd(self.kernel, node.judges.check)
         self.users = Process(self.id, self.host)
         self.running: dict[str, Process] = {}
@@ -201,7 +203,9 @@ class Boot:
             """The uses go on, because the array alone must keep them out."""
             self.node.judges.evicted(self.kernel, "it stops its own uses")
 
-        if any(file.dirty for file in self.kernel.block.files):  # only a look tells it from an older writer
+        if any(
+            file.dirty or file.reads for file in self.kernel.block.files
+        ):  # only a look tells it from an older writer
             self.node.conditions.note("older-reader")
         loop = _DaemonLoop()
         loop.switches = self.node.switches
@@ -219,8 +223,18 @@ class Boot:
             reconfigure_multipathd=self.multipathd.reconfigure,
         )
         self._service = Service(start, self.kernel.gate.in_force())
+        self._count_ghosts(self._service, set())
         loop.run_until_complete(self._service.run())
         self.kill("daemon", 0.2)
+
+    def _count_ghosts(self, service: Service, before: set[DevNum]) -> None:
+        """Count each older use that the daemon newly records, although the kernel has none. It is no failure."""
+        if service is self._service and self.host.on:
+            known = service._parts.devices.known if service._parts else {}
+            noted = {dev for dev, each in known.items() if each.device.in_use}
+            older = {file.device.dev for file in self.kernel.block.files if file.is_older} if noted else set()
+            self.node.judges.counts["ghosts"] += len(noted - before - older)
+            world.after(_GHOSTS_S, self._count_ghosts, service, noted | older)
 
     def kill(self, program: str, restart_s: float) -> None:
         if process := self.running.pop(program, None):

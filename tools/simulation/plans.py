@@ -21,6 +21,7 @@ from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
 from tools.simulation.uses import TOOLS
 
 _STORM_S = 60
+_START_S = 30  # of a short seed
 _PLAIN = ("mount", "mount", "mount", "fsconfig", "fsconfig", "open", "open", "fsck")
 _ALIKE = {"open": ("open", "swap", "table"), "fsck": tuple(TOOLS)}
 _MORE_USES = {"partitions": ("repartition",), "btrfs": ("grow", "grow")}
@@ -39,7 +40,7 @@ class Plan:
 
 
 def make(seed: int, **fixed: Any) -> Plan:
-    """``fixed``: the fields of the setup that the seed does not choose."""
+    """The last digit of a seed says its kind. ``fixed``: the fields of the setup that the seed does not choose."""
     dice = random.Random(seed)
     setup = Setup(
         stack=dice.choice(STACKS),
@@ -53,6 +54,9 @@ def make(seed: int, **fixed: Any) -> Plan:
     agents = dice.choice(("", "by-hand", "on-demand"))
     setup = replace(setup, **fixed)
     setup = replace(setup, agents=fixed.get("agents", agents * (setup.takeover == "none")))
+    if seed % 10 not in range(1, 6):
+        setup = replace(setup, **{"nodes": 2, "ttl_s": 12, "install_s": 1, **fixed})
+        return Plan(seed, setup, tuple(_Scenes(dice, setup).only_starts()))
     drills = _drills(dice, setup)
     steps = _Scenes(dice, setup).all(installs=not drills[0].older)
     return Plan(seed, setup, (*steps, *_administration(dice, setup)), drills)
@@ -145,7 +149,7 @@ class _Scenes:
             + [self._silence] * {"none": 1, "cut": 2, "reserve": 3}[setup.takeover]
         )
         scenes += [self._split] * 5 * (setup.stack in (*MIRRORS, "multipath"))
-        scenes += [self._migration] * 3 * (setup.stack not in MIRRORS)
+        scenes += [*[self._migration] * 3, self._stranger] * (setup.stack not in MIRRORS)
         if setup.install_s and installs:
             self._installation()
         at_s = READY_S
@@ -153,7 +157,31 @@ class _Scenes:
             self._scene = Step("", self._dice.randrange(setup.nodes), at_s=round(at_s, 3), disk=self._dice.randrange(2))
             at_s += self._dice.choice(scenes)() * self._dice.uniform(0.7, 1.3)
         self._noise()
+        if self._dice.random() < 0.3:
+            self._reader(self._dice.randrange(setup.nodes), self._dice.randrange(2), _STORM_S)
         return self._steps
+
+    def only_starts(self) -> list[Step]:
+        """Plan an installation and restarts of the first node's daemon, whose looks at all processes are slow."""
+        dice = self._dice
+        first = self._scene = Step("", disk=dice.randrange(2))
+        if dice.random() < 0.6:
+            self._reader(0, first.disk, _START_S)
+        self._add(self._uses, (0,), for_s=dice.choice((1.2, 1.4, 1.4, 3, 20)), twist=dice.choice(("", "mmp")))
+        self._add(("slow-look",), (0,), for_s=_START_S, size_s=dice.choice((6, 12, 25)))
+        if dice.random() < 0.3:
+            self._add(("slow-disks",), (0,), for_s=_START_S, size_s=dice.choice((0.1, 1)))
+        if self._setup.stack not in MIRRORS and dice.random() < 0.6:
+            self._add(("stranger",), (_START_S,), at_s=dice.choice((2, 4, 4)))
+        for _ in range(dice.choice((0, 0, 1, 2))):
+            self._add(("kill-daemon", "restart", "reload"), (0.1, 0.5), at_s=round(dice.uniform(2, _START_S), 3))
+        for at_s in range(2, _START_S, 2):
+            self._scene = first._replace(at_s=at_s + dice.random())
+            self._add(self._uses, (0.1, 0.1, 3), elsewhere=0.1)
+        return self._steps
+
+    def _reader(self, node: int, disk: int, for_s: float) -> None:
+        self._steps.append(Step("read", node, round(for_s * self._dice.uniform(0.5, 1), 3), disk=disk))
 
     def _noise(self) -> None:
         """Single reads and renewals go wrong all the time, so that the rounds have old news."""
@@ -286,6 +314,13 @@ class _Scenes:
         self._trouble("release")
         self._use((0.3, 2), "release", (0.02, 1, 4), elsewhere=0.8)
         return 8
+
+    def _stranger(self) -> float:
+        """A machine outside the cluster mounts a disk, which the nodes then try."""
+        self._add(("stranger",), (4, 10))
+        for lag_s in (0.1, 1, 3):
+            self._add(self._uses, (0.1, 1), elsewhere=0.5, at_s=round(self._scene.at_s + lag_s, 3))
+        return 3
 
     def _migration(self) -> float:
         """A guest moves, and other programs try to slip in."""

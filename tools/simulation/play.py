@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from tools.simulation import _acts, disks, network
+from tools.simulation import _acts, bystanders, disks, network
 from tools.simulation._quiet import CALM_S, Attempt, nothing_stays, settle
 from tools.simulation.conditions import Fault
 from tools.simulation.node import Boot
@@ -65,6 +65,10 @@ def _do(site: Site, step: Step) -> None:
         _acts.edit(site, step, partial(_do, site))
     elif step.what == "late-lun":
         _acts.attach_late(site, step)
+    elif step.what == "stranger":
+        bystanders.mount_elsewhere(site, step)
+    elif step.what == "read":
+        bystanders.read(site, step)
     else:
         _disturb(site, step)
 

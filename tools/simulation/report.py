@@ -10,7 +10,9 @@ from collections import Counter
 from tools.simulation import (  # noqa: F401, for their stories
     _drill_stories,
     _rare_stories,
+    classes,
     drift,
+    mark_stories,
     mirror_stories,
     neighbour_stories,
     plans,
@@ -30,20 +32,24 @@ def of_story(options: Namespace) -> int:
 def of_seeds(seeds: range, options: Namespace) -> int:
     total = Counter[str]()
     cpu_s = 0.0
-    failed = []
-    with contextlib.closing(runs.run_plans(map(plans.make, seeds), options.jobs)) as results:
-        for plan, result in results:
-            setup = plan.setup
-            title = f"seed {plan.seed} ({setup.nodes} nodes, {setup.stack}, takeover {setup.takeover})"
-            _show(title, result, trace=options.trace)
-            total.update(result.counts, seeds=1)
-            cpu_s += result.cpu_s
-            if result.complaints:
-                failed.append((plan, next(iter(result.complaints))))
-                if not options.keep_going:
+    failed: list[tuple[plans.Plan, str]] = []  # each with its worst judge
+    try:
+        with contextlib.closing(runs.run_plans(map(plans.make, seeds), options.jobs)) as results:
+            for plan, result in results:
+                total.update(result.counts, seeds=1)
+                cpu_s += result.cpu_s
+                if result.complaints:
+                    failed.append((plan, classes.worst(result.complaints)))
+                setup = plan.setup
+                title = f"seed {plan.seed} ({setup.nodes} nodes, {setup.stack}, takeover {setup.takeover})"
+                _show(title, result, trace=options.trace)
+                if failed and not options.keep_going:
                     break
-    counts = ", ".join(f"{name}: {count}" for name, count in sorted(total.items()))
-    print(f"{counts}, CPU seconds: {cpu_s:.0f}, failed: {len(failed)}", flush=True)
+    finally:  # an interrupted run has its totals too
+        if options.keep_going:
+            _show_classes(failed)
+        counts = ", ".join(f"{name}: {count}" for name, count in sorted(total.items()))
+        print(f"{counts}, CPU seconds: {cpu_s:.0f}, failed: {len(failed)}", flush=True)
     if failed and not (options.keep_going or options.no_shrink):
         _show_shrunk(*failed[0])
     return int(bool(failed))
@@ -52,9 +58,17 @@ def of_seeds(seeds: range, options: Namespace) -> int:
 def _show(title: str, result: runs.Result, *, trace: bool) -> None:
     if trace:
         print(result.trace)
-    print(f"{title}: {'FAILED' if result.complaints else 'passed'}, digest {result.digest}", flush=True)
+    judge = classes.worst(result.complaints) if result.complaints else ""
+    outcome = f"FAILED ({classes.of_judge(judge)}: {judge})" if judge else "passed"
+    print(f"{title}: {outcome}, digest {result.digest}", flush=True)
     for judge, text in result.complaints.items():
         print(f"  {judge} {text}", flush=True)
+
+
+def _show_classes(failed: list[tuple[plans.Plan, str]]) -> None:
+    for name in classes.CLASSES:
+        own = sorted((plan.seed, judge) for plan, judge in failed if classes.of_judge(judge) == name)
+        print(f"{name}: {len(own)}", *(f"{seed} ({judge})" for seed, judge in own), sep="  ")
 
 
 def _show_shrunk(plan: plans.Plan, judge: str) -> None:

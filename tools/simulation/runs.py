@@ -10,10 +10,11 @@ import os
 import pickle
 import re
 import resource
+import select
 import signal
 import tempfile
 import traceback
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -82,6 +83,11 @@ class _Fork:
                 traceback.print_exc()
             finally:
                 os._exit(0)
+        self._ended = os.pidfd_open(self._pid)
+
+    def fileno(self) -> int:
+        """The descriptor becomes readable when the run has ended."""
+        return self._ended
 
     def _inside(self, story: Callable[[Site], object], setup: Setup) -> Result:
         result = Result(self._seed, world.complaints)
@@ -112,6 +118,7 @@ class _Fork:
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)
             os.waitpid(self._pid, 0)
+        os.close(self._ended)
         self._place.cleanup()
 
 
@@ -143,22 +150,24 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
 
 
 def run_plans(plans: Iterable[Plan], jobs: int) -> Generator[tuple[Plan, Result], None, None]:
-    """Run so many plans at a time. The results come in their order."""
-    forks = deque[tuple[Plan, _Fork]]()
+    """Run so many plans at a time. Each result comes when its run ends, so no core waits for a longer one."""
+    forks: dict[_Fork, Plan] = {}
     waiting = iter(plans)
     try:
         while True:
             while len(forks) < jobs and (plan := next(waiting, None)):
                 with _uninterrupted():
-                    forks.append((plan, _Fork(story_of(plan), plan.setup, plan.seed)))
+                    forks[_Fork(story_of(plan), plan.setup, plan.seed)] = plan
             if not forks:
                 return
-            yield forks[0][0], forks[0][1].result()
+            fork = select.select(list(forks), (), ())[0][0]
+            yield forks[fork], fork.result()
             with _uninterrupted():
-                forks.popleft()[1].close()
+                del forks[fork]
+                fork.close()
     finally:
         with _uninterrupted():
-            for _, fork in forks:
+            for fork in forks:
                 fork.close()
 
 

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from pathlib import Path
 
 from tools.simulation.block import File
@@ -21,7 +20,6 @@ class Site:
 
     def __init__(self, place: Path, setup: Setup) -> None:
         self.setup = setup
-        self.counts = Counter[str]()
         self.guests: dict[File, Thread] = {}  # that run, by their disks
         self.luns = make_luns(setup.stack, setup.volumes)
         for lun in self.luns:
@@ -29,6 +27,7 @@ class Site:
         self.etcd = Etcd(self._changed)
         self.network = Network(self.etcd)
         self.judges = Judges(setup, self.luns, self.etcd)
+        self.counts = self.judges.counts
         self.nodes = [
             Node(place / f"node-{n}", setup, self.luns, self.network, self.judges) for n in range(setup.nodes)
         ]

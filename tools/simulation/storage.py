@@ -3,18 +3,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from tools.rig import labels, many_luns
 from tools.rig.array import Array
+from tools.simulation.scheduler import world
 
 SECTORS = 32768
 MIRROR_UUID = bytes(range(1, 17))
 MIRRORS = ("md", "btrfs")
 STACKS = ("disks", "partitions", "volumes", "multipath", *MIRRORS)
 TAKEOVERS = ("none", "cut", "reserve")
+STRANGER = "host-9"  # a machine outside the cluster
 
 
 @dataclass(frozen=True)
@@ -32,6 +37,13 @@ class Setup:
     lio: bool = False  # the storage array is LIO
 
 
+class Mark(NamedTuple):
+    """An MMP block that its host rewrites every second."""
+
+    host: str
+    since_s: float
+
+
 class Lun:
     """``labels`` has bytes by their offset. ``events`` grows while it is a working half of a mirror."""
 
@@ -40,6 +52,7 @@ class Lun:
         self.array = Array()
         self.labels: dict[int, bytes] = {}
         self.partitions: list[tuple[int, int]] = []
+        self.marks: dict[int, Mark] = {}  # by the first sector of their filesystems
         self.events = 0
         self._mounts = Counter[int]()  # of each ext4, by its first sector
 
@@ -47,11 +60,19 @@ class Lun:
         data = bytearray(length)
         if labels.MD_AT in self.labels:
             self.labels[labels.MD_AT] = labels.md_label(MIRROR_UUID, events=self.events)
-        for at, label in self.labels.items():
+        now_s = int(time.time())
+        marks = [(start * 512, labels.ext4_with_mmp(mark.host, now_s, now_s)) for start, mark in self.marks.items()]
+        for at, label in (*self.labels.items(), *marks):
             if offset - len(label) < at < offset + length:
                 piece = label[max(0, offset - at) : offset + length - at]
                 data[max(0, at - offset) : max(0, at - offset) + len(piece)] = piece
         return bytes(data)
+
+    @contextlib.contextmanager
+    def marked(self, start: int, host: str) -> Iterator[None]:
+        self.marks[start] = Mark(host, world.now)
+        yield
+        del self.marks[start]
 
     def mark_ext4(self, start: int, *, mounted: bool) -> None:
         self._mounts[start] += mounted

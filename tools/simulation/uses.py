@@ -110,12 +110,9 @@ class Use:
             yield task
 
     def _target(self) -> Device:
-        upper = [each for each in self._block.devices.values() if each.lun and not each.login]
-        if upper:
-            return upper[self._step.disk % len(upper)]
-        disks = [disk for disk in self._block.disks() if disk.lun is self._site.luns[self._step.disk]]
-        self._need(disks, "its disk is gone")
-        return disks[0]
+        if device := self._block.target(self._site.luns, self._step.disk):
+            return device
+        raise OSError(errno.ENOENT, "its disk is gone")
 
     def _begin(self, *files: File) -> None:
         """Let these files write."""
@@ -150,7 +147,8 @@ class Use:
                     self._judges.refused_own_disk(self._kernel, device)
                 raise
             self._begin(file)
-            self._last()
+            with self._own_mark(device):
+                self._last()
             reader = File(file.device, writes=True, dirty=True, unprotected=file.unprotected, overtaken=file.overtaken)
             if dirty := self._step.twist == "dirty" and not file.unprotected:
                 self._block.files.append(reader)
@@ -158,6 +156,12 @@ class Use:
         if dirty:
             sleep(_WRITE_BACK_S)
             self._kernel.close(reader)
+
+    def _own_mark(self, device: Device) -> contextlib.AbstractContextManager[None]:
+        """With the twist "mmp", the program keeps an MMP block alive, as e2fsck does."""
+        if self._step.twist == "mmp" and device.lun and not device.lun.marks:
+            return device.lun.marked(device.start, self._kernel.node)
+        return contextlib.nullcontext()
 
     def _tool(self) -> None:
         """Ask by an exclusive read whether the disk is in use, and then open it for writing."""
@@ -206,7 +210,8 @@ class Use:
         with self._task("sfdisk") as task:
             file = self._kernel.open(task, disk, exclusive=True)
             self._begin(file)
-            if disk.lun and disk.writable() and all(each.device is disk for each in self._block.files):
+            is_alone = all(each.device is disk for each in self._block.files)
+            if disk.lun and disk.writable() and is_alone and not disk.lun.marks:
                 disk.lun.partition(self._boot.users.dice.randrange(4096, SECTORS - 2048, 2048))
                 self._block.reread(disk)
             self._last()
