@@ -7,6 +7,8 @@ The terms change only while no lease depends on them:
 - The keeper applies new times at its start.
 - Either applies another store, once ``settings/membership.py`` lets the node go there.
 
+Settings that withdraw a promise hold for new leases at once (``_offers.py``).
+
 The daemon removes a marker file before it asks for a lease, and creates it again after the last release. So a crash or
 a full run directory can only keep the terms as they are.
 """
@@ -22,7 +24,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.cluster import machine
+from enforcer.cluster import _offers, machine
 from enforcer.cluster.identity import boot_id
 from enforcer.cluster.keeper_state import read_state
 from enforcer.linux import atomic_file
@@ -63,6 +65,7 @@ def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings
     if wanted.change and wanted.change.obstacle:
         return in_force(wanted)
     with _locked(run_dir):
+        _offers.note(run_dir, wanted.lost)
         stored = read(run_dir)
         before = stored or _of_running_programs(wanted)
         before = before if before and are_for(before, wanted.store) else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+from enforcer.cluster import _offers
 from enforcer.cluster.keeper_state import KeeperState, read_state
 from enforcer.daemon.files import Files, Found
 from enforcer.daemon.own_session import OwnSession
@@ -17,6 +18,7 @@ from enforcer.settings.changes import DAEMON, KEEPER, Step, Values, change_of, d
 
 _TTL = "store.ttl"
 _WITH_TTL = ("lost.cut", "lost.watchdog", "lost.watchdog_timeout")  # keeper/in_force.py may hold these back
+_WITHDRAWING = ("lost.cut", "lost.watchdog", "lost.hypervisor_pauses")
 _REMEMBERED = ("node.", "store.", "lost.")  # while the file names another cluster, these do not come from it
 _MOST_MISTAKES = 8
 
@@ -39,6 +41,9 @@ class Pending:
         not_reloaded = [each["setting"] for each in changed if each["step"] == Step.RELOAD]
         if found.settings.change != found.against.settings.change:  # its keys have their remembered values
             not_reloaded.append("store")
+        is_named = any(each["setting"] in _WITHDRAWING for each in changed)
+        if not is_named and _offers.is_outdated(self._run_dir, _terms.as_wanted(found.settings).lost):
+            not_reloaded.append("lost")  # an edit has withdrawn a promise, and was undone
         return {
             "files": {
                 "policy_differs": found.policy_differs,

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from enforcer import settings
+from enforcer.cluster import _offers
 from enforcer.cluster.identity import forget_session, holder, node_name, write_session
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
@@ -98,6 +99,7 @@ class Keeper:
             log.error("cannot reload the settings, the previous ones stay in force: %s", error.for_journal())
             self._in_force.not_reloaded(began_ns, error.for_journal())
             return
+        _offers.note(self._run_dir, _terms.as_wanted(fresh).lost)
         if changed:
             self._reached_by = store
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"

@@ -127,6 +127,59 @@ def test_a_promised_cut_is_kept_after_it_has_left_the_settings():
     check(story, takeover="cut")
 
 
+_PAUSES = ('hypervisor_pauses = "no"', 'hypervisor_pauses = "yes"')
+
+
+def _promised(node):
+    return [x["guarantee"] for x in leases(node)]
+
+
+@pytest.mark.parametrize(
+    ("edit", "steps", "promised"),
+    [
+        (_PAUSES, ["kill-keeper", "restart"], "none"),
+        (_PAUSES, ["restart"], "none"),
+        (_PAUSES, ["reload"], "none"),
+        (('cut = "3s"', ""), ["kill-keeper"], "none"),
+        (('cut = "3s"', 'cut = "1s"'), ["kill-keeper", "restart"], "cut"),
+    ],
+)
+def test_a_new_lease_promises_only_what_the_settings_still_allow(edit, steps, promised):
+    def story(site):
+        one = site.nodes[0]
+        hold(site, "mount")
+        one.conditions.faults.append(Fault(EDITED, hits=1))
+        edit_settings(one, *edit)
+        play(site, map(Step, steps))
+        sleep(READY_S)
+        hold(site, "mount", disk=1)
+        assert _promised(one) == ["cut", promised]
+        status = ask(one, "status")
+        assert status["lost"]["guarantee"] == promised and "no_takeover" not in status and _pending(one)
+        with away(one):
+            sleep(TTL_S + 8)
+            assert writable(one) == ["sdb"] * (promised == "none"), "the old lease keeps its duty"
+            assert works(site, "mount", 1) and works(site, "mount", 1, disk=1) == (promised == "cut")
+
+    check(story, takeover="cut")
+
+
+def test_a_withdrawal_that_is_undone_is_reported_until_a_reload():
+    def story(site):
+        one = site.nodes[0]
+        hold(site, "mount")
+        edit_settings(one, *_PAUSES)
+        restart(site)
+        edit_settings(one, *reversed(_PAUSES))
+        sleep(10)
+        assert ask(one, "status")["files"]["not_reloaded"] == ["lost"]
+        ask(one, "policy-reload")
+        hold(site, "mount", disk=1)
+        assert _promised(one) == ["cut", "cut"] and not ask(one, "status")["files"]["not_reloaded"]
+
+    check(story, takeover="cut")
+
+
 def test_a_grant_that_is_on_its_way_keeps_the_cut_too():
     def story(site):
         one = site.nodes[0]

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from enforcer.cluster import terms
+from enforcer.cluster._offers import offered
 from enforcer.cluster.board import DoubleUse
 from enforcer.cluster.claims import why_unproven
 from enforcer.cluster.identity import read_tiers
@@ -19,7 +20,7 @@ from enforcer.kernel.tables import Tables
 from enforcer.lost.files import read_beat, revoker_trouble
 from enforcer.model.disk_facts import read
 from enforcer.model.escape import for_terminal
-from enforcer.model.guarantee import Ready, offer
+from enforcer.model.guarantee import Ready
 from enforcer.model.lease import UNREADABLE, HeldLease, Lease, Liveness, NodeRecord
 from enforcer.model.lease_names import name_of
 from enforcer.model.resource import GIVE_A_NAME
@@ -79,7 +80,7 @@ def lost(run_dir: Path, worst_s: float | None) -> dict[str, object]:
     """What becomes of this node without its session: promise, reason, longest takeover (s), and what is cut off."""
     tiers = read_tiers(run_dir)
     revoker = revoker_trouble(run_dir)
-    promised = offer(tiers, Ready(revoker))
+    promised = offered(run_dir, Ready(revoker))
     beat = read_beat(run_dir)
     return {
         "guarantee": str(promised.guarantee),

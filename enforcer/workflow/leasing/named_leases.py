@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from shlex import quote
 
-from enforcer.cluster.identity import read_tiers
+from enforcer.cluster._offers import offered
 from enforcer.cluster.store import Joins, Telling
 from enforcer.linux import process
 from enforcer.lost import groups
@@ -28,7 +28,7 @@ from enforcer.lost.files import read_deadline, revoker_trouble
 from enforcer.lost.named import NAMED, Named, read_named, write_named
 from enforcer.model.clock import boot_ns
 from enforcer.model.errors import BadConfiguration, EnforcerError, LeaseLost, LeaseTaken, StoreUnavailable
-from enforcer.model.guarantee import Ready, offer
+from enforcer.model.guarantee import Ready
 from enforcer.model.lease import Claim, Granted, Guarantee, Liveness, Standing
 from enforcer.model.lease_names import name_of, resource_of
 from enforcer.model.resource import ResourceId
@@ -101,7 +101,7 @@ class NamedLeases:
 
     def _offer(self) -> Guarantee:
         ready = Ready(revoker_trouble(self._run_dir, commands=True))
-        promised = offer(read_tiers(self._run_dir), ready).guarantee
+        promised = offered(self._run_dir, ready).guarantee
         return promised if promised is Guarantee.CUT else Guarantee.NONE  # a reset is promised for disks only
 
     # -- taking ----------------------------------------------------------------------------------------------------
@@ -122,7 +122,8 @@ class NamedLeases:
             self._watch(entry)
             self._write()
             granted = await self._ask(resource, entry, wish, end_ns)
-            entry.named = replace(entry.named, token=granted.token)
+            promised = entry.named.promised and granted.leases[0].guarantee is Guarantee.CUT  # it may have waited long
+            entry.named = replace(entry.named, token=granted.token, promised=promised)
             self._highest[entry.named.name] = granted.token
             self._write()
             if entry.giving is not None:

@@ -20,6 +20,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
+from enforcer.cluster._offers import is_withdrawn, offered
 from enforcer.cluster.identity import read_tiers
 from enforcer.lost import nvme
 from enforcer.lost.files import (
@@ -34,7 +35,7 @@ from enforcer.lost.files import (
     write_promise_texts,
 )
 from enforcer.model.clock import boot_ns
-from enforcer.model.guarantee import Offer, Ready, offer
+from enforcer.model.guarantee import Offer, Ready
 from enforcer.model.index import Index
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.pools import is_pool
@@ -99,10 +100,11 @@ class Promises:
             return Offer(Guarantee.RESERVATION)
         ready = Ready(revoker_trouble(self._run_dir), self._uncuttable({r.lun for r in resources}))
         tiers = read_tiers(self._run_dir)
-        offered = offer(tiers, ready)
-        if offered.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses:
-            self._log_shortfall(", ".join(sorted({r.lun for r in resources})), offered.reason)
-        return offered
+        found = offered(self._run_dir, ready)
+        falls_short = found.guarantee is Guarantee.NONE and tiers is not None and tiers.cut_s and not tiers.pauses
+        if falls_short and not is_withdrawn(self._run_dir, Guarantee.CUT):
+            self._log_shortfall(", ".join(sorted({r.lun for r in resources})), found.reason)
+        return found
 
     def _log_shortfall(self, luns: str, reason: str) -> None:
         """Log why a lease promises no cut. The status does not show past trouble, or trouble with a single disk."""
@@ -120,6 +122,8 @@ class Promises:
         Its answer may never come, and another node would then take over from a use that nobody ends. One member
         lets it start a whole mirror, so the other members are armed too, and the weakest decides.
         """
+        if is_withdrawn(self._run_dir, promised):
+            return Guarantee.NONE  # it was not offered, but comes from an older member of a pool
         new = [r for r in resources if self._of_live(r) not in SELF_FENCING and self._used(r)]
         if not new:
             return promised
@@ -189,12 +193,11 @@ class Promises:
 
     def _by_time(self, grants: Collection[frozenset[str]]) -> dict[frozenset[str], Guarantee]:
         """Select the sets of LUNs whose next lease would promise a cut or a reset. It logs nothing."""
-        tiers = read_tiers(self._run_dir) if grants else None
-        if offer(tiers, Ready("")).guarantee is Guarantee.NONE:
+        if not grants or offered(self._run_dir, Ready("")).guarantee is Guarantee.NONE:
             return {}
         revoker = revoker_trouble(self._run_dir)
         enforced = (luns for luns in grants if not any(map(self._devices.watched, luns)))
-        offers = {luns: offer(tiers, Ready(revoker, self._uncuttable(luns))).guarantee for luns in enforced}
+        offers = {luns: offered(self._run_dir, Ready(revoker, self._uncuttable(luns))).guarantee for luns in enforced}
         return {luns: guarantee for luns, guarantee in offers.items() if guarantee is not Guarantee.NONE}
 
     def tell(self, held: Mapping[ResourceId, Held], changed: Collection[ResourceId] | None = None) -> None:

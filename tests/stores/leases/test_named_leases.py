@@ -171,3 +171,15 @@ def test_what_the_caller_ignores_ends_no_command(boot: Boot, tmp_path: Path) -> 
     assert runner.poll() is None and names(node) == {"job": "node-1"}
     goes_on.touch()
     assert runner.wait() == 5
+
+
+def test_a_name_that_is_waited_for_gets_no_cut_that_was_withdrawn_meanwhile(boot: Boot) -> None:
+    one, two = boot("node-1"), boot("node-2")
+    with client(two).lease("job"):
+        one.run("job", wait_s=60)
+        until(lambda: read_named(one.where / "run"), "it does not wait")
+        one.file.write_text(one.file.read_text().replace('pauses = "no"', 'pauses = "yes"'))
+        client(one).ask("policy-reload")
+    until(one.times, "the command does not run")
+    assert [lease["guarantee"] for lease in client(two).leases()] == ["none"]
+    assert not read_named(one.where / "run")[0].promised, "a rebuild of the store would take the cut from there"

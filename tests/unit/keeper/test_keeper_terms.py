@@ -9,15 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from enforcer import settings
-from enforcer.cluster import _settling
-from enforcer.cluster.identity import boot_id
+from enforcer.cluster import _offers, _settling
+from enforcer.cluster.identity import boot_id, write_session
 from enforcer.cluster.machine import Machine
+from enforcer.cluster.session import SessionFacts
 from enforcer.install import cluster_change
 from enforcer.keeper import watchdog, watchdog_hold
+from enforcer.keeper.duties import Keeper
 from enforcer.keeper.in_force import InForce, under_terms
 from enforcer.lost.files import write_deadline
 from enforcer.lost.named import Named, write_named
 from enforcer.model.errors import EnforcerError
+from enforcer.model.guarantee import Ready
 from enforcer.model.lease import Holder
 from enforcer.settings import _terms
 
@@ -29,9 +32,11 @@ class Node:
     def __init__(self, place):
         self.place = place
 
-    def load(self, name="node-1", store=ETCD, lost=""):
+    def load(self, name="node-1", store=ETCD, lost="", pauses="no"):
         paths = "".join(f'{key} = "{self.place}"\n' for key in ("run_dir", "state_dir", "bpffs"))
-        text = f'[node]\nname = "{name}"\n[paths]\n{paths}[store]\n{store}[lost]\nhypervisor_pauses = "no"\n{lost}'
+        text = (
+            f'[node]\nname = "{name}"\n[paths]\n{paths}[store]\n{store}[lost]\nhypervisor_pauses = "{pauses}"\n{lost}'
+        )
         (self.place / "enforcer.toml").write_text(text)
         return settings.load(self.place / "enforcer.toml")
 
@@ -40,6 +45,10 @@ class Node:
 
     def daemon(self, **file):
         return _settling.for_daemon(self.load(**file))
+
+    def offers(self):
+        write_session(self.place, SessionFacts(1, 1, 30), tiers=_terms.read(self.place).lost.most)
+        return _offers.offered(self.place, Ready("")).guarantee
 
     def lease(self):
         _terms.free_marker(self.place, _terms.read(self.place).store).unlink()
@@ -56,6 +65,41 @@ def test_under_a_lease_programs_and_commands_keep_name_and_times_but_take_new_en
     for start in (node.keeper, node.daemon, node.load):
         now = start(name="db", store=ETCD.replace(":1", ":2"))
         assert (now.node, now.lost, now.store.endpoints) == (first.node, first.lost, ("http://127.0.0.1:2",))
+
+
+@pytest.mark.parametrize("reads", ["keeper", "daemon", "reload"])
+@pytest.mark.parametrize(
+    ("before", "after", "promised"),
+    [
+        (WATCHDOG, {}, "none"),
+        (WATCHDOG, {"lost": 'cut = "3s"'}, "none"),
+        (WATCHDOG, {"lost": WATCHDOG, "pauses": "yes"}, "none"),
+        (WATCHDOG, {"lost": WATCHDOG, "pauses": "auto"}, "none"),
+        (WATCHDOG, {"lost": WATCHDOG + 'watchdog_timeout = "8s"'}, "watchdog"),
+        (WATCHDOG + 'cut = "3s"', {"lost": WATCHDOG}, "watchdog"),
+        (WATCHDOG + 'cut = "3s"', {"lost": 'cut = "2s"'}, "cut"),
+    ],
+)
+def test_a_new_lease_promises_what_terms_and_settings_both_allow(node, monkeypatch, reads, before, after, promised):
+    monkeypatch.setattr(_offers, "_cpuinfo", lambda: "flags : hypervisor")
+    keeper = Keeper(node.load(lost=before))
+    node.lease()
+    if reads == "reload":
+        node.load(**after)
+        keeper.reload()
+    else:
+        getattr(node, reads)(**after)
+    assert node.offers() == promised
+
+
+def test_a_full_run_directory_keeps_a_promise_from_new_leases_only_if_it_is_withdrawn(node, monkeypatch):
+    node.keeper(lost='cut = "3s"')
+    node.lease()
+    for lost, promised in ('cut = "2s"', "cut"), ("", "none"):
+        with monkeypatch.context() as patch:
+            patch.setattr(_settling.atomic_file, "write", Mock(side_effect=OSError(28, "No space left on device")))
+            node.daemon(lost=lost)
+        assert node.offers() == promised
 
 
 def test_a_new_ttl_waits_if_the_promised_times_do_not_fit_into_it(node):

@@ -66,6 +66,28 @@ def test_a_new_host_name_gives_no_second_writer_and_the_cut_still_comes(story, c
     story.untouched(one, since)
 
 
+def test_a_lease_from_after_a_withdrawal_outlasts_a_pause_of_the_machine(story, cluster, one, two):
+    mount_under_a_cut(story, cluster, one)
+    story.works(one, "sed -i '/^hypervisor_pauses/s/no/yes/' /etc/enforcer/enforcer.toml")
+    restart(one, "keeper")
+    cluster.stop_daemon(one)
+    cluster.ready(one, 300, daemon=cluster.start_daemon(one))
+    assert [each["guarantee"] for each in cluster.leases(one)] == ["cut"]
+    story.works(one, f"umount {ways.MOUNT_POINT}")
+    cluster.wait_free(one, story.part(one))
+    story.works(one, f"mount {story.part(one)} {ways.MOUNT_POINT}")
+    one.pause()
+    try:
+        time.sleep(cluster.ttl_s + 10)  # longer than a takeover after a cut needs
+        record = story.refused(two, ways.MOUNTS[0], story.part(two), "node-1")
+        assert record["reason"].startswith("stranded: node-1"), record
+    finally:
+        one.resume()
+    story.works(one, f"touch {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f")
+    assert [each["guarantee"] for each in cluster.leases(two)] == ["none"]
+    assert "hypervisor_pauses" in cluster.ask(one, "status")["lost"]["reason"]
+
+
 def test_an_upgrade_from_0_4_takes_the_terms_of_what_runs_and_works_beside_0_4(story, cluster, one, two, tmp_path):
     source = variants.released_0_4(tmp_path)
     subprocess.run([sys.executable, "-m", "compileall", "-q", source / "enforcer"], check=True)
