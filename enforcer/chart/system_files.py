@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -24,6 +25,7 @@ _MOVED = {
     "/usr/lib/enforcer/early/": "/etc/enforcer/early/",  # the generator looks there, relative to itself
     "/etc/": "/etc/",
 }
+_SCRIPTS = re.compile(r"/usr(/lib/enforcer/(?:start|sleep))")
 _MARK = "# The Helm chart of mount-enforcer replaces this file as long as it has this line.\n"
 _PATH = f'case ":$PATH:" in *:{places.CURRENT}/sbin:*) ;; *) PATH=$PATH:{places.CURRENT}/sbin ;; esac\n'
 
@@ -47,7 +49,7 @@ def wanted(root: Root, mounted: Mounted) -> dict[str, File]:
         files[layout.ON_ZFS.replace(layout.UNITS, UNITS)] = layout.on_zfs()
 
     def for_host(file: File) -> File:
-        text = file.text.replace("/usr/lib/enforcer/start", f"{places.CURRENT}/lib/enforcer/start")
+        text = _SCRIPTS.sub(rf"{places.CURRENT}\1", file.text)
         text = text.replace(f"RequiresMountsFor={places.CURRENT}", f"RequiresMountsFor={home}")
         first, _, rest = text.partition("\n")  # it may name an interpreter
         return File(f"{first}\n{_MARK}{rest}", file.mode)
@@ -90,8 +92,8 @@ def _delete(root: Root, paths: Iterable[str]) -> None:
 
 
 def _prune(directory: Path) -> None:
-    """Remove empty directories that have our name, or lie in /etc/enforcer/early."""
+    """Remove empty directories that have our name, hold a service's drop-ins, or lie in /etc/enforcer/early."""
     with contextlib.suppress(OSError):
-        while "enforcer" in directory.name or "/etc/enforcer/early/" in f"{directory}/":
+        while re.search(r"(enforcer[^/]*|\.service\.d)/$|/etc/enforcer/early/", f"{directory}/"):
             directory.rmdir()
             directory = directory.parent

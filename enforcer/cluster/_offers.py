@@ -3,7 +3,7 @@
 
 The keeper goes on with the times of this boot's terms, because older leases rely on them. But the settings may have
 withdrawn a promise since. So keeper and daemon note what the settings allow whenever they start or reload, and the last
-note counts. A new lease promises only what both allow.
+note counts. A new lease promises only what both allow, and nothing while the machine is going to sleep.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ from enforcer.model.lease import Guarantee
 
 log = logging.getLogger(__name__)
 ALLOWED = "allowed-promises"  # words; a time is not among them, because a changed one withdraws nothing
+SLEEPING = "sleeping"  # tools/shipped/systemd/sleep has let a sleep begin, and that has not ended
+GOING_TO_SLEEP = "this machine is going to sleep"
 _PAUSES = "pauses"
 
 
@@ -30,6 +32,8 @@ def offered(run_dir: Path, ready: Ready) -> Offer:
     """Tell what a lease that is asked for now may promise. Never raises."""
     tiers = read_tiers(run_dir)
     if tiers is not None and (tiers.cut_s or tiers.watchdog_s):
+        if sleep_has_begun(run_dir):
+            return Offer(Guarantee.NONE, GOING_TO_SLEEP)
         if (allowed := _noted(run_dir)) is not None:
             cut_s = tiers.cut_s if Guarantee.CUT in allowed else 0.0
             tiers = Tiers(cut_s, tiers.watchdog_s if Guarantee.WATCHDOG in allowed else 0.0, _PAUSES in allowed)
@@ -40,6 +44,11 @@ def is_withdrawn(run_dir: Path, promised: Guarantee) -> bool:
     """Tell whether the settings no longer allow this kind of self-fencing."""
     allowed = _noted(run_dir)
     return allowed is not None and promised not in allowed
+
+
+def sleep_has_begun(run_dir: Path) -> bool:
+    """Tell whether it is too late for a promise to keep the machine awake."""
+    return os.path.lexists(f"{run_dir}/{SLEEPING}")
 
 
 def note(run_dir: Path, lost: Lost) -> None:

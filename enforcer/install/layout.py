@@ -38,6 +38,7 @@ _BESIDE_UNITS = {
     "tmpfiles.conf": "/usr/lib/tmpfiles.d/mount-enforcer.conf",
     "logrotate.conf": LOGROTATE,
 }
+_SLEEPS = ("suspend", "hibernate", "hybrid-sleep", "suspend-then-hibernate")
 _DRACUT = "/usr/lib/dracut/modules.d/90enforcer-hold"
 _OF_HOLD = {
     "hold": "/usr/lib/enforcer/hold",
@@ -70,6 +71,11 @@ def shipped(prefix: Path) -> dict[str, File]:
         **{f"{UNITS}/{unit.name}": filled(unit) for unit in systemd if unit.suffix in (".service", ".timer")},
         **{_BESIDE_UNITS[each.name]: filled(each) for each in systemd if each.name in _BESIDE_UNITS},
         "/usr/lib/enforcer/start": filled(_SOURCES / "tools/shipped/systemd/start", 0o755),
+        "/usr/lib/enforcer/sleep": filled(_SOURCES / "tools/shipped/systemd/sleep", 0o755),
+        **{
+            f"{UNITS}/systemd-{kind}.service.d/10-enforcer.conf": filled(_SOURCES / "tools/shipped/systemd/sleep.conf")
+            for kind in _SLEEPS
+        },
         GENERATOR: filled(_SOURCES / "tools/shipped/systemd/fstab-generator", 0o755),
         **{f"/usr/lib/enforcer/early/enforcer/{name}": filled(_PACKAGE / name) for name in _COPIED},
         **{

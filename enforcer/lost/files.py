@@ -128,11 +128,28 @@ def promise_text(promise: Promise) -> str:
 
 
 def write_promise_texts(
-    run_dir: Path, texts: Iterable[str], resets: tuple[str, ...], armed: Mapping[str, str] | None = None
+    run_dir: Path,
+    texts: Iterable[str],
+    resets: tuple[str, ...],
+    armed: Mapping[str, str] | None = None,
+    *,
+    held: bool = False,
 ) -> None:
-    """The same as :func:`write_promises`, for a caller that keeps the texts of hundreds. Raises OSError."""
+    """The same as :func:`write_promises`, for a caller that keeps the texts of hundreds. Raises OSError.
+
+    ``held``: some lease promises a cut or a reset, if only one that is being granted or released.
+    """
     rest = f'"resets": {json.dumps(resets)}' + (f', "armed": {json.dumps(armed)}' if armed else "")
+    rest += ', "held": true' if held else ""
     atomic_file.write(run_dir / PROMISED, f'{{"promised": [{", ".join(texts)}], {rest}}}\n')
+
+
+def _read_held(run_dir: Path) -> bool:
+    """Read what :func:`write_promise_texts` was told as ``held``. Raises ValueError, OSError."""
+    try:
+        return "held" in json.loads((run_dir / PROMISED).read_text())
+    except FileNotFoundError:
+        return False
 
 
 def read_armed(run_dir: Path) -> dict[str, str]:

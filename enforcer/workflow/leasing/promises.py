@@ -9,6 +9,9 @@ begun without a lease writes meanwhile, so its disks are told before the grant i
 The keeper, which feeds the watchdog, is told which resources may be in use under the promise of a reset: the guard's
 table does not tell, once the daemon is started anew without the store, or the rule is gone that guarded the device.
 
+The same file keeps the machine awake (``tools/shipped/systemd/sleep``), from before the grant until after the release.
+It comes too late for a sleep that has begun, so no promise is made during one, and none becomes usable.
+
 No cut is promised of a disk that cannot be cut, or that the system itself stands on. An NVMe namespace takes all others
 of its controllers with it, so these must be guarded too.
 """
@@ -16,15 +19,17 @@ of its controllers with it, so these must be guarded too.
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
-from enforcer.cluster._offers import is_withdrawn, offered
+from enforcer.cluster._offers import GOING_TO_SLEEP, is_withdrawn, offered, sleep_has_begun
 from enforcer.cluster.identity import read_tiers
 from enforcer.lost import nvme
 from enforcer.lost.files import (
     Promise,
+    _read_held,
     promise_text,
     read_armed,
     read_beat,
@@ -38,6 +43,7 @@ from enforcer.model.clock import boot_ns
 from enforcer.model.guarantee import Offer, Ready
 from enforcer.model.index import Index
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
+from enforcer.model.lease_names import is_name
 from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.model.volumes import METADATA, WISHES, inside, is_change
@@ -52,6 +58,7 @@ from enforcer.workflow.ticks import tick
 
 log = logging.getLogger(__name__)
 EVERY_S = 1.0
+_ASKED_NS = 10_000_000_000
 _QUIET_NS = 60_000_000_000  # between two warnings, because a caller that waits asks four times a second
 
 
@@ -83,6 +90,9 @@ class Promises:
         self._inherited = False
         self._held: Mapping[ResourceId, Held] = {}
         self._cut: set[ResourceId] = set()  # whose leases promise a cut
+        self._fencing: set[ResourceId] = set()  # whose leases promise a cut or a reset, also during their release
+        self._asked: dict[ResourceId, int] = {}  # until when a grant with such a promise is expected
+        self._awake = False  # the file keeps the machine awake for one of these two
         self._resets: dict[ResourceId, str] = {}  # what may be in use under the promise of a reset, with its name
         self._promises: dict[DevNum, str] = {}  # as the file has them
         self._under = Index[ResourceId, DevNum]()  # the devices that are promised for the sake of each lease
@@ -124,6 +134,8 @@ class Promises:
         """
         if is_withdrawn(self._run_dir, promised):
             return Guarantee.NONE  # it was not offered, but comes from an older member of a pool
+        if not self._keep_awake(resources):
+            return Guarantee.NONE
         new = [r for r in resources if self._of_live(r) not in SELF_FENCING and self._used(r)]
         if not new:
             return promised
@@ -147,6 +159,18 @@ class Promises:
             return Guarantee.NONE
         return promised
 
+    def _keep_awake(self, resources: Collection[ResourceId]) -> bool:
+        """Refuse every sleep while a grant is on its way. False if that fails, or comes too late."""
+        if all(is_name(r.lun) or r.lun == WISHES for r in resources):
+            return True  # a name has its own file, and nothing is written under a wish
+        self._asked.update(dict.fromkeys(resources, boot_ns() + _ASKED_NS))
+        try:
+            self.tell(self._held, ())
+        except (OSError, ValueError) as error:
+            self._log_shortfall(", ".join(sorted({r.lun for r in resources})), str(error))
+            return False
+        return not sleep_has_begun(self._run_dir)
+
     def _reaches(self, member: ResourceId) -> bool:
         """Tell whether a member is in use, and has a disk left."""
         return self._used(member) and any(self._is_there(disk.name) for disk in self._disks(member.lun))
@@ -168,6 +192,12 @@ class Promises:
             for resource in unused:
                 del self._armed[resource]
             self.tell(self._held, unused)
+
+    def _give_up_waiting(self) -> None:
+        """Let the machine sleep again after a grant that has not come. Raises OSError, ValueError."""
+        if self._asked and max(self._asked.values()) <= boot_ns():
+            self._asked.clear()
+            self.tell(self._held, ())
 
     def lacking(
         self, held: Iterable[tuple[Lease, Hold]], reservable: Callable[[str], bool]
@@ -211,9 +241,13 @@ class Promises:
             changed = None  # an earlier call may have failed, so check every lease
         news = changed is None or bool(self._armed)
         devices = set[DevNum]()
-        changed = held.keys() | self._cut | self._resets.keys() if changed is None else changed
+        changed = held.keys() | self._cut | self._resets.keys() | self._fencing if changed is None else changed
         for resource in (*changed, *self._armed):
             now = held.get(resource)
+            fences = now is not None and now.lease.guarantee in SELF_FENCING
+            (self._fencing.add if fences else self._fencing.discard)(resource)
+            if now is not None:
+                self._asked.pop(resource, None)
             cut = now is not None and now.lease.guarantee is Guarantee.CUT
             # of what is being given back, only what the kernel counts may be in use
             reset = now is not None and now.lease.guarantee is Guarantee.WATCHDOG and now.hold is Hold.LIVE
@@ -230,21 +264,25 @@ class Promises:
                 self._resets[resource] = str(resource)
         for dev in devices:
             self._promise(dev)
-        if news or devices:  # most leases promise nothing
+        if news or devices or self._awake != bool(self._fencing or self._asked):  # most leases promise nothing
             self._write()
+        if any(self._of_live(resource) in SELF_FENCING for resource in changed) and sleep_has_begun(self._run_dir):
+            raise OSError(errno.EBUSY, GOING_TO_SLEEP)  # its grant has come very late
 
     def _write(self) -> None:
         before, self._told = self._told, None  # if this fails, it is done again
         told = self._promises
         resets = set(self._resets.values())
+        held = self._awake = bool(self._fencing or self._asked)
         if not self._store.adopted:
+            held |= _read_held(self._run_dir)
             told = {DevNum.parse(promise.dev): promise_text(promise) for promise in read_promises(self._run_dir)} | told
             resets.update(read_resets(self._run_dir))
         armed = {str(resource): str(promised) for resource, promised in self._armed.items()}
         now = [told[dev] for dev in sorted(told)], tuple(sorted(resets)), armed
-        if now != before:
-            write_promise_texts(self._run_dir, *now)
-        self._told = now
+        if (*now, held) != before:
+            write_promise_texts(self._run_dir, *now, held=held)
+        self._told = (*now, held)
 
     async def run(self) -> None:
         """For ever: paths and maps come and go under a lease."""
@@ -256,6 +294,7 @@ class Promises:
             now = self._devices.changes, self._store.adopted
             try:
                 self._disarm_unused()
+                self._give_up_waiting()
                 if now != looked or self._told is None:
                     new = self._devices.known.keys() - known
                     # Each new device counts as one change. If there are no more, all other devices are as they were.
