@@ -15,6 +15,7 @@ _REPORT_S = 10  # the answer to a grant may be so late
 LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use ever since
 OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
 UNLEASED = "unleased"  # a use from before the installation has not had its lease yet
+SYSTEM = "system"  # the root filesystem lies on a shared LUN
 NO_SESSION = "no-session"
 CUT = "cut"  # the revoker has taken a disk down, or deleted it
 UNATTACHED = "unattached"  # the node does not see a LUN yet
@@ -49,6 +50,8 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "is not handed over to .*: the lease store did not answer": _HELD_UP,
     "no reservation is used: it was in use here before": ("older-use", "older-reader", "unreserved"),
     "no reservation is used: .* uses it without a reservation": (ANYWHERE + "unreserved",),
+    "no reservation is used: the system of .* lives on": (ANYWHERE + SYSTEM,),
+    "no reservation is used: .* uses .* without a lease": (ANYWHERE + "older-use", ANYWHERE + LAPSE),
     "^a superblock without a live lease was refused": ("older-use", LAPSE, *_STORE),
     "promises no cut: the keeper has not renewed the session": _STORE,
     "^a refused mount joined a live superblock": ("fsconfig",),
