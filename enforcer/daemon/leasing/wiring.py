@@ -13,6 +13,7 @@ from enforcer.daemon import lock
 from enforcer.daemon.backends import is_multi_attached
 from enforcer.daemon.core import Base, Core
 from enforcer.daemon.feature import Feature
+from enforcer.daemon.leasing._spared_luns import review
 from enforcer.daemon.leasing.lease_news import LeaseNews
 from enforcer.daemon.leasing.lease_records import LeaseRecords
 from enforcer.daemon.leasing.raw_users import RawUsers
@@ -37,6 +38,7 @@ from enforcer.workflow.leasing.leases import Leases
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.uncounted_uses import UncountedUses
 from enforcer.workflow.leasing.unleased_writers import UnleasedWriters
+from enforcer.workflow.reservations._bystanders import Bystanders
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.watch import Watch
 
@@ -62,7 +64,11 @@ def wire(
     store, me, disks, notice = base.store, base.me, base.disks, base.recorder.notice
     session = OwnSession(base.settings, tables)
     uses = Uses(tables, disks)
-    reservations = Reservations(devices, store, me, disks, base.reserved, uses.writing, notice=notice)
+    peer_uses = PeerUses(store, me, devices)
+    bystanders = Bystanders(peer_uses, notice)
+    reservations = Reservations(
+        devices, store, me, disks, base.reserved, uses.writing, notice=notice, bystanders=bystanders
+    )
     uncounted = UncountedUses(devices, uses, disks)
     promises = Promises(
         devices,
@@ -87,7 +93,6 @@ def wire(
     binding = Binding(_terms.free_marker(base.run_dir, base.settings.store), base.store_state, session.facts)
     tell = to_all(promises.tell, binding.hear, news.hear, LeaseRecords(notice).hear, writers.hear)
     paths = PathChecks(devices, disks, notice, killed=lock.killed(base.run_dir))
-    peer_uses = PeerUses(store, me, devices)
     checks = GrantChecks(peer_uses, RememberedCluster(store, me, change), uses, base.store_state, hear_refusal)
     leases = Leases(client, devices, uses, disks, reservations, tell, paths=paths, binding=binding, checks=checks)
     watch = Watch(
@@ -118,13 +123,13 @@ def wire(
         peer_uses=peer_uses,
         status=(
             partial(status.of_leases, leases),
-            partial(status.of_reservations, reservations, watch),
+            partial(status.of_reservations, reservations, watch, bystanders),
             partial(status.of_takeover, leases, promises, reservations),
             session.status,
             lambda: peer_uses.status(leases.held()),
         ),
         on_kernel_event=(leftovers.hear,),
-        on_leases=(binding.after_round,),
+        on_leases=(binding.after_round, partial(review, bystanders, reservations, leases)),
         loops=(
             leases.run,
             promises.run,

@@ -23,6 +23,7 @@ from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
 from enforcer.workflow.requests.pending import PendingRequests
 from enforcer.workflow.requests.request import Request
+from enforcer.workflow.reservations._bystanders import Bystanders
 from enforcer.workflow.reservations.lease_reservations import Reservations
 from enforcer.workflow.reservations.watch import Watch
 
@@ -106,7 +107,7 @@ def of_leases(leases: Leases) -> Section:
     return {"kept": kept, "wrong_paths": leases.paths.warnings(), "paths_astray": _with_subjects(leases.paths.astray())}
 
 
-def of_reservations(reservations: Reservations, watch: Watch) -> Section:
+def of_reservations(reservations: Reservations, watch: Watch, bystanders: Bystanders | None = None) -> Section:
     """The alarms about reservations, and the LUNs that the settings name and that could not be reserved."""
     if not reservations.wanted:
         return {}
@@ -114,6 +115,7 @@ def of_reservations(reservations: Reservations, watch: Watch) -> Section:
     found += [
         (lun, f"{lun}: no reservation is used: {why}") for lun, why in sorted(reservations.trouble.items()) if why
     ]
+    found += bystanders.warnings() if bystanders else []
     return {"reservation_warnings": [said for _, said in found]} | (
         {"unreserved": _with_subjects(found)} if found else {}
     )

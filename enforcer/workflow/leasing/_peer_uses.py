@@ -184,6 +184,21 @@ class PeerUses:
             return Denied(Standing.UNKNOWN, f"cannot check for uses without a lease: {why}", remedy=remedy)
         return _refusal(found) if found else None
 
+    def luns(self) -> Collection[str]:
+        """List the LUNs on which the last round has shown a use."""
+        return self._by_lun.keys()
+
+    async def on_lun(self, lun: str, *, anew: bool) -> str:
+        """Name a use that may last on any part of a LUN, or return "". Raises StoreUnavailable.
+
+        Unless it is asked ``anew``, the store is spared if the last round has shown none.
+        """
+        if not anew and lun not in self._by_lun:
+            return ""
+        told = self._uses_of(self._with_last_told(await during(STORE, self._store.nodes())))
+        found = await during(STORE, self._lasting([use for use in told if use.resource.lun == lun]))
+        return _sentence(_foremost(found)) if found else ""
+
     def _is_current(self, wanted: Collection[ResourceId]) -> bool:
         current = self._search is None and asyncio.get_running_loop().time() - self._learnt_s < CURRENT_S
         current &= self._all_known
@@ -239,8 +254,12 @@ def _sentence(use: _Use) -> str:
     return f"{use.holder.node} uses {use.resource} without a lease"
 
 
+def _foremost(found: Sequence[_Use]) -> _Use:
+    return min(found, key=lambda use: (not use.live, not use.system, use.holder.node, use.resource))
+
+
 def _refusal(found: Sequence[_Use]) -> Denied:
-    use = min(found, key=lambda use: (not use.live, not use.system, use.holder.node, use.resource))
+    use = _foremost(found)
     node = use.holder.node
     reason = _sentence(use)
     remedy = f"make sure that {node} is off, then: {fence_command(use.holder)}"

@@ -10,6 +10,7 @@ as any other. ``joining.py`` has the rules.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
@@ -33,6 +34,7 @@ from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.disks.unused import CACHES
 from enforcer.workflow.reservations import joining, leaving
+from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
 from enforcer.workflow.reservations.fitness import Fitness
 from enforcer.workflow.reservations.joining import DEPOSED, IN_USE, End, Goal, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, LOOK_S, MOVE_S, UNANSWERED, LunPorts, why
@@ -67,7 +69,9 @@ class Reservations:
         *,
         notice: Callable[[str, str], None] = lambda *_: None,
         multipathd: MultipathdSocket | None = None,
+        bystanders: Bystanders | None = None,
     ) -> None:
+        self._bystanders = bystanders
         self._devices, self._store, self.me = devices, store, me
         self._disks, self._luns, self._uses, self._notice = disks, luns, uses, notice
         multipathd = multipathd or MultipathdSocket()
@@ -76,6 +80,7 @@ class Reservations:
         self.trouble: dict[str, str] = {}  # LUN -> why it is not reserved, or ""
         self._recorded: dict[str, str] = {}  # the same, as far as it needs no new audit record
         self._passing: set[str] = set()  # LUNs whose trouble is another node's use without a reservation
+        self._beside: dict[str, str] = {}  # LUN -> the bystander that the last look met, or ""; it hinders no eviction
         self._members: dict[str, Membership] = {}
         self._evictions: dict[str, asyncio.Task[Step]] = {}
         self._untidy: set[str] = set()
@@ -119,11 +124,15 @@ class Reservations:
     def promised(self, resources: Iterable[ResourceId]) -> bool:
         """True if leases of these, granted now, will be reserved before they are used; as :meth:`look` found it."""
         luns = {r.lun for r in resources}
-        return bool(luns) and all(not self.trouble[x] if x in self.trouble else self.writes(x) for x in luns)
+        fit = all(not self.trouble[x] if x in self.trouble else self.writes(x) for x in luns)
+        return bool(luns) and fit and not any(map(self._beside.get, luns))
 
     def would_try(self, lun: str) -> bool:
         """True if the next lease of this LUN is to be reserved, and nothing is known to prevent that."""
-        return self.wanted and self._is_named(lun) and not self.trouble.get(lun)
+        return self.wanted and self._is_named(lun) and not self.trouble.get(lun) and not self._spared(lun)
+
+    def _spared(self, lun: str) -> str:
+        return self._bystanders.spared.get(lun, "") if self._bystanders is not None else ""
 
     def _is_named(self, lun: str) -> bool:
         return any(map(self._luns.named, self._names(lun))) and not self._devices.watched(lun)
@@ -140,6 +149,7 @@ class Reservations:
             if (named or self._luns.may_be_ours(lun)) and (denied := await _if_evicted(self.member(lun), in_use)):
                 return denied
         for lun, named in luns.items():
+            self._beside.pop(lun, None)
             if not named:
                 self.trouble.pop(lun, None)
                 self._recorded.pop(lun, None)
@@ -149,8 +159,9 @@ class Reservations:
             if in_use:
                 self._troubled(lun, IN_USE)
             elif member.in_use() and member.role is not Role.WRITER:
-                # That use may have had its lease first.
-                self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
+                self._beside[lun] = self._spared(lun)
+                if not self._beside[lun]:  # that use may have had its lease first
+                    self._troubled(lun, self.trouble.get(lun) or IN_USE, passes=lun in self._passing)
             else:
                 try:
                     if refusal := await self._try(member, shared=any(r.path for r in wanted if r.lun == lun)):
@@ -165,12 +176,9 @@ class Reservations:
         ``counted``: files of the asker's own that ``uses`` counts as open already.
         """
         on_luns: dict[str, list[Lease]] = {}
-        shared = set[str]()
-        for lease in leases if self.wanted else ():
-            if lease.resource.path and lease.mode is not Mode.PR:
-                shared.add(lease.resource.lun)
-            joins = lease.guarantee is Guarantee.RESERVATION or self.promised([lease.resource])
-            if joins and lease.mode is not Mode.PR:
+        writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.wanted else []
+        for lease in writing:
+            if lease.guarantee is Guarantee.RESERVATION or self.promised([lease.resource]):
                 on_luns.setdefault(lease.resource.lun, []).append(lease)
         self._counted = counted
         try:
@@ -180,8 +188,11 @@ class Reservations:
                     return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
         finally:
             self._counted = 0
-        for lun in sorted(shared):
-            if self.trouble.get(lun) and not self.writes(lun) and not self._in_use(lun):
+        for lun in sorted({lease.resource.lun for lease in writing}):
+            if self._bystanders is not None and self._beside.get(lun):
+                self._bystanders.spare(lun, self._beside[lun])
+        for lun in sorted({lease.resource.lun for lease in writing if lease.resource.path}):
+            if (self.trouble.get(lun) or self._beside.get(lun)) and not self.writes(lun) and not self._in_use(lun):
                 await self.member(lun).await_joiners()
         return None
 
@@ -217,6 +228,8 @@ class Reservations:
             with request_clock.running(ABORT_S):  # any number of callers may wait for it, so it has its own clock
                 step = await member.pursue(replace(self._evicting(lun, victims, shared=shared), force=force))
         if step.end is End.DONE:
+            if member.evicted:  # the LUN is reserved now
+                self._beside.pop(lun, None)
             self._notice("evict", f"{', '.join(sorted(node for node, _ in victims))} is evicted from {lun}")
         return step
 
@@ -301,12 +314,23 @@ class Reservations:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
         trouble = await self.fitness.against(member, member.ports.kind(shared=shared), volatile=self._luns.volatile)
         needed = writer = ""
-        if (trouble or shared) and member.role is not Role.WRITER:
+        use = "" if trouble or member.role is Role.WRITER else await self._bystander(member)
+        self._beside[member.lun] = use
+        if (trouble or shared) and not use and member.role is not Role.WRITER:
             roster = await member.read()
             trouble = trouble or (writer := joining.unreserved_writer(roster, member.me))
             needed = trouble and joining.needs_reservation(roster, member.me)
         self._troubled(member.lun, trouble, passes=bool(writer))
         return needed and f"{member.lun} cannot be reserved: {trouble}; and {needed}"
+
+    async def _bystander(self, member: Membership) -> str:
+        """Foresee what a join would find, so that the lease can promise a cut instead. Raises StoreUnavailable."""
+        if self._bystanders is None or not (use := await self._bystanders.on(member.lun)):
+            return ""
+        with contextlib.suppress(OSError):
+            if not (await member.ports.report()).type and not joining.needs_reservation(await member.read(), member.me):
+                return use
+        return ""
 
     async def _join(self, member: Membership, leases: list[Lease]) -> str:
         alone = any(not lease.resource.path and lease.mode is Mode.EX for lease in leases)
@@ -314,7 +338,7 @@ class Reservations:
         goal = Goal(member.newcomer(), member.ports.kind(shared=not alone), tokens, alone, nvme=member.ports.nvme)
         try:
             async with member.lock:
-                step = await member.pursue(goal)
+                step = await member.pursue(goal, self._bystanders)
                 if step.end is End.UNFIT:
                     await self._do_without(member, step)
         except EnforcerError as error:
@@ -327,7 +351,10 @@ class Reservations:
 
     async def _do_without(self, member: Membership, step: Step) -> None:
         """The use goes on, so its lease must not promise a reservation. Raises StoreUnavailable."""
-        self._troubled(member.lun, step.why, passes=isinstance(step, joining.BesideUnreserved))
+        if isinstance(step, BesideBystander):
+            self._beside[member.lun] = step.why
+        else:
+            self._troubled(member.lun, step.why, passes=isinstance(step, joining.BesideUnreserved))
         if member.role is not Role.WRITER:
             await member.change(partial(_lowered, member.me))
             await member.leave()

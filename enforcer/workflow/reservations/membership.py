@@ -26,6 +26,7 @@ from enforcer.storage.ports import Port
 from enforcer.storage.reservations import is_kept, key_of_node, new_key, same_node
 from enforcer.workflow.disks.reserved_luns import ReservedLuns
 from enforcer.workflow.reservations import joining, leaving
+from enforcer.workflow.reservations._bystanders import BesideBystander, Bystanders
 from enforcer.workflow.reservations._method import Method
 from enforcer.workflow.reservations.joining import End, Goal, Progress, Step
 from enforcer.workflow.reservations.lun_ports import ABORT_S, UNANSWERED, LunPorts, why
@@ -115,8 +116,11 @@ class Membership:
         self._luns.keys.write(self.lun, KeyNote(self.entry.key, names) if self.entry is not None else None)
         return roster, decided[0]
 
-    async def pursue(self, goal: Goal) -> Step:
-        """Run until the goal is reached or refused, and return the last step. Raises nothing."""
+    async def pursue(self, goal: Goal, bystanders: Bystanders | None = None) -> Step:
+        """Run until the goal is reached or refused, and return the last step. Raises nothing.
+
+        ``bystanders``: the run begins no reservation beside one of them.
+        """
         await self.ports.await_last_move()
         if self.ports.unanswered:
             return Step(End.REFUSED, UNANSWERED)
@@ -136,7 +140,7 @@ class Membership:
                 advance = partial(joining.advance, report=report, goal=now, progress=progress)
                 try:
                     with own_limits() if may_retry else contextlib.nullcontext():
-                        _, step = await self.change(advance)
+                        roster, step = await self.change(advance)
                 except StoreUnavailable:
                     if not may_retry:
                         raise
@@ -149,6 +153,9 @@ class Membership:
                     continue
                 if step.end is not None:
                     return step
+                is_first = step.reserve and not joining.needs_reservation(roster, self.me)
+                if is_first and bystanders is not None and (use := await bystanders.on(self.lun, anew=True)):
+                    return BesideBystander(End.UNFIT, use)
                 progress = await self._do(step, progress, goal.on_paths | self.own_keys(report), method)
         except (OSError, EnforcerError) as error:
             return Step(End.UNFIT if self.unable else End.REFUSED, self.unable or why(error))
