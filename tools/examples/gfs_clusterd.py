@@ -9,6 +9,9 @@ in it, written whole under one lock, so that a set is taken in one step or not a
 gfs_clusterd holds the lock on ``alive/NODE``: flock(2), which ends with the process, however it ends. So the directory
 must be on a filesystem whose locks hold between the nodes (NFSv4, GFS2), and never on a device that is guarded.
 
+It never calls a node rebooted, because a clone has the same name. An enforcerd that can prove its reboot frees the old
+leases itself, by ``forget`` or ``fenced``.
+
 It shows the protocol and can be read in one go; it is no cluster manager: nobody here fences anybody. One thread
 answers in the order of the questions, and by that alone keeps the promise that nothing of an earlier connection is
 carried out after the next one's hello. The standard library is all that it needs.
@@ -138,7 +141,7 @@ class Node:
         for lease in state["leases"]:
             if not self.same_boot(lease["holder"]) and self.in_the_way(state, lease, wanted, mine):
                 liveness = self.liveness(state, lease["holder"])
-                proven = liveness in ("fenced", "rebooted") or (liveness == "stranded" and lease["mode"] == "PR")
+                proven = liveness == "fenced" or (liveness == "stranded" and lease["mode"] == "PR")
                 (silent if proven else blocking).append(lease)
         if blocking:
             return {"answer": "blocked", "leases": self.shown(state, blocking)}
@@ -193,7 +196,8 @@ class Node:
         old = [x for x in state["leases"] if x["holder"]["node"] == node and not self.same_boot(x["holder"])]
         answer = {"answer": "leases", "leases": self.shown(state, old)}
         state["leases"] = [lease for lease in state["leases"] if lease not in old]
-        state["fenced"] = [fact for fact in state["fenced"] if fact["node"] != node]
+        over = {(node, lease["holder"]["boot_id"]) for lease in old}  # enforcerd has proof of these boots alone
+        state["fenced"] = [fact for fact in state["fenced"] if (fact["node"], fact["boot_id"]) not in over]
         return answer
 
     def fenced(self, state: Json, body: Json) -> Json:
@@ -231,9 +235,8 @@ class Node:
         known = state["nodes"].get(holder["node"])
         if fenced(state, holder):
             return "fenced"
-        if known is None or not self.directory.live(holder["node"]):
-            return "stranded"
-        return "live" if known["holder"]["boot_id"] == holder["boot_id"] else "rebooted"
+        is_present = known is not None and known["holder"]["boot_id"] == holder["boot_id"]
+        return "live" if is_present and self.directory.live(holder["node"]) else "stranded"
 
     def held(self, state: Json, body: Json) -> list[Json]:
         return [

@@ -22,7 +22,7 @@ import asyncio
 import contextlib
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -134,6 +134,8 @@ class ExternalStore:
         keep = keep and not any(claim.extents for claim in wanted.values())  # a late request could take sectors away
         for _ in range(MOST_CHANGES):
             answer = await self._authorise(wanted, holding, keep, facts, end)
+            if isinstance(answer, Denied) and await self._vouch_for_earlier_boots(answer.blocking, end):
+                answer = await self._authorise(wanted, holding, keep, facts, end)
             if not isinstance(answer, dict):
                 return answer
             holding, keep = answer, False
@@ -192,7 +194,7 @@ class ExternalStore:
             return "a grant to somebody else, or under several tokens"
         for gone in grant.taken_over:
             dead_reader = gone.lease.mode is Mode.PR and gone.liveness is not Liveness.LIVE
-            if not dead_reader and self._doubted(gone).liveness not in (Liveness.FENCED, Liveness.REBOOTED):
+            if not dead_reader and self._doubted(gone, {}).liveness not in (Liveness.FENCED, Liveness.REBOOTED):
                 return f"a grant over the lease of {gone.lease.holder.node}, which is {gone.liveness}"
         if grant.kept and not (keep and all(self._sure.tokens.get(r) == grant.token for r in wanted)):
             return "it kept what was to be granted anew"
@@ -222,7 +224,7 @@ class ExternalStore:
         ruling = judge(wanted.values(), self.holder, blocking)
         if not ruling.blocking:
             raise self._nonsense("it refuses, and names nobody who is in the way")
-        return refusal(ruling.blocking)
+        return refusal(tuple(self._doubted(held, {}) for held in ruling.blocking))
 
     async def release(self, resources: frozenset[ResourceId], token: int) -> None:
         for resource in resources:
@@ -306,17 +308,35 @@ class ExternalStore:
             if held.lease.token > seen.get(held.lease.resource.lun, 0):
                 raise self._nonsense(f"a lease on {held.lease.resource} under a token that was never granted")
         await self._tokens.raise_to(seen)
-        leases = tuple(map(self._doubted, state.leases))
+        present = {node.holder.node: node.holder.boot_id for node in state.nodes if node.live}
+        leases = tuple(self._doubted(held, present) for held in state.leases)
         self._namesakes = any(held.namesake for held in leases)
         return replace(state, leases=leases)
 
-    def _doubted(self, held: HeldLease) -> HeldLease:
-        """Call a lease of this node's name stranded, unless it is proven to be of this machine."""
+    def _doubted(self, held: HeldLease, present: Mapping[str, str]) -> HeldLease:
+        """Call a lease of this node's name stranded, unless it is proven to be of this machine.
+
+        A stranded writer gets the boot that is ``present`` under its name, because a fence agent may reach that one.
+        """
         holder = held.lease.holder
-        by_name = held.liveness is Liveness.REBOOTED and holder.node == self.holder.node
-        if by_name and not self.holder.follows(holder.boot_id):
+        is_stranded = held.liveness is Liveness.STRANDED and held.lease.mode is not Mode.PR
+        if holder.node != self.holder.node:
+            namesake = present.get(holder.node, holder.boot_id)
+            return replace(held, namesake=namesake) if is_stranded and namesake != holder.boot_id else held
+        is_proven = self._ours(held) or self.holder.follows(holder.boot_id)
+        if (is_stranded or held.liveness is Liveness.REBOOTED) and not is_proven:
             return HeldLease(held.lease, Liveness.STRANDED, self.holder.boot_id)
         return held
+
+    async def _vouch_for_earlier_boots(self, leases: Iterable[HeldLease], end: float | None = None) -> bool:
+        """Tell the peer which stranded boots this machine has proven to be over. False if there is none."""
+        me = self.holder
+        stranded = (held.lease.holder for held in leases if held.liveness is Liveness.STRANDED)
+        boots = sorted({old.boot_id for old in stranded if old.node == me.node and me.follows(old.boot_id)})
+        for boot_id in boots:
+            body = {"node": me.node, "boot_id": boot_id, "by": f"{me.node}, which has booted again", "force": False}
+            self._read(await self._call("fenced", body, end), done=protocol.read_done)
+        return bool(boots)
 
     # -- what befalls nodes --------------------------------------------------------------------------------------
 
@@ -385,8 +405,10 @@ class ExternalStore:
 
     async def forget_old_boots(self) -> tuple[Lease, ...]:
         if self.holder.after is not None:
-            named = (h.lease.holder for h in (await self._who()).leases if h.lease.holder.node == self.holder.node)
+            leases = (await self._who()).leases
+            named = (h.lease.holder for h in leases if h.lease.holder.node == self.holder.node)
             if any(old.boot_id != self.holder.boot_id and not self.holder.follows(old.boot_id) for old in named):
+                await self._vouch_for_earlier_boots(leases)
                 return ()  # the peer forgets all or none; whoever wants a proven one takes it over
         _, found = self._read(await self._call("forget", {}), leases=protocol.read_leases)
         if any(held.lease.holder.node != self.holder.node or self._ours(held) for held in found):

@@ -36,7 +36,8 @@ def test_a_namesake_without_proof_frees_nothing_until_a_fencing(cluster: Cluster
         clone = await c.boot("node-1", boot="boot-2", session="s2", after=("another",))
         assert await clone.store.forget_old_boots() == ()
         await clone.must_take("b")
-        for node in (clone, observer) if c.kind != "external" else (clone,):  # a peer tells others what it likes
+        assert [held.namesake for held in await observer.store.leases("a")] == ["boot-2"], "so no fence agent runs"
+        for node in (clone, observer):
             denied = await node.take("a")
             assert isinstance(denied, Denied) and denied.blocking[0].liveness is Liveness.STRANDED
             assert "two machines may have one name" in denied.reason
@@ -45,6 +46,37 @@ def test_a_namesake_without_proof_frees_nothing_until_a_fencing(cluster: Cluster
         await clone.store.forget_old_boots()
         assert ("node-1", "boot-1") in await clone.store.fences(), "the original stays barred"
         await clone.must_take("a")
+
+    play(cluster, scenario)
+
+
+@SHARED
+def test_a_namesake_lifts_no_fencing(cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        original, observer = await c.boot("node-1", boot="boot-1"), await c.boot("node-2")
+        await original.must_take("a")
+        await original.crash()
+        await observer.store.fence_confirm("node-1", "boot-1", "the test")
+        await observer.must_take("a")
+        clone = await c.boot("node-1", boot="boot-2", session="s2", after=())
+        await clone.store.forget_old_boots()
+        assert ("node-1", "boot-1") in await observer.store.fences()
+
+    play(cluster, scenario)
+
+
+@SHARED
+def test_a_proven_boot_is_over_also_beside_the_lease_of_a_namesake(cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        observer = await c.boot("node-2")
+        for boot, lun in (("unknown", "a"), ("boot-1", "b")):
+            before = await c.boot("node-1", boot=boot, session=boot, after=())
+            await before.must_take(lun)
+            await before.crash()
+        after = await c.boot("node-1", boot="boot-2", session="s2", after=("boot-1",))
+        await after.store.forget_old_boots()
+        await observer.must_take("b")
+        assert isinstance(await observer.take("a"), Denied)
 
     play(cluster, scenario)
 
