@@ -5,6 +5,8 @@ known. A disk that no node guards is no finding.
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -108,6 +110,17 @@ def around(me: Peer, others: Iterable[Peer]) -> Iterator[Finding]:
         nodes = sorted({node for each in exposed.values() for node in each})
         said = f"{me.node} can write unasked to {some(disks)}, which {some(nodes)} {_verb(nodes)}: {_why(me, disks)}"
         yield finding("unguarded-here", me.node, said, disks=disks)
+
+
+def without_agent(others: Iterable[Peer], agents: Collection[str]) -> Iterator[Finding]:
+    """Yield a finding for each node that none of these fence agents can switch off. No agent at all is a choice."""
+    for peer in others if agents else ():
+        if peer.node not in agents and not (isinstance(peer, _Moved) or peer.is_removed):
+            said = f"{peer.node} has no fence agent here, so nothing switches it off if it fails"
+            table = peer.node if re.fullmatch(r"[\w-]+", peer.node, re.ASCII) else json.dumps(peer.node)
+            remedy = f"add [fencing.{table}] to enforcer.toml, then: systemctl restart enforcerd"
+            remedy += f"; or, if its host name has changed by mistake, set [node] name on {peer.node}"
+            yield finding("peer-without-agent", peer.node, said, remedy)
 
 
 def among(nodes: Collection[Peer]) -> Iterator[Finding]:

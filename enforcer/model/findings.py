@@ -232,6 +232,12 @@ CODES: dict[str, Code] = {
         "a disk lacks automatic takeover until its next mount",
         "when it suits you, unmount it and mount it again; to see its use: enforcer who",
     ),
+    "peer-without-agent": _warning(
+        Verdict.BUT,
+        "another node has no fence agent",
+        "add a table for it below [fencing], then: systemctl restart enforcerd",
+        published=False,
+    ),
     "uses-untold": _warning(
         Verdict.BUT, "other nodes are not told of all unguarded uses", f"add rules for these disks, {_RELOAD}"
     ),

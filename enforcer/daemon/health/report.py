@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 
@@ -35,6 +35,7 @@ class Report:
     """``sections()``: the answer to ``status``, as far as it needs no wait. ``accept()``: that key of the settings.
 
     ``cluster``: its name, or "" if this node cannot tell that it is alone there. ``warnings()``: of later failures.
+    ``agents``: the nodes that have a fence agent here.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class Report:
         accept: Callable[[], Sequence[str]],
         cluster: str,
         warnings: Callable[[], list[Finding]] = list,
+        agents: Collection[str] = (),
     ) -> None:
+        self._agents = agents
         self.silences = Silences()
         self._warnings = warnings
         self._me = me
@@ -150,7 +153,7 @@ class Report:
         if made_of == self._compared[0]:
             found = self._compared[1]
         else:
-            found = await asyncio.to_thread(lambda: [*peers.around(me, peers.peers_of(others))])
+            found = await asyncio.to_thread(self._compare, me, others)
             self._compared = made_of, found
         told = [record for record in self._mine if record.live and record.policy_digest]
         if any(each.state is None for each in peers.peers_of(told)):
@@ -160,6 +163,10 @@ class Report:
             said = f"this node guards disks, but it is alone in the cluster {self._cluster}"
             return [finding("alone", self._cluster, said)]
         return found
+
+    def _compare(self, me: peers.Peer, records: Sequence[NodeRecord]) -> list[Finding]:
+        others = peers.peers_of(records)
+        return [*peers.around(me, others), *peers.without_agent(others, self._agents)]
 
 
 def _summaries(found: Iterable[Finding]) -> tuple[Summary, ...]:

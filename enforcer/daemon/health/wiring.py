@@ -60,7 +60,9 @@ def make_report(
     knows_all = not isinstance(base.store, TellsNearby)
     coverage = Coverage(core.devices, base.policy, knows_all=knows_all)
     cluster = base.settings.store.cluster if knows_all and not core.devices.alone else ""
-    return Report(base.me, base.policy, coverage, sections, accept, cluster, warnings)
+    return Report(
+        base.me, base.policy, coverage, sections, accept, cluster, warnings, base.settings.fencing.nodes.keys()
+    )
 
 
 def wire(
