@@ -3,7 +3,8 @@
 
 The terms change only while no lease depends on them:
 
-- The daemon applies a new name at its start, and a running keeper follows.
+- The daemon applies a new name at its start, and a running keeper follows. A fencing holds for that name too
+  (``_boot_names.py``).
 - The keeper applies new times at its start.
 - Either applies another store, once ``settings/membership.py`` lets the node go there.
 
@@ -24,7 +25,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from enforcer.cluster import _offers, machine
+from enforcer.cluster import _boot_names, _offers, machine
 from enforcer.cluster.identity import boot_id
 from enforcer.cluster.keeper_state import read_state
 from enforcer.linux import atomic_file
@@ -67,10 +68,12 @@ def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings
     with _locked(run_dir):
         _offers.note(run_dir, wanted.lost)
         stored = read(run_dir)
-        before = stored or _of_running_programs(wanted)
-        before = before if before and are_for(before, wanted.store) else None
+        last = stored or _of_running_programs(wanted)
+        before = last if last and are_for(last, wanted.store) else None
         chosen = under(change(before), wanted) if before else wanted
         try:
+            if last is not None and last.node.name not in (chosen.node.name, *NO_NAMES):
+                _boot_names.give_up(run_dir, last.node.name)
             if before is None:
                 free_marker(run_dir, chosen.store).touch()
             if chosen.node.name not in NO_NAMES and (stored is None or values(stored) != values(chosen)):
@@ -83,12 +86,15 @@ def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings
         return chosen
 
 
-def for_daemon(chosen: Settings) -> Settings:
-    """Settle the terms, with the wanted name unless a lease has the old one."""
+def for_daemon(chosen: Settings, *, in_rosters: bool = False) -> Settings:
+    """Settle the terms, with the wanted name unless a lease has the old one.
+
+    ``in_rosters``: a reserved LUN lists this boot. Only under its old name could it learn of an eviction, or leave.
+    """
     wanted = as_wanted(chosen)
 
     def renamed(terms: Settings) -> Settings:
-        stays = wanted.node.name in NO_NAMES or are_binding(Path(wanted.paths.run_dir), terms)
+        stays = in_rosters or wanted.node.name in NO_NAMES or are_binding(Path(wanted.paths.run_dir), terms)
         return terms if stays else replace(terms, node=wanted.node)
 
     return settle(wanted, renamed)

@@ -65,6 +65,7 @@ from enforcer.daemon.store_opening import open_store
 from enforcer.daemon.tasks import Tasks
 from enforcer.linux.accounts import group_id
 from enforcer.model.intent import Intent, Verdict
+from enforcer.storage.key_notes import is_in_rosters
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.leasing.in_the_way import InTheWay
@@ -111,7 +112,8 @@ async def put_together(
         return configuration.taken.settings.findings.accept
 
     # The core.
-    start = replace(start, settings=_settling.for_daemon(start.settings))
+    in_rosters = is_in_rosters(Path(start.settings.paths.run_dir))
+    start = replace(start, settings=_settling.for_daemon(start.settings, in_rosters=in_rosters))
     outside = await stack.enter_async_context(AsyncExitStack())  # connections that end after the audit log
     configuration = Configuration(start.settings, audit_only=start.audit_only)
     silent_since = last_record(Path(start.settings.paths.log_dir))

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from enforcer.cluster._boot_names import former_names
 from enforcer.cluster.board import Board, HasBoard, NoBoard
 from enforcer.cluster.identity import node_name, read_session
 from enforcer.cluster.keeper_state import running_ttl_s
@@ -110,15 +111,22 @@ def make_store(settings: Settings, me: Holder, access: EtcdAccess | Api | None, 
     if store.kind is StoreKind.EXTERNAL:
         from enforcer.cluster.external.store import ExternalStore
 
+        names = former_names(run_dir)
         return ExternalStore(
-            me, store.cluster, state_dir, command=store.command, path=store.socket, schema=store.schema
+            me,
+            store.cluster,
+            state_dir,
+            command=store.command,
+            path=store.socket,
+            schema=store.schema,
+            former_names=names,
         )
     if store.kind is StoreKind.SANLOCK:
         from enforcer.cluster.sanlock.client import Space
         from enforcer.cluster.sanlock.store import SanlockStore
 
         space = Space(store.cluster, store.device, store.host_id, int(store.io_timeout_s))
-        return SanlockStore(me, space, state_dir, guarantee=guarantees.of)
+        return SanlockStore(me, space, state_dir, guarantee=guarantees.of, former_names=former_names(run_dir))
     from enforcer.cluster.sqlite_store import SqliteStore
 
     return SqliteStore(me, Path(store.path or state_dir / "leases.sqlite"))

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from enforcer import settings
 from enforcer.cluster import _offers
+from enforcer.cluster._boot_names import former_names
 from enforcer.cluster.identity import forget_session, holder, node_name, write_session
 from enforcer.cluster.machine import Machine
 from enforcer.cluster.session import SessionFacts
@@ -181,7 +182,9 @@ class Keeper:
 
         access, ttl_s = EtcdAccess(self._reached_by, self._holder.node), int(store.deadlines().ttl_s)
         same = SameCluster(access, state_dir, store.cluster, self._holder.node)
-        return access, EtcdSession(same, store.cluster, self._holder, ttl_s=ttl_s, tiers=self._tiers)
+        names = former_names(self._run_dir)
+        session = EtcdSession(same, store.cluster, self._holder, former_names=names, ttl_s=ttl_s, tiers=self._tiers)
+        return access, session
 
     async def _keep_session(self) -> None:
         from enforcer.cluster.etcd.client import EtcdRefused

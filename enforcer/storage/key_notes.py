@@ -29,6 +29,14 @@ def withheld_paths(run_dir: Path) -> set[tuple[str, str]]:
         return set()
 
 
+def is_in_rosters(run_dir: Path) -> bool:
+    """Tell whether a roster listed this boot, in any role, when the daemon read it last."""
+    try:
+        return any(not note.name.startswith(".") for note in (run_dir / _KEYS).iterdir())
+    except OSError:
+        return False
+
+
 @dataclass(frozen=True, slots=True)
 class KeyNote:
     """This boot's key on a LUN, and the evicted nodes that its roster had when the daemon read it last."""

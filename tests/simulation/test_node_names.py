@@ -3,16 +3,35 @@
 
 import contextlib
 import io
+import re
 import shutil
 from unittest import mock
 
-from lab_site import TTL_S, ask, away, check, edit_settings, hold, refusal, restart, works, writable
+import pytest
+from lab_site import (
+    TTL_S,
+    ask,
+    away,
+    check,
+    edit_settings,
+    end,
+    hold,
+    leases,
+    paused,
+    refusal,
+    restart,
+    works,
+    writable,
+)
 
 from enforcer._control_client import Client
 from enforcer.cli.main import main
+from tools.simulation.conditions import Fault
+from tools.simulation.messages import EDITED, LAPSE
 from tools.simulation.node import Boot
-from tools.simulation.play import READY_S
+from tools.simulation.play import READY_S, play
 from tools.simulation.scheduler import sleep, until
+from tools.simulation.steps import Step
 from tools.simulation.storage import Lun
 from tools.simulation.tasks import running
 
@@ -76,6 +95,79 @@ def test_a_renamed_node_retires_its_former_name_and_keeps_its_own_disk():
         two.boot.users.spawn(open_own).join()
 
     check(story)
+
+
+def _rename(site, node=0):
+    site.nodes[node].conditions.faults.append(Fault(EDITED, hits=1))
+    site.nodes[node].boot.host.name = "db.example.com"
+    edit_settings(site.nodes[node], "node.name =", "# node.name =")
+
+
+def _findings(node, verb="status"):
+    return {each["code"]: each for each in ask(node, verb)["findings"]}
+
+
+def test_a_renamed_peer_without_a_fence_agent_is_a_finding_until_its_remedy_is_followed():
+    def story(site):
+        two = site.nodes[1]
+        assert not _findings(two)
+        _rename(site)
+        restart(site)
+        assert until(lambda: list(_findings(two)) == ["peer-without-agent"], TTL_S + 30, every_s=1)
+        found = _findings(two, "cluster-status")["peer-without-agent"]
+        assert found["subject"] == "db.example.com"
+        edit_settings(two, "[fencing.node-0]", re.search(r"\[fencing.*?\]", found["remedy"])[0])
+        restart(site, 1)
+        assert until(lambda: not _findings(two), TTL_S + 30, every_s=1)
+
+    check(story, agents="on-demand")
+
+
+@pytest.mark.parametrize("has_heard", [True, False])
+@pytest.mark.parametrize("restarted", [["restart"], ["kill-keeper", "restart"]], ids="+".join)
+def test_a_fenced_boot_stays_fenced_under_a_new_name(has_heard, restarted):
+    def story(site):
+        one, two = site.nodes
+        one.conditions.faults.append(Fault(LAPSE, hits=1))
+        with contextlib.ExitStack() as outage:
+            outage.enter_context(away(one))
+            sleep(TTL_S + 2)
+            ask(two, "fence-confirm", node=one.name, boot_id=one.boot.id)
+            if has_heard:
+                outage.close()
+                sleep(READY_S)
+            _rename(site)
+            play(site, map(Step, restarted))
+            sleep(READY_S)
+        sleep(2 * READY_S)
+        assert not works(site, "mount") and "confirmed fenced" in ask(one, "status")["keeper"]["detail"]
+        one.power_off()
+        one.power_on()
+        sleep(2 * READY_S)
+        assert works(site, "mount")
+
+    check(story)
+
+
+def test_an_evicted_boot_keeps_its_name_until_its_use_has_ended():
+    def story(site):
+        one = site.nodes[0]
+        use = hold(site, "mount")
+        with paused(one):
+            sleep(TTL_S + 6)
+            end(hold(site, "mount", 1))
+        sleep(3 * READY_S)
+        _rename(site)
+        restart(site)
+        sleep(2 * READY_S)
+        assert ask(one, "status")["node"] == "node-0" and not leases(one)
+        assert "evicted" in _findings(one)["reservation-missing"]["message"]
+        use.thread.wake()
+        assert until(lambda: not site.etcd.records("roster/"), 30, every_s=1)
+        restart(site)
+        assert ask(one, "status")["node"] == "db.example.com" and works(site, "mount")
+
+    check(story, takeover="reserve")
 
 
 def test_only_a_node_that_is_gone_is_retired_and_its_luns_then_count_as_shared_no_more():

@@ -22,6 +22,7 @@ import pytest
 from lab_sanlock import Disk
 from lab_waiting import LONG_S
 
+from enforcer.cluster import _boot_names
 from enforcer.cluster.attendance import Attendance
 from enforcer.cluster.etcd.access import EtcdAccess
 from enforcer.cluster.etcd.client import EtcdCaller, EtcdClient
@@ -143,12 +144,14 @@ class Node(lab_asking.Node):
         await (self.silence(self) if self.silence else self.session.end())
 
 
-def external(holder: Holder, shared: Path, schema: int = 1, **peer: Any) -> ExternalStore:
+def external(
+    holder: Holder, shared: Path, schema: int = 1, former_names: tuple[str, ...] = (), **peer: Any
+) -> ExternalStore:
     """A store at a gfs_clusterd of its own, over one shared directory."""
     state = shared / f"state-of-{urllib.parse.quote(holder.node, safe='')}"
     state.mkdir(parents=True, exist_ok=True)
     peer = peer or {"command": [sys.executable, "-I", "-S", str(GFS_CLUSTERD), str(shared / "gfs")]}
-    return ExternalStore(holder, "test", state, schema=schema, **peer)
+    return ExternalStore(holder, "test", state, schema=schema, former_names=former_names, **peer)
 
 
 def process_of(store: ExternalStore) -> int:
@@ -193,21 +196,23 @@ class Cluster:
         session: str = "s1",
         client: EtcdCaller | None = None,
         after: tuple[str, ...] | None = None,
+        former_names: tuple[str, ...] = (),
     ) -> Node:
         holder = Holder(name, boot or f"boot-of-{name}", session, after)
         if self.kind == "sqlite":
             node = Node(holder, SqliteStore(holder, Path(self.where), multi_attached=lambda _lun: False))
         elif self.kind == "external":
-            node = Node(holder, external(holder, Path(self.where), self.schema))
+            node = Node(holder, external(holder, Path(self.where), self.schema, former_names))
         elif self.kind == "kubernetes":
-            node = await self.on_kubernetes(holder, self.access)
+            node = await self.on_kubernetes(holder, self.access, former_names=former_names)
         elif self.disk is not None:
-            node = Node(holder, await self.disk.open(holder, guarantee=self._offer), disk=self.disk)
+            on_disk = await self.disk.open(holder, guarantee=self._offer, former_names=former_names)
+            node = Node(holder, on_disk, disk=self.disk)
         else:
             client = client or (
                 EtcdAccess(self.access) if self.access else EtcdClient([str(self.where)], per_try_s=10.0)
             )
-            live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s)
+            live = EtcdSession(client, self.cluster, holder, ttl_s=self.ttl_s, former_names=former_names)
             await live.open()
             store = EtcdStore(
                 client,
@@ -225,10 +230,15 @@ class Cluster:
         self.nodes.append(node)
         return node
 
-    async def on_kubernetes(self, holder: Holder, access: Store, *, opens: bool = True) -> Node:
+    async def on_kubernetes(
+        self, holder: Holder, access: Store, *, opens: bool = True, former_names: tuple[str, ...] = ()
+    ) -> Node:
         """A node that need not wait for the others. Its state directory outlasts its boots."""
         access, api = replace(access, ttl_s=self.ttl_s), Api(access)
         machine = Path(self.where) / urllib.parse.quote(holder.node, safe="")
+        for name in former_names:
+            (machine / holder.boot_id).mkdir(parents=True, exist_ok=True)
+            _boot_names.give_up(machine / holder.boot_id, name)
         live = KubernetesSession(api, access, holder, machine / holder.boot_id, machine)
         store = KubernetesStore(api, holder, access.deadlines(), machine / holder.boot_id, lambda: live.facts)
         store.standing.join_s = 0

@@ -63,9 +63,10 @@ class KubernetesCluster(Cluster):
         pem = str(self.plane.kubelet_identity(name) if name_of(name) == name else self.plane.admin)
         return Store(StoreKind.KUBERNETES, endpoints=(self.plane.url,), ca=str(self.plane.ca), cert=pem, key=pem)
 
-    async def boot(self, name, *, boot="", session="s1", after=None, opens=True) -> Node:
+    async def boot(self, name, *, boot="", session="s1", after=None, opens=True, former_names=()) -> Node:
         holder = Holder(name, boot or f"boot-of-{name}", session, after)
-        self.nodes.append(node := await self.on_kubernetes(holder, self.access_of(name), opens=opens))
+        node = await self.on_kubernetes(holder, self.access_of(name), opens=opens, former_names=former_names)
+        self.nodes.append(node)
         node.silence = self._silence
         self.crashed.discard(name)
         await self._watch_crashed([node])

@@ -48,9 +48,17 @@ class EtcdSession:
     """The session of one holder. Not safe for concurrent use: one task renews."""
 
     def __init__(
-        self, client: EtcdCaller, cluster: str, holder: Holder, *, ttl_s: int, tiers: Tiers | None = None
+        self,
+        client: EtcdCaller,
+        cluster: str,
+        holder: Holder,
+        *,
+        ttl_s: int,
+        tiers: Tiers | None = None,
+        former_names: tuple[str, ...] = (),
     ) -> None:
-        """``tiers``: what has to be done before the session ends."""
+        """``tiers``: what has to be done before the session ends. A fencing under ``former_names`` bars it too."""
+        self._former_names = former_names
         self.holder = holder
         self.facts: SessionFacts | None = None  # None: there is no session, or it was lost
         self.least_ttl_s = 0  # etcd's minimum, once it has granted more than was asked
@@ -150,10 +158,10 @@ class EtcdSession:
     async def _look(self, *, budget_s: float = CALL_S) -> tuple[Holder, int, int] | None:
         """Who has our name now: holder, id of its TTL lease, create revision."""
         node = self.holder.node
-        fence = self._layout.fence(node, self.holder.boot_id)
-        answer = await self._etcd.read([get(self._layout.node(node)), get(fence)], budget_s=budget_s)
-        records, fences = answer.ranges
-        if fences:
+        facts = [get(self._layout.fence(name, self.holder.boot_id)) for name in (node, *self._former_names)]
+        answer = await self._etcd.read([get(self._layout.node(node)), *facts], budget_s=budget_s)
+        records, *fences = answer.ranges
+        if any(fences):
             self.facts = None
             raise LeaseLost(
                 f"this boot of {node} was confirmed fenced, others may have taken over what it held",

@@ -69,7 +69,9 @@ class ExternalStore:
         command: Sequence[str] = (),
         path: str = "",
         schema: int = protocol.SCHEMA,
+        former_names: tuple[str, ...] = (),
     ) -> None:
+        self._former_names = former_names
         self.ttl_s: float | None = None
         self.gone_after_s = GONE_AFTER_S
         self.holder = holder
@@ -119,6 +121,7 @@ class ExternalStore:
 
     async def _acquire(self, claims: frozenset[Claim], facts: Mapping[str, str], budget_s: float) -> Granted | Denied:
         self._believe()
+        await self._check_former_names()
         by_name_only = self._peer.schema < protocol.WITH_TERMS
         wanted = by_resource(replace(claim, extents=(), handover=None) if by_name_only else claim for claim in claims)
         end = asyncio.get_running_loop().time() + budget_s
@@ -396,7 +399,16 @@ class ExternalStore:
         body = {"node": node, "boot_id": boot_id, "by": by, "force": force}
         self._read(await self._call("fenced", body), done=protocol.read_done)
 
+    async def _check_former_names(self) -> None:
+        """Raises LeaseLost if this boot was fenced under one of them. The peer knows only the present name."""
+        if self._former_names:
+            fenced = (await self._who()).fenced
+            if any((name, self.holder.boot_id) in fenced for name in self._former_names):
+                raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
+            self._former_names = ()
+
     async def adopt(self) -> tuple[Lease, ...]:
+        await self._check_former_names()
         _, found = self._read(await self._call("adopt", {}), leases=protocol.read_leases)
         if any(held.lease.holder != self.holder for held in found):
             raise self._nonsense("it adopts for somebody else")

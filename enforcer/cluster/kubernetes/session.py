@@ -16,6 +16,7 @@ import hashlib
 import logging
 from pathlib import Path
 
+from enforcer.cluster._boot_names import former_names
 from enforcer.cluster.etcd.records import MOST_AFTER, utc_now
 from enforcer.cluster.kubernetes import ring
 from enforcer.cluster.kubernetes.api import Api
@@ -62,6 +63,9 @@ class KubernetesSession:
         Raises BadConfiguration if somebody renews that, LeaseLost if this boot is fenced, and StoreUnavailable.
         """
         self._mark = self._mark if self._mark.owner else await asyncio.to_thread(self._recall)
+        for name in former_names(self._run_dir):
+            if former := await self._sessions.get(name, lenient=True):
+                self._check_unfenced(former)
         first = 0
         while True:
             found = await self._read()
@@ -106,12 +110,15 @@ class KubernetesSession:
                 await self._stops.stop(f"the lease store went back in time ({why})")
             mark = mark._replace(beat=found.beat, excused=found.unheard or mark.excused)
         await self._note(mark)
+        self._check_unfenced(found)
+        return found
+
+    def _check_unfenced(self, found: NodeSession) -> None:
         if self.holder.boot_id in found.fenced:
             raise LeaseLost(
                 f"this boot of {self.holder.node} was confirmed fenced, others may have taken over what it held",
                 hint="reboot this node",
             )
-        return found
 
     async def _beat(self, found: NodeSession, taint_s: float) -> NodeSession | None:
         me, saw_taint = self.holder, True  # in doubt, no taint fences this boot

@@ -50,12 +50,12 @@ class Moment:
         return HeldLease(lease, Liveness.PREEMPTIBLE) if (stopped or left) and self.witness.watched else held
 
 
-def registered(now: Moment, me: Holder, host_id: int, *, joined: bool) -> Records:
+def registered(now: Moment, me: Holder, host_id: int, *, joined: bool, former_names: tuple[str, ...] = ()) -> Records:
     """The records with this node in them. Raises LeaseLost if it was fenced, BadConfiguration for a clash.
 
     Once this host has joined, sanlock has made sure that nobody else uses its host id.
     """
-    if (me.node, me.boot_id) in now.records.fenced:
+    if any((name, me.boot_id) in now.records.fenced for name in (me.node, *former_names)):
         raise LeaseLost("this boot of this node was confirmed fenced", hint="reboot this node")
     nodes = dict(now.records.nodes)
     found = nodes.get(me.node)

@@ -92,15 +92,16 @@ class SanlockStore:
         socket: str = SOCKET,
         guarantee: Callable[[frozenset[ResourceId]], Guarantee] = lambda _: Guarantee.NONE,
         root: Path = Path("/"),
+        former_names: tuple[str, ...] = (),
     ) -> None:
         """``guarantee``: what a lease of these resources, granted now, may promise. Only a reservation counts.
 
-        ``root``: where /sys, /proc and /run are.
+        ``root``: where /sys, /proc and /run are. A fencing under ``former_names`` bars this boot too.
         """
         self.ttl_s: float | None = None  # nobody is taken over by time
         self.gone_after_s = float(space.dead_after_s)
         self.holder = holder
-        self._space, self._guarantee = space, guarantee
+        self._space, self._guarantee, self._former_names = space, guarantee, former_names
         self._daemon = SanlockDaemon(socket)
         self._disk = Disk(space)
         self._area = self._disk.area
@@ -417,7 +418,7 @@ class SanlockStore:
                 what = f"sanlock gave its lease under number {token}, and {image.sequence} was written"
                 raise WrongLeader(what, hint=STATUS)
             now = await self._moment(image, still, token)
-            here = registered(now, self.holder, self._space.host_id, joined=True)
+            here = registered(now, self.holder, self._space.host_id, joined=True, former_names=self._former_names)
             present = {**now.witness.present, self.holder.node: self.holder}
             witness = replace(now.witness, present=present, fenced=here.fenced.keys())
             answer, after = work(replace(now, records=here, witness=witness))

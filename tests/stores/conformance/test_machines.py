@@ -11,7 +11,7 @@ from enforcer.daemon.rounds import former_names
 from enforcer.daemon.rounds.former_names import FormerNames
 from enforcer.model.clock import boot_ns
 from enforcer.model.disk_facts import read
-from enforcer.model.errors import EnforcerError
+from enforcer.model.errors import EnforcerError, LeaseLost
 from enforcer.model.lease import Denied, Liveness
 
 SHARED = pytest.mark.parametrize("cluster", ["etcd", "external", "sanlock", "kubernetes"], indirect=True)
@@ -77,6 +77,23 @@ def test_a_proven_boot_is_over_also_beside_the_lease_of_a_namesake(cluster: Clus
         await after.store.forget_old_boots()
         await observer.must_take("b")
         assert isinstance(await observer.take("a"), Denied)
+
+    play(cluster, scenario)
+
+
+@SHARED
+def test_a_fencing_bars_its_boot_under_a_new_name_and_no_other_boot(cluster: Cluster) -> None:
+    async def scenario(c: Cluster) -> None:
+        old, observer = await c.boot("old", boot="boot-1"), await c.boot("node-2")
+        await old.must_take("a")
+        await old.crash()
+        await observer.store.fence_confirm("old", "boot-1", "the test")
+        with pytest.raises(LeaseLost, match="confirmed fenced"):
+            renamed = await c.boot("new", boot="boot-1", former_names=("old",))
+            denied = await renamed.take("a")  # a store without a keeper has let it come so far
+            assert isinstance(denied, Denied) and "confirmed fenced" in denied.reason
+            await renamed.store.adopt()
+        await (await c.boot("other", boot="boot-2", former_names=("old", "unknown"))).must_take("a")
 
     play(cluster, scenario)
 
