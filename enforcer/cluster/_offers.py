@@ -20,6 +20,8 @@ from enforcer.linux.small_file import content
 from enforcer.lost.options import Lost, Pauses
 from enforcer.model.guarantee import Offer, Ready, Tiers, offer
 from enforcer.model.lease import Guarantee
+from enforcer.settings import Settings
+from enforcer.settings._terms import as_wanted
 
 log = logging.getLogger(__name__)
 ALLOWED = "allowed-promises"  # words; a time is not among them, because a changed one withdraws nothing
@@ -51,9 +53,9 @@ def sleep_has_begun(run_dir: Path) -> bool:
     return os.path.lexists(f"{run_dir}/{SLEEPING}")
 
 
-def note(run_dir: Path, lost: Lost) -> None:
+def note(run_dir: Path, read: Settings) -> None:
     """Note what these settings allow. If that fails, they allow nothing. Never raises."""
-    allowed = _allowed_by(lost)
+    allowed = _next_note(run_dir, read)
     if allowed == _noted(run_dir):
         return
     try:
@@ -64,9 +66,16 @@ def note(run_dir: Path, lost: Lost) -> None:
             os.close(os.open(run_dir / ALLOWED, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644))  # it needs no room
 
 
-def is_outdated(run_dir: Path, lost: Lost) -> bool:
+def is_outdated(run_dir: Path, read: Settings) -> bool:
     """Tell whether the note is of other settings than these."""
-    return _noted(run_dir) not in (None, _allowed_by(lost))
+    return _noted(run_dir) not in (None, _next_note(run_dir, read))
+
+
+def _next_note(run_dir: Path, read: Settings) -> list[str]:
+    allowed = _allowed_by(as_wanted(read).lost)
+    # Settings that name another cluster have the remembered [lost], which may be from before a withdrawal.
+    noted = _noted(run_dir) if read.change and allowed != [_PAUSES] else None
+    return allowed if noted is None else noted
 
 
 def _allowed_by(lost: Lost) -> list[str]:

@@ -66,7 +66,7 @@ def settle(wanted: Settings, change: Callable[[Settings], Settings]) -> Settings
     if wanted.change and wanted.change.obstacle:
         return in_force(wanted)
     with _locked(run_dir):
-        _offers.note(run_dir, wanted.lost)
+        _offers.note(run_dir, wanted)
         stored = read(run_dir)
         last = stored or _of_running_programs(wanted)
         before = last if last and are_for(last, wanted.store) else None

@@ -42,7 +42,7 @@ class Pending:
         if found.settings.change != found.against.settings.change:  # its keys have their remembered values
             not_reloaded.append("store")
         is_named = any(each["setting"] in _WITHDRAWING for each in changed)
-        if not is_named and _offers.is_outdated(self._run_dir, _terms.as_wanted(found.settings).lost):
+        if not is_named and _offers.is_outdated(self._run_dir, found.settings):
             not_reloaded.append("lost")  # an edit has withdrawn a promise, and was undone
         return {
             "files": {

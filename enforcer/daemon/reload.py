@@ -20,7 +20,7 @@ from enforcer.model.escape import for_terminal
 from enforcer.policy import never
 from enforcer.policy.document import Problem
 from enforcer.policy.rules import Implicit, Policy
-from enforcer.settings import Settings, _terms, membership
+from enforcer.settings import Settings, membership
 from enforcer.settings import load as load_settings
 from enforcer.settings.changes import DAEMON, after_reload, values
 from enforcer.workflow.current_policy import CurrentPolicy
@@ -53,7 +53,7 @@ class Configuration:
         # not in the thread: its connections belong to the loop
         if self.access is not None and membership.is_same(fresh, self._settings.store) and self.access.change(fresh):
             log.info("%s is reached by %s now", fresh.kind, " ".join(fresh.endpoints))
-        _offers.note(Path(self._settings.paths.run_dir), _terms.as_wanted(taken.settings).lost)
+        _offers.note(Path(self._settings.paths.run_dir), taken.settings)
         self.taken = taken
         return taken.policy
 

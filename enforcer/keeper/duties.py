@@ -100,7 +100,7 @@ class Keeper:
             log.error("cannot reload the settings, the previous ones stay in force: %s", error.for_journal())
             self._in_force.not_reloaded(began_ns, error.for_journal())
             return
-        _offers.note(self._run_dir, _terms.as_wanted(fresh).lost)
+        _offers.note(self._run_dir, fresh)
         if changed:
             self._reached_by = store
         reached = f"{store.kind} is reached by {' '.join(store.endpoints)} now"

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from enforcer.linux import atomic_file
 from enforcer.linux.hardware import hardware_identity
+from enforcer.lost.options import Pauses
 from enforcer.policy.document import Problem, parse_bytes
 from enforcer.policy.fields import Fields
 from enforcer.settings import _terms
@@ -112,7 +113,10 @@ def _stay(written: Settings) -> Settings:
     # A lease of this boot proves that this machine was there, whatever it is called by now.
     if doubt := "" if terms and _terms.are_for(terms, store) else _doubt(memory, written):
         change = replace(change, obstacle=f"it remembers {change.remembered}, but {doubt}")
-    return replace(written, node=written.node if doubt else known.node, store=store, lost=known.lost, change=change)
+    lost = known.lost
+    if written.lost.hypervisor_pauses is Pauses.YES:  # that is a fact of the machine, in whatever cluster
+        lost = replace(lost, hypervisor_pauses=Pauses.YES)
+    return replace(written, node=written.node if doubt else known.node, store=store, lost=lost, change=change)
 
 
 def _binding_terms(paths: Paths) -> Settings | None:

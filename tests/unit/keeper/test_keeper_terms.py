@@ -92,6 +92,17 @@ def test_a_new_lease_promises_what_terms_and_settings_both_allow(node, monkeypat
     assert node.offers() == promised
 
 
+@pytest.mark.parametrize(
+    ("before", "now", "promised"), [("no", "no", "cut"), ("no", "yes", "none"), ("yes", "auto", "none")]
+)
+def test_settings_that_name_another_cluster_can_withdraw_a_promise_but_bring_none_back(node, before, now, promised):
+    node.keeper(lost='cut = "3s"')
+    node.lease()
+    node.keeper(lost='cut = "3s"', pauses=before)
+    stays = node.keeper(store=ETCD + 'cluster = "other"\n', pauses=now)
+    assert (node.offers(), stays.lost.tiers("").cut_s) == (promised, 3)
+
+
 def test_a_full_run_directory_keeps_a_promise_from_new_leases_only_if_it_is_withdrawn(node, monkeypatch):
     node.keeper(lost='cut = "3s"')
     node.lease()

@@ -20,6 +20,7 @@ from enforcer.model.guarantee import Ready, Tiers
 from enforcer.model.lease import SELF_FENCING, Guarantee, Lease
 from enforcer.model.lifecycle import Phase, State
 from enforcer.model.resource import Mode
+from enforcer.settings import Settings
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.promises import Promises
 from enforcer.workflow.leasing.store_state import StoreState
@@ -143,5 +144,5 @@ def test_a_sleep_that_cannot_be_noted_is_refused_only_where_a_promise_could_foll
 
 
 def test_a_pool_gets_no_withdrawn_reset_from_its_older_members(machine):
-    note(machine.run_dir, Lost(cut_s=3.0, hypervisor_pauses=Pauses.NO))
+    note(machine.run_dir, Settings(lost=Lost(cut_s=3.0, hypervisor_pauses=Pauses.NO)))
     assert machine.daemon().arm([A1], Guarantee.WATCHDOG) is Guarantee.NONE
