@@ -76,6 +76,7 @@ def test_a_lease_from_after_a_withdrawal_outlasts_a_pause_of_the_machine(story, 
     story.works(one, f"umount {ways.MOUNT_POINT}")
     cluster.wait_free(one, story.part(one))
     story.works(one, f"mount {story.part(one)} {ways.MOUNT_POINT}")
+    assert "hypervisor_pauses" in cluster.ask(one, "status")["lost"]["reason"]
     one.pause()
     try:
         time.sleep(cluster.ttl_s + 10)  # longer than a takeover after a cut needs
@@ -85,7 +86,6 @@ def test_a_lease_from_after_a_withdrawal_outlasts_a_pause_of_the_machine(story, 
         one.resume()
     story.works(one, f"touch {ways.MOUNT_POINT}/f && sync {ways.MOUNT_POINT}/f")
     assert [each["guarantee"] for each in cluster.leases(two)] == ["none"]
-    assert "hypervisor_pauses" in cluster.ask(one, "status")["lost"]["reason"]
 
 
 def test_an_upgrade_from_0_4_takes_the_terms_of_what_runs_and_works_beside_0_4(story, cluster, one, two, tmp_path):
