@@ -157,6 +157,7 @@ def test_an_evicted_boot_keeps_its_name_until_its_use_has_ended():
             sleep(TTL_S + 6)
             end(hold(site, "mount", 1))
         sleep(3 * READY_S)
+        restart(site)  # this daemon has no lease, not even a lost one
         _rename(site)
         restart(site)
         sleep(2 * READY_S)
