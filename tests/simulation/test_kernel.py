@@ -7,12 +7,21 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
+import itertools
+import subprocess
 
 import pytest
+from lab_site import ask, check, records, works
 
 from enforcer.kernel import abi
+from enforcer.kernel.abi import GuardFlag, GuardState
 from enforcer.model.resource import DevNum
+from tools.packaging import bpf
 from tools.simulation import record, runs
+from tools.simulation.block import Device
+from tools.simulation.conditions import Conditions
+from tools.simulation.gate import Gate
 from tools.simulation.play import READY_S
 from tools.simulation.scheduler import sleep, until
 from tools.simulation.storage import MIRROR_UUID, Setup, label_btrfs
@@ -119,3 +128,76 @@ def test_the_simulated_kernel_gives_the_record_of_a_real_one(stack):
     result = runs.run(story, Setup(stack))
     assert not result.complaints
     assert result.told == real
+
+
+# verdict.h as it is, with a guard table of one entry. All other tables are empty.
+VERDICT = """
+#include <errno.h>
+#include <stdbool.h>
+#include <linux/types.h>
+#include "enforcer.h"
+#define ASK_H
+#define DRIVERS_H
+#define BPF_CORE_READ(...) 0
+#define barrier_var(x)
+#define NSEC_PER_TICK 1
+#define bpf_map_lookup_elem(table, key) ((void *)*(table))
+#define bpf_map_update_elem(...)
+enum { ANSWERED, INTERRUPTED };
+struct task_struct;
+struct enf_guard *guard;
+void *selves, *readers, *refused;
+struct enf_config config;
+__u64 deadline_ns;
+#define the_config() &config
+#define node_deadline_ns() deadline_ns
+#define bpf_ktime_get_boot_ns() 1
+#define has_writer(...) 0
+#include "verdict.h"
+void set(struct enf_guard *g, int allows, __u64 ns) { guard = g; config.unknown_allow = allows; deadline_ns = ns; }
+int usable_(int cluster) { return usable(0, cluster); }
+int needs_no_lease_(void) { return needs_no_lease(guard); }
+int unanswered_(void) { return -unanswered(guard); }
+"""
+
+
+def test_the_simulated_gate_gives_the_verdicts_of_the_c_code(tmp_path):
+    command = ["gcc", "-std=gnu99", "-w", "-O1", "-shared", "-fPIC", "-I", bpf.ROOT / "bpf", "-x", "c", "-"]
+    subprocess.run([*command, "-o", tmp_path / "verdict.so"], input=VERDICT, text=True, check=True)
+    real = ctypes.CDLL(str(tmp_path / "verdict.so"))
+    device = Device("sda", DevNum(8, 0), None)
+    some = [(0, flag) for flag in (GuardFlag.AUDIT, GuardFlag.DEADLINE, GuardFlag.CLUSTER, GuardFlag.WAIVER)]
+    fields = itertools.product(GuardState, map(sum, itertools.product(*some)), (0, -30))
+    entries = [None, *(abi.Guard(state=state, flags=flags, error=error) for state, flags, error in fields)]
+    for entry, allows, deadline_ns in itertools.product(entries, (0, 1), (0, 1 << 62)):
+        gate = Gate([], Conditions(), lambda: None)
+        gate.enforces = True
+        gate.tables.configure(unknown_allow=allows)
+        gate.tables.deadline.put(0, abi.Deadline(deadline_ns=deadline_ns))
+        if entry:
+            gate.tables.guard.put(device.dev.to_kernel(), entry)
+        real.set(entry and ctypes.byref(entry), allows, ctypes.c_uint64(deadline_ns))
+        ours = gate.usable(device), gate.usable(device, cluster=True), gate.needs_no_lease(device)
+        assert ours == (real.usable_(0), real.usable_(1), real.needs_no_lease_()), entry and (entry.state, entry.flags)
+        assert gate.unanswered(device) == real.unanswered_(), entry and (entry.state, entry.flags)
+
+
+@pytest.mark.parametrize(
+    ("stack", "use"), [("disks", "open"), ("disks", "mount"), ("btrfs", "fsconfig"), ("md", "mount")]
+)
+def test_a_rule_in_mode_audit_refuses_nothing_without_a_daemon(stack, use):
+    def story(site):
+        node = site.nodes[0]
+        site.judges.check = lambda: None  # such a use has no lease
+        policy = node.place / "policy.d/50-san.toml"
+        policy.write_text('[defaults]\nmode = "audit"\n' + policy.read_text())
+        ask(node, "policy-reload")
+        sleep(READY_S)
+        node.boot.kill("daemon", 1)
+        assert works(site, use)
+        sleep(READY_S)
+        assert not node.refusals
+        if use == "mount":  # the guard has seen it
+            assert "would-refuse" in {record.get("effect") for record in records(node)}
+
+    check(story, stack=stack)

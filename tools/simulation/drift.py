@@ -12,7 +12,6 @@ from typing import Any
 
 from enforcer.cli import headline
 from enforcer.daemon import detached
-from enforcer.kernel.abi import GuardFlag, GuardState
 from tools.simulation.block import Device
 from tools.simulation.loop import VirtualLoop
 from tools.simulation.messages import EDITED, OTHER_CLUSTER
@@ -171,8 +170,7 @@ def _ask(boot: Boot, verb: str) -> dict[str, Any]:
 
 def _unasked(boot: Boot, device: Device) -> bool:
     gate = boot.kernel.gate
-    entry = gate.entry(device)
-    return not gate.enforces or entry.state == GuardState.UNGUARDED or bool(entry.flags & GuardFlag.AUDIT)
+    return not gate.enforces or gate.needs_no_lease(device)
 
 
 def _holes(site: Site, boot: Boot) -> list[tuple[str, str]]:

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """The kernel programs of one boot: upcall, guard and ledger, written out by hand after ``bpf/``.
 
-The guard's decision is that of ``enforcer/kernel/decide.py``, which a test holds against the C code.
+The guard's decision is that of ``enforcer/kernel/decide.py``, which a test holds against the C code. Another
+does that for the functions of ``verdict.h``.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from enforcer.kernel.abi import EventFlag, EventKind, GuardFlag, GuardState, Op,
 from enforcer.kernel.events import KernelEvent
 from enforcer.model.clock import boot_ns
 from enforcer.model.resource import DevNum
+from enforcer.policy.rules import Implicit, Policy
 from tools.rig.gate import FakeGate, c_text
 from tools.rig.tables import DictTable
 from tools.simulation.block import Device, File
@@ -95,7 +97,8 @@ class Gate(FakeGate):
         self._daemon = asyncio.get_running_loop()
         self._deliver()
 
-    async def enforce(self, _policy: object) -> None:
+    async def enforce(self, policy: Policy) -> None:
+        self.tables.configure(enforce=1, unknown_allow=policy.defaults.unknown is Implicit.ALLOW)
         self.enforces = True
         self._conditions.cue("start")
 
@@ -189,10 +192,26 @@ class Gate(FakeGate):
     def live(self, device: Device) -> bool:
         return decide.live(*self._facts(device))
 
+    def _allows_unknown(self) -> bool:
+        return bool((self.tables.config.get(0) or abi.Config()).unknown_allow)
+
+    def needs_no_lease(self, device: Device) -> bool:
+        entry = self.tables.guard.get(device.dev.to_kernel())
+        if entry is None:
+            return self._allows_unknown()
+        return entry.state == GuardState.UNGUARDED or bool(entry.flags & GuardFlag.AUDIT)
+
+    def leased(self, device: Device, *, cluster: bool = False) -> bool:
+        return self.live(device) and decide.covers(GuardFlag(self.entry(device).flags), cluster)
+
     def usable(self, device: Device, *, cluster: bool = False) -> bool:
+        return not self.enforces or self.needs_no_lease(device) or self.leased(device, cluster=cluster)
+
+    def unanswered(self, device: Device) -> int:
+        """Tell the errno for what needs a lease while no daemon answers, or 0."""
         entry = self.entry(device)
-        free = not self.enforces or entry.state == GuardState.UNGUARDED
-        return free or (self.live(device) and decide.covers(GuardFlag(entry.flags), cluster))
+        passes = entry.flags & GuardFlag.AUDIT or (entry.state == GuardState.UNKNOWN and self._allows_unknown())
+        return 0 if passes else self.error(device)
 
     def error(self, device: Device) -> int:
         """The errno with which the kernel refuses by itself."""
@@ -206,20 +225,25 @@ class Gate(FakeGate):
         facts = self._facts(file.device)
         early = file.holder == "btrfs"
         pool = file.holder.startswith("md")
+        allows = self._allows_unknown()
         question = decide.GuardQuestion(
-            *facts, True, in_mount, not early, False, False, early=early, pool=pool, will_ask=frame.will_ask
+            *facts, True, in_mount, not early, False, allows, early=early, pool=pool, will_ask=frame.will_ask
         )
         decision = decide.decide(question)
         if decision is decide.GuardDecision.PASS_BEFORE_ASK and file.exclusive:
             frame.early.append(file.device)
-        if self.enforces and decision is decide.GuardDecision.REFUSE:
+        is_recorded = in_mount and not early and reply is not None and reply.nonce  # by the daemon's own verdict
+        would = decision is decide.GuardDecision.WOULD_REFUSE and not is_recorded
+        if self.enforces and (would or decision is decide.GuardDecision.REFUSE):
             unanswered = reply.intent if reply and not reply.nonce else 0
             flags = EventFlag.WRITE | EventFlag.IN_MOUNT * in_mount | EventFlag.FAIL_MODE * bool(unanswered)
             flags |= EventFlag.POOL * (pool and GuardFlag.POOL not in facts[1])
-            error = self.error(file.device)
+            error = 0 if would else self.error(file.device)
             told = {"intent": unanswered or next(world.numbers), "state": facts[0], "error": -error, "flags": flags}
-            self.report(EventKind.GUARD_REFUSED, file.device.dev, frame.task, **told, **frame.fields())
-            raise Refused(error)
+            kind = EventKind.GUARD_WOULD if would else EventKind.GUARD_REFUSED
+            self.report(kind, file.device.dev, frame.task, **told, **frame.fields())
+            if error:
+                raise Refused(error)
 
     # -- ledger.h ----------------------------------------------------------------------------------------------------
 

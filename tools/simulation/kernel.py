@@ -87,11 +87,14 @@ class Kernel:
     def _judge_open(self, task: Task, device: Device, flags: int) -> None:
         gate = self.gate
         frame = Frame(task, _SWAPON if task.comm == "swapon" else _OPENAT)
-        usable = gate.usable(device)
-        if usable and (task.comm != "mdadm" or not gate.live(device) or gate.entry(device).flags & GuardFlag.POOL):
+        entry = gate.entry(device)
+        if not gate.enforces or entry.state == GuardState.UNGUARDED:
+            return
+        leased = gate.leased(device)
+        if leased and (task.comm != "mdadm" or entry.flags & GuardFlag.POOL):
             return
         flags |= AskFlag.REFUSED_BEFORE * task.refused_before
-        silence = 0 if usable else gate.error(device)
+        silence = 0 if leased else gate.unanswered(device)
         reply = gate.ask(frame, Op.FILE_OPEN, silence, dev=device.dev.to_kernel(), flags=flags)
         if _permit(reply).nonce and not gate.usable(device, cluster=bool(reply.flags & ReplyFlag.CLUSTER)):
             self._void_permit(self, device)
@@ -184,9 +187,7 @@ class Kernel:
         opened.extend(self._open_inside(frame, File(each, holder=frame.fstype, exclusive=True)) for each in members)
         self._ask_for_super(frame, members[0], permit)
         reply = frame.reply
-        unchecked = (
-            reply and not reply.nonce and any(self.gate.entry(x).state != GuardState.UNGUARDED for x in frame.early)
-        )
+        unchecked = reply and not reply.nonce and not all(map(self.gate.needs_no_lease, frame.early))
         if (reply and reply.verdict) or unchecked or not all(map(self.gate.usable, members)):
             raise Refused(errno.ENOMEM)  # alloc_super() has no other errno
         return Superblock(frame.fstype, _ANONYMOUS, opened[1:])
@@ -260,7 +261,7 @@ class Kernel:
         if self.gate.enforces:
             fields = {"dev": disk.dev.to_kernel(), "flags": AskFlag.REFUSED_BEFORE * task.refused_before}
             doubted = task.refused_before and self.gate.entry(disk).flags & GuardFlag.POOL
-            silence = self.gate.error(disk) if doubted else 0
+            silence = self.gate.unanswered(disk) if doubted else 0
             reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.POOL, silence, cmd=_ADD_NEW_DISK, **fields))
         return self.claim(task, disk, "md0", reply if reply.nonce else None)  # the guard does not learn of a silence
 
@@ -276,7 +277,7 @@ class Kernel:
         reply = abi.Reply()
         if self.gate.enforces:
             busy = self.gate.entry(mapped).state == GuardState.LIVE or self.gate.counts(mapped).uses
-            silence = self.gate.error(mapped) if busy and self.gate.entry(mapped).flags & GuardFlag.MAP else 0
+            silence = self.gate.unanswered(mapped) if busy and self.gate.entry(mapped).flags & GuardFlag.MAP else 0
             reply = _permit(
                 self.gate.ask(Frame(task, _IOCTL), Op.FILE_IOCTL, silence, cmd=DM_TABLE_LOAD, arg=_TABLE_AT)
             )
