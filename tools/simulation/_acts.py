@@ -1,17 +1,19 @@
 # SPDX-License-Identifier: GPL-2.0-or-later
 """An administrator's acts under a mounted disk. None of them may cost the node its disk, or break a promise.
 
-Each edit is followed by a restart of one program or both, or by a reload. It is undone when the node's last lease goes.
+Each edit is followed by a restart of one program or both, or by a reload. An edit of a name is undone when the node's
+last lease goes, because the judges know a node by its name. The others outlast the mount.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+import random
+from collections.abc import Callable, Iterator
 
 from tools.simulation.conditions import Fault
 from tools.simulation.messages import EDITED, OTHER_CLUSTER, UNATTACHED
-from tools.simulation.node import Boot
+from tools.simulation.node import Boot, Node
 from tools.simulation.scheduler import sleep, until, world
 from tools.simulation.site import Site
 from tools.simulation.steps import Step
@@ -41,7 +43,9 @@ SAFE = {  # enforcer.toml(5) lets disks stay in use for these
 _EDITS = OF_TERMS | OF_CUT | SAFE
 _AFTERWARDS = (("kill-keeper",), ("kill-keeper",), ("restart",), ("kill-keeper", "restart"), ("reload",))
 _GRANT_S = 5.0
+_OUTLASTS_S = 8.0
 _EDITING = "editing"
+_CUT_EDITED = "cut-edited"
 
 
 def edit(site: Site, step: Step, do: Callable[[Step], None]) -> None:
@@ -52,25 +56,53 @@ def edit(site: Site, step: Step, do: Callable[[Step], None]) -> None:
     until(lambda: use.ready or use.thread.ended, _GRANT_S, every_s=0.05)
     if not use.ready or not _holds(site, boot) or node.conditions.had((_EDITING,), 0):
         return
+    with edited(node, step.twist):
+        for what in world.dice(str(step)).choice(_AFTERWARDS):
+            world.thread.process.spawn(do, Step(what, step.node))
+        site.counts["edits"] += 1
+        if step.twist in OF_TERMS:
+            until(lambda: not _holds(site, boot), step.for_s, every_s=0.05)
+        else:
+            sleep(step.for_s + _OUTLASTS_S)
+
+
+@contextlib.contextmanager
+def edited(node: Node, name: str) -> Iterator[None]:
+    """Make an edit, and undo it afterwards, or when the power goes."""
+    boot = node.boot
     file, before = node.place / "enforcer.toml", node.settings
     text = file.read_text()
-    world.say("plan", f"{node.name}: an edit of {step.twist}")
+    world.say("plan", f"{node.name}: an edit of {name}")
     # A program that has started under the edit keeps it, so the undone edit is pending in its turn.
-    boot.at_end.enter_context(node.conditions.under(Fault(EDITED, hits=1)))
+    for cause in (EDITED, *[_CUT_EDITED] * (name in OF_CUT)):
+        boot.at_end.enter_context(node.conditions.under(Fault(cause, hits=1)))
     with contextlib.ExitStack() as undo:
         boot.at_end.callback(undo.close)
-        for cause in (_EDITING, *[OTHER_CLUSTER] * (step.twist == "cluster")):
+        for cause in (_EDITING, *[OTHER_CLUSTER] * (name == "cluster")):
             undo.enter_context(node.conditions.under(Fault(cause, hits=1)))
         undo.callback(file.write_text, text)
         undo.callback(setattr, node, "settings", before)
         undo.callback(setattr, boot.host, "name", node.name)
-        file.write_text(text.replace(*_EDITS[step.twist], 1))
-        boot.host.name += ".example.com" * (step.twist == "host-name")
+        file.write_text(text.replace(*_EDITS[name], 1))
+        boot.host.name += ".example.com" * (name == "host-name")
         boot.read_settings()
-        for what in world.dice(str(step)).choice(_AFTERWARDS):
-            world.thread.process.spawn(do, Step(what, step.node))
-        site.counts["edits"] += 1
-        until(lambda: not _holds(site, boot), step.for_s, every_s=0.05)
+        yield
+
+
+def restart_both(node: Node, dice: random.Random) -> None:
+    """Start keeper and daemon anew, in either order."""
+    for program in dice.sample(("keeper", "daemon"), 2):
+        with node.conditions.under(Fault(f"kill-{program}", hits=1)):
+            node.boot.kill(program, 0.1)
+            sleep(dice.choice((0, 1)))
+
+
+def restore_cuts(site: Site) -> bool:
+    """Restart the programs that may still run with an edit of the cut. False if there are none."""
+    nodes = [node for node in site.nodes if node.conditions.had((_CUT_EDITED,), 0)]
+    for node in nodes:
+        restart_both(node, world.dice(node.name))
+    return bool(nodes)
 
 
 def attach_late(site: Site, step: Step) -> None:

@@ -49,6 +49,13 @@ class Device:
         paths = [] if self.cut else self.paths()
         return any(not path.cut and path.lun and path.lun.array.admits(path.login) for path in paths)
 
+    def has_strayed(self) -> bool:
+        """Tell whether it is a partition with sectors that the table on the disk does not give it."""
+        if self.lun is None or self.whole is self:
+            return False
+        start, size = self.lun.partitions[int(self.part[1:]) - 1]
+        return self.start < start or self.start + self.size > start + size
+
     def overlaps(self, other: Device) -> bool:
         meet = self.start < other.start + other.size and other.start < self.start + self.size
         return meet and self.lun is other.lun is not None
@@ -69,7 +76,13 @@ class File:
     mirror: bool = False
     direct: bool = False  # it goes past the cache
     unprotected: bool = False  # it is older than the gate, and has not had a lease yet
+    early: bool = False  # its node has booted with it, so it may write beside another node until it has a lease
     overtaken: str = ""  # the boot that has written here since this file began to
+
+    @property
+    def is_ungated(self) -> bool:
+        """Tell whether it is one that no gate could refuse, and that has not had its lease yet."""
+        return self.early and self.unprotected
 
     @property
     def is_older(self) -> bool:

@@ -87,6 +87,8 @@ class Judges:
         files = [(kernel, file) for kernel in self.kernels for file in kernel.block.files if file.writes]
         writers = [(kernel, file) for kernel, file in files if file.device.writable()]
         for (kernel, file), (other, theirs) in itertools.product(writers, files):
+            if file.is_ungated or theirs.is_ungated:
+                continue
             if other is not kernel and (file.device.overlaps(theirs.device) or (file.mirror and theirs.mirror)):
                 theirs.overtaken = kernel.boot_id
         events = next(world.numbers)
@@ -115,6 +117,9 @@ class Judges:
                 kernel.conditions.note(messages.NO_SESSION)
             if boot in before - self._sessions and not kernel.conditions.had(("expire",), 0):
                 self.not_renewed(kernel, "has lost its session")
+            early = {x.device.lun.name for x in kernel.block.files if x.is_ungated and x.device.lun}
+            if early and any(key.partition("/")[0] in early and x["boot_id"] != boot for key, x in leases.items()):
+                kernel.conditions.note(messages.OUSTED)
             if boot in self._lapsed:
                 kernel.conditions.note(messages.LAPSE)
                 files = (x for x in kernel.block.files if not (x.reads or x.holder.startswith("dm-")))
@@ -132,12 +137,16 @@ class Judges:
             world.wrong("two-writers", f"{kernel.boot_id} can write to {device.name}, beside or after {file.overtaken}")
         if file.unprotected:
             kernel.conditions.note(messages.UNLEASED)
-        covering = f"{device.lun.name}//", f"{device.lun.name}/{device.part}/"
+        if device.has_strayed():
+            kernel.conditions.note(messages.RESIZED)
+        covering = f"{device.lun.name}//", f"{device.lun.name}/{device.part * (not device.has_strayed())}/"
         if own := [lease for key, lease in leases.items() if key.startswith(covering)]:
             file.unprotected = False
             self._promises.of_writer(kernel, file, own)
         elif not file.unprotected:
             world.wrong("no-lease", f"{kernel.boot_id} can write to {device.name}, and etcd has no lease for that")
+        if file.is_ungated:
+            return
         if f"{device.lun.name}/{device.part}" in self._etcd.records("clean/"):
             world.wrong("false-record", f"{kernel.boot_id} writes to {device.name}, and etcd calls it released cleanly")
         for other in self.kernels if not file.direct else ():
@@ -151,7 +160,7 @@ class Judges:
         inside = {str(boot_id) for _, boot_id in device.lun.array.inside} if device.lun else set()
         for boot_id in inside - {kernel.boot_id}:
             world.wrong("two-writers", f"{kernel.boot_id} uses {device.name}, and a write of {boot_id} can still land")
-        if device.outdated and device.writable() and not file.direct:
+        if device.outdated and device.writable() and not (file.direct or file.is_ungated):
             world.wrong("old-cache", f"{kernel.boot_id} uses {device.name} with blocks from before another's writes")
 
     def first_use(self, kernel: Kernel, lun: Lun) -> None:
@@ -192,8 +201,9 @@ class Judges:
             world.wrong("void-permit", f"{kernel.boot_id} has permitted a use of {device.name}, and its guard refuses")
 
     def refused_own_disk(self, kernel: Kernel, device: Device) -> None:
-        """A node that promises no silence may always open again what it writes to."""
-        excused = self._had(kernel, "kill-daemon", "restart", "older-use") or self._anywhere("migrate")
+        """A node that promises no silence may open again what it writes to, unless it is in use on two nodes."""
+        excused = self._had(kernel, "kill-daemon", "restart", "older-use", messages.CONFLICT)
+        excused |= self._anywhere("migrate")
         if self._setup.takeover == "none" and not (excused or device.gone):
             world.wrong("own-disk", f"{kernel.boot_id} writes to {device.name}, and cannot open it again")
 
@@ -218,6 +228,8 @@ class Judges:
             world.wrong("warning", f"{kernel.boot_id}: {text}")
         if "no reservation is used" in text:
             kernel.conditions.note("unreserved")
+        if text.startswith("IN USE ON TWO NODES"):
+            kernel.conditions.note(messages.CONFLICT)
 
     def _is_still_unreserved(self, kernel: Kernel, text: str) -> bool:
         """Tell whether a warning repeats one that was judged, about a lease that has lasted ever since."""

@@ -7,6 +7,7 @@ They are those of Linux 6.12. ``tests/simulation/test_kernel.py`` holds them aga
 from __future__ import annotations
 
 import errno
+import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -25,10 +26,13 @@ from tools.simulation.gate import Frame, Gate, Refused
 from tools.simulation.scheduler import Host, world
 from tools.simulation.tasks import Task
 
+_BLKPG = 0x1269
+_RESIZE = 3  # BLKPG_RESIZE_PARTITION
 _ADD_NEW_DISK = 0x40140921
 _ANONYMOUS = DevNum(0, 40)  # a btrfs has no device of its own
 _UNRESUMED = DevNum(253, 900)
 _TABLE_AT = 64  # in the memory of the caller
+_PLACE_AT = 128
 _IOCTL = 16  # the numbers of system calls
 _MOUNT = 165
 _SWAPON = 167
@@ -264,6 +268,21 @@ class Kernel:
             silence = self.gate.unanswered(disk) if doubted else 0
             reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.POOL, silence, cmd=_ADD_NEW_DISK, **fields))
         return self.claim(task, disk, "md0", reply if reply.nonce else None)  # the guard does not learn of a silence
+
+    def resize(self, task: Task, part: Device, size: int) -> None:
+        """Give a partition another size by BLKPG, with its disk open for reading (judge_partition() in places.h)."""
+        disk = part.whole
+        argument = bytes(_TABLE_AT) + struct.pack("=iii4xQ", _RESIZE, 0, 0, _PLACE_AT)
+        place = struct.pack("=qqi", part.start * 512, size * 512, int(part.part[1:]))
+        (task.proc / "mem").write_bytes(argument.ljust(_PLACE_AT, b"\0") + place)
+        if self.gate.enforces and self.gate.entry(disk).state != GuardState.UNGUARDED:
+            fields = {"dev": disk.dev.to_kernel(), "cmd": _BLKPG, "arg": _TABLE_AT}
+            reply = _permit(self.gate.ask(Frame(task, _IOCTL), Op.PARTITION, self.gate.unanswered(disk), **fields))
+            if reply.dev and not self.gate.usable(disk):
+                self._void_permit(self, disk)
+                raise Refused(errno.EBUSY)
+        part.size = size
+        self.machine.write(self.machine.dirs[part.name] / "size", f"{size}\n")
 
     def load_linear(self, task: Task, device: Device) -> File:
         """Load a table on a device. The map is never resumed, so it does not show."""

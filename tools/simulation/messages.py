@@ -13,7 +13,8 @@ from tools.simulation.kernel import Kernel
 AFTER_S = 45  # for so long after its end, a fault explains something
 _REPORT_S = 10  # the answer to a grant may be so late
 LAPSE = "lapse"  # this boot has lost its session, and has had a lease or a use ever since
-OUSTED = "ousted"  # after a lapse, it has a LUN open on which another boot has a lease
+CONFLICT = "conflict"  # it has reported a disk that is in use on two nodes
+OUSTED = "ousted"  # after a lapse or a boot with a stack, it has a LUN open on which another boot has a lease
 UNLEASED = "unleased"  # a use from before the installation has not had its lease yet
 SYSTEM = "system"  # the root filesystem lies on a shared LUN
 NO_SESSION = "no-session"
@@ -22,6 +23,7 @@ UNATTACHED = "unattached"  # the node does not see a LUN yet
 OTHER_CLUSTER = "other-cluster"  # the settings were changed to name one
 EDITED = "edited"  # a setting was changed that a reload does not apply
 REMAPPED = "remapped"  # the storage array has put another LUN behind a path
+RESIZED = "resized"  # a partition has another size in the kernel than in its table
 RESTORED = "restored"  # etcd has gone back in time
 ANYWHERE = "anywhere "  # before a cause that may be on another node
 THERE = "there "  # before a cause on the node whose name begins the warning
@@ -38,7 +40,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^the lease store: the lease store did not answer": _STORE,
     "a scan of all processes (takes longer|has not ruled out)": ("slow-look", *_HELD_UP),
     "this node was evicted, so its uses there are stopped": (LAPSE,),
-    "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition",),
+    "is kept: .* is (still claimed|not where the partition table)": (ANYWHERE + "repartition", RESIZED),
     "the settings name the cluster .*, but this node stays in": (OTHER_CLUSTER,),
     "^a reload does not apply|^the last session has a ttl": (EDITED,),
     "is not fenced, and not tried again": tuple(THERE + each for each in ("off", *_agents.FAULTS)),
@@ -69,7 +71,7 @@ _CAUSES: dict[str, tuple[str, ...]] = {
     "^IN USE WITHOUT A LEASE": ("older-use", LAPSE),
     "^IN USE ON TWO NODES": (ANYWHERE + OUSTED,),
     " is outdated: it ran here without a lease": (OUSTED,),
-    "^over: ": ("older-use", ANYWHERE + LAPSE),
+    "^over: ": ("older-use", ANYWHERE + LAPSE, ANYWHERE + OUSTED),
     "in use here on .*, has no lease": ("older-use", "grow", LAPSE),
     "^cannot save the last seen state of etcd .* holds the lock": (*_HELD_UP, "stop-keeper"),
 }
@@ -82,6 +84,7 @@ def causes(text: str) -> set[str]:
 def is_untrue(text: str, kernel: Kernel, boots: Collection[Kernel]) -> bool:
     """Tell whether the present moment contradicts a warning of ``kernel``. Then no cause excuses it."""
     used = [file for file in kernel.block.files if file.device.lun and not file.holder.startswith("dm-")]
+    used = [file for file in used if not file.reads]
     if text.startswith("IN USE ON TWO NODES"):
         both = (each for each in boots if each is kernel or each.node in text)
         return not any(each.conditions.had((OUSTED,), AFTER_S) for each in both)

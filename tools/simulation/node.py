@@ -133,11 +133,12 @@ class Node:
             self._off.enter_context(self.conditions.under(Fault("off", hits=1)))
             shutil.rmtree(self.boot.host.root)
 
-    def power_on(self) -> None:
+    def power_on(self, *, install: bool = True) -> None:
         if not self.boot.host.on:
             self._off.close()
             self.boot = Boot(self)
-            self.boot.install()
+            if install:
+                self.boot.install()
 
 
 class Boot:

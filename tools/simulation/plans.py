@@ -15,6 +15,7 @@ from typing import Any
 
 from tools.simulation import _acts, _agents, disks, network
 from tools.simulation._drills import LAPSES, RESTARTS, SILENCES, Drill
+from tools.simulation.episodes import EPISODES
 from tools.simulation.play import BLOWS, DELAYS, LOSSES, READY_S
 from tools.simulation.steps import Step
 from tools.simulation.storage import MIRRORS, STACKS, TAKEOVERS, Setup
@@ -37,6 +38,7 @@ class Plan:
     setup: Setup
     steps: tuple[Step, ...]
     drills: tuple[Drill, ...] = ()  # after the steps; that of an older use comes before them
+    episode: str = ""  # after the steps too
 
 
 def make(seed: int, **fixed: Any) -> Plan:
@@ -51,10 +53,14 @@ def make(seed: int, **fixed: Any) -> Plan:
         install_s=dice.choice((0, 1)),
         lio=bool(seed % 2),
     )
+    if seed % 10 in (9, 0):
+        name = list(EPISODES)[(seed - 1) // 10 % len(EPISODES)]
+        setup = replace(setup, stack=dice.choice(EPISODES[name].stacks), takeover=dice.choice(EPISODES[name].takeovers))
+        return Plan(seed, replace(setup, **{"nodes": 2, "ttl_s": 12, "install_s": 0, **fixed}), (), episode=name)
     agents = dice.choice(("", "by-hand", "on-demand"))
     setup = replace(setup, **fixed)
     setup = replace(setup, agents=fixed.get("agents", agents * (setup.takeover == "none")))
-    if seed % 10 not in range(1, 6):
+    if seed % 10 in (6, 7, 8):
         setup = replace(setup, **{"nodes": 2, "ttl_s": 12, "install_s": 1, **fixed})
         return Plan(seed, setup, tuple(_Scenes(dice, setup).only_starts()))
     drills = _drills(dice, setup)

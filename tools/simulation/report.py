@@ -12,6 +12,7 @@ from tools.simulation import (  # noqa: F401, for their stories
     _rare_stories,
     classes,
     drift,
+    episode_stories,
     mark_stories,
     mirror_stories,
     neighbour_stories,
@@ -41,7 +42,8 @@ def of_seeds(seeds: range, options: Namespace) -> int:
                 if result.complaints:
                     failed.append((plan, classes.worst(result.complaints)))
                 setup = plan.setup
-                title = f"seed {plan.seed} ({setup.nodes} nodes, {setup.stack}, takeover {setup.takeover})"
+                kind = plan.episode or f"{setup.nodes} nodes"
+                title = f"seed {plan.seed} ({kind}, {setup.stack}, takeover {setup.takeover})"
                 _show(title, result, trace=options.trace)
                 if failed and not options.keep_going:
                     break

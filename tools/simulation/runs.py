@@ -20,9 +20,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from tools.simulation import system
+from tools.simulation import _acts, system
 from tools.simulation._drills import hold_drill
 from tools.simulation._quiet import settle
+from tools.simulation.episodes import EPISODES
 from tools.simulation.plans import Plan
 from tools.simulation.play import play, use_free_disks
 from tools.simulation.scheduler import Host, Process, world
@@ -142,6 +143,12 @@ def story_of(plan: Plan) -> Callable[[Site], None]:
         play(site, plan.steps)
         world.say("plan", "the faults have ended")
         settle(site)
+        if _acts.restore_cuts(site):
+            settle(site)
+        if plan.episode:
+            EPISODES[plan.episode].play(site, world.dice(plan.episode))
+            site.counts["episodes"] += 1
+            settle(site)
         for drill in (drill for drill in plan.drills if not drill.older):
             hold_drill(site, drill)
         use_free_disks(site)

@@ -15,7 +15,8 @@ class Step(NamedTuple):
     at_s: float = 0.0
     size_s: float = 1.0  # of a delay; for a use, when its signal comes
     disk: int = 0
-    twist: str = ""  # of a use: "restart", "kill", "dirty", "mmp"; of mdadm: "pause", "half"; of a fault: its aim
+    # Of a use: "restart", "kill", "dirty", "mmp", "early". Of mdadm: "pause", "half". Of a fault: its aim.
+    twist: str = ""
     cue: str = ""  # from ``at_s`` on, it waits for this moment on ``cue_node``, and then for ``lag_s``
     cue_node: int = 0
     nth: int = 1  # it waits until the cue has come so often

@@ -34,9 +34,13 @@ _LABEL_S = 9.0  # nearly half of a caller's deadline
 
 
 class Use:
-    """One step, which begins at once, in a thread of its node. ``error``: its errno, once it has failed."""
+    """One step, which begins at once, in a thread of its node. ``error``: its errno, once it has failed.
 
-    def __init__(self, site: Site, step: Step) -> None:
+    ``device``: in place of the step's disk.
+    """
+
+    def __init__(self, site: Site, step: Step, device: Device | None = None) -> None:
+        self._device = device
         self._site = site
         self._step = step
         self._boot = site.nodes[step.node].boot
@@ -73,7 +77,7 @@ class Use:
             "repartition": self._sfdisk,
         }
         try:
-            self._need(self._is_covered(), "the product promises nothing yet")
+            self._need(self._step.twist == "early" or self._is_covered(), "the product promises nothing yet")
             self._say("...")
             self._kernel.conditions.note(self._step.what)
             if not self._kernel.gate.enforces:
@@ -110,7 +114,7 @@ class Use:
             yield task
 
     def _target(self) -> Device:
-        if device := self._block.target(self._site.luns, self._step.disk):
+        if device := self._device or self._block.target(self._site.luns, self._step.disk):
             return device
         raise OSError(errno.ENOENT, "its disk is gone")
 
@@ -121,6 +125,7 @@ class Use:
         self.began = True
         for file in (file for file in files if not file.writes):
             file.writes = True
+            file.early = self._step.twist == "early"
             self._judges.begins(self._kernel, file)
             if file.device.lun is not None and file.device.lun in self._free:
                 self._judges.first_use(self._kernel, file.device.lun)
@@ -201,7 +206,8 @@ class Use:
 
     def _mark(self, superblock: Superblock, *, mounted: bool) -> None:
         device = superblock.files[0].device
-        if len(superblock.mounts) == 1 and device.lun and device.writable():
+        is_ext4 = not superblock.files[0].early  # that is an XFS, whose writes beside a holder leave no flag to veto
+        if len(superblock.mounts) == 1 and device.lun and device.writable() and is_ext4:
             device.lun.mark_ext4(device.start, mounted=mounted)
 
     def _sfdisk(self) -> None:
