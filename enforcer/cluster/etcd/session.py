@@ -95,8 +95,7 @@ class EtcdSession:
             asked = clock()  # the answer may be old when this process gets to it
             found = await self._look()
             if found is None:
-                if await self._create() and self.facts:
-                    return self.facts
+                await self._create()
                 continue
             other, lease, created = found
             if other == self.holder:
@@ -175,9 +174,10 @@ class EtcdSession:
             records[0].create_revision,
         )
 
-    async def _create(self) -> bool:
+    async def _create(self) -> None:
+        """Write the node's record if there is none. Only the next read tells whether that has worked."""
         node, boot_id = self.holder.node, self.holder.boot_id
-        t0, has_failed = boot_ns(), bool(self._unused)
+        has_failed = bool(self._unused)
         lease, ttl_s = await self._ttl_lease()
         self.least_ttl_s = ttl_s if ttl_s > self._ttl_s else 0
         write = partial(
@@ -189,18 +189,10 @@ class EtcdSession:
         try:
             # A lost write looks like a slow one, and a fence agent waits only seconds for the session of a new boot.
             # Only one copy can succeed, and none outlives its TTL lease.
-            answer = await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
+            await first_answer([write] * _COPIES, _AGAIN_S, lambda _: False)
         except (StoreUnavailable, EtcdRefused):  # it refuses a copy whose TTL lease has ended meanwhile
             if has_failed:
                 raise  # an etcd that is full goes on answering all else, and the caller must learn why
-            return False  # perhaps it was written: the next look tells
-        if not answer.succeeded:
-            return False  # perhaps by another copy
-        if boot_ns() - t0 > _AGAIN_S * 1e9:
-            return False  # its deadline may be close already, so it is renewed before anybody relies on it
-        self._renewed_ns = t0
-        self.facts, self._unused = SessionFacts(lease, answer.revision, ttl_s), 0
-        return True
 
     async def _ttl_lease(self) -> tuple[int, int]:
         """Renew the TTL lease of the last try, or get a new one. Returns its id and its seconds.
@@ -215,6 +207,7 @@ class EtcdSession:
         return self._unused, ttl_s
 
     async def _attach(self, lease: int, created: int) -> SessionFacts:
+        """Renew the session of a record that was just read. So a new session has its whole ttl, however slow it was."""
         t0 = boot_ns()
         ttl_s = await self._etcd.lease_keepalive(lease, budget_s=CALL_S)
         self._renewed_ns = t0
