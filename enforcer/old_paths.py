@@ -134,6 +134,7 @@ OLD_CODE = {
     "umount.units": "_released.umount_units",
     "uses.answer": "_released.uses_answer",
     "uses.managers": "_released.uses_managers",
+    "workflow.disks.older_opens": "_released.older_opens",
 }
 
 _adding = threading.RLock()

@@ -17,16 +17,18 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from enforcer.model.escape import from_bytes
 from enforcer.model.files import ASK_THEIR_SERVER, cached_stat
 from enforcer.model.resource import DevNum
 from enforcer.storage import mounts, nodes
 from enforcer.storage.gate_questions import Claimant
+from enforcer.storage.mounts import Mount
 from enforcer.storage.sysfs import Unreadable, all_devices, children, device_dir, linked_devices, read_dev
 
 MOUNTED_AT = "mounted at "
@@ -60,6 +62,8 @@ class Usage:
     export: str = ""  # "LIO as iblock_0/lun"
     claimed: bool = False  # exclusively, and by none of the above
     written: bool = False  # the kernel has counted writes of none of the above, and the device is open ever since
+    # See read_again(). None of them waits for a disk.
+    _sources: list[Callable[[], Usage]] = field(default_factory=list, init=False, compare=False, repr=False)
 
     def sentence(self) -> str:
         """One clause for ``Device.in_use``: the plainest use that there is, or ""."""
@@ -76,6 +80,12 @@ class Usage:
         if self.written:
             return "written to by an unknown user"
         return "claimed by an unknown holder" if self.claimed else ""
+
+
+class _Descriptor(NamedTuple):
+    process: Path
+    number: str
+    mount_id: int
 
 
 class Stats:
@@ -115,38 +125,91 @@ def scan(
     """
     found: dict[DevNum, Usage] = {}
 
-    def usage(dev: DevNum) -> Usage:
-        return found.setdefault(dev, Usage())
+    def usage(dev: DevNum, source: Callable[[], Usage]) -> Usage:
+        entry = found.setdefault(dev, Usage())
+        entry._sources.append(source)
+        return entry
 
     claimed = _claimed(root, claimant)
     processes = _processes(root)
-    namespaces = _mounts_by_namespace(processes)
-    for mount in dict.fromkeys(each for table in namespaces.values() for each in table):
+    tables = _mount_tables(processes)
+    for mount, file in {each: file for file, table in tables.items() for each in table}.items():
         try:
             devices = mounts.block_devices(root, mount)
         except Unreadable:
             devices = (mount.dev,) if mount.dev.major else ()
         for dev in devices:
-            entry = usage(dev)
+            entry = usage(dev, partial(_mount_again, file, mount))
             entry.fstypes.add(mount.fstype)
             entry.read_only = mount.options.split(b",")[0] == b"ro"
             if mount.shown_target not in entry.mounted_at:
                 entry.mounted_at.append(mount.shown_target)
     try:
-        for path in mounts.swaps(root):
-            for dev in mounts.node(root, path):
-                usage(dev).swap = True
+        for dev in _swaps(root):
+            usage(dev, partial(_swap_again, root, dev)).swap = True
         for dev in all_devices(root):
             holders = _holders(root, dev)
             if holders:
-                usage(dev).holders = holders
+                usage(dev, partial(_holders_again, root, dev)).holders = holders
     except Unreadable:
         pass
     for dev, export in exported().items():
-        usage(dev).export = export
-    for dev, writer in _writers(processes, namespaces, stats or Stats()):
-        usage(dev).writers.append(writer)
-    return found | {dev: Usage(claimed=True) for dev in claimed - found.keys() if _stays_claimed(root, dev, claimant)}
+        usage(dev, partial(_export_again, exported, dev)).export = export
+    for dev, writer, descriptor in _writers(processes, tables, stats or Stats()):
+        usage(dev, partial(_writer_again, descriptor, dev, writer)).writers.append(writer)
+    for dev in claimed - found.keys():
+        if _stays_claimed(root, dev, claimant):
+            usage(dev, partial(_claim_again, root, dev, claimant)).claimed = True
+    return found
+
+
+def read_again(used: Usage) -> Iterator[Usage]:
+    """Yield what is left of a finding of :func:`scan`, for one descriptor, mount or list at a time. Never raises."""
+    return (read() for read in used._sources)
+
+
+def _mount_again(file: Path, mount: Mount) -> Usage:
+    """Parse only the line of one mount, because a node may have thousands."""
+    try:
+        line = re.search(rb"^%d .*" % mount.id, file.read_bytes(), re.MULTILINE)
+    except OSError:
+        return Usage()
+    same = (
+        each for each in mounts.parse(line[0] if line else b"") if (each.dev, each.source) == (mount.dev, mount.source)
+    )
+    return Usage([each.shown_target for each in same])
+
+
+def _swaps(root: Path) -> list[DevNum]:
+    return [dev for path in mounts.swaps(root) for dev in mounts.node(root, path)]
+
+
+def _swap_again(root: Path, dev: DevNum) -> Usage:
+    try:
+        return Usage(swap=dev in _swaps(root))
+    except Unreadable:
+        return Usage()
+
+
+def _holders_again(root: Path, dev: DevNum) -> Usage:
+    return Usage(holders=_holders(root, dev))
+
+
+def _export_again(exported: Callable[[], Mapping[DevNum, str]], dev: DevNum) -> Usage:
+    return Usage(export=exported().get(dev, ""))
+
+
+def _claim_again(root: Path, dev: DevNum, claimant: Callable[[DevNum], Claimant]) -> Usage:
+    return Usage(claimed=_stays_claimed(root, dev, claimant))
+
+
+def _writer_again(file: _Descriptor, dev: DevNum, writer: Writer) -> Usage:
+    """A file of another mount is not looked at, because its server may be dead."""
+    with contextlib.suppress(OSError):
+        same_mount = _mount_if_writable(None, f"{file.process}/fdinfo/{file.number}") == file.mount_id
+        if same_mount and nodes.number_of(cached_stat(f"{file.process}/fd/{file.number}")) == dev:
+            return Usage(writers=[writer])
+    return Usage()
 
 
 def _claimed(root: Path, claimant: Callable[[DevNum], Claimant]) -> set[DevNum]:
@@ -204,14 +267,16 @@ def _namespace(process: Path) -> str:
         return ""
 
 
-def _mounts_by_namespace(processes: list[Path]) -> dict[str, tuple[mounts.Mount, ...]]:
-    found: dict[str, tuple[mounts.Mount, ...]] = {}
+def _mount_tables(processes: list[Path]) -> dict[Path, tuple[Mount, ...]]:
+    """Read one ``mountinfo`` of each mount namespace."""
+    found: dict[Path, tuple[Mount, ...]] = {}
+    known = {""}
     for process in processes:
-        namespace = _namespace(process)
-        # A process that is just ending has an empty table; another one of the same namespace will have it
-        # all.
-        if namespace and not found.get(namespace):
-            found[namespace] = mounts.read(process / "mountinfo")
+        namespace, file = _namespace(process), process / "mountinfo"
+        # A process that is just ending has an empty table; another one of the same namespace will have it all.
+        if namespace not in known and (table := mounts.read(file)):
+            found[file] = table
+            known.add(namespace)
     return found
 
 
@@ -231,30 +296,30 @@ def _comm(process: Path) -> str:
 
 
 def _writers(
-    processes: list[Path], namespaces: Mapping[str, tuple[mounts.Mount, ...]], stats: Stats
-) -> list[tuple[DevNum, Writer]]:
+    processes: list[Path], tables: Mapping[Path, tuple[Mount, ...]], stats: Stats
+) -> list[tuple[DevNum, Writer, _Descriptor]]:
     """Find the processes that have a block device open for writing."""
-    types = {mount.id: mount.fstype for table in namespaces.values() for mount in table}
+    types = {mount.id: mount.fstype for table in tables.values() for mount in table}
     remote = {mount_id for mount_id, fstype in types.items() if fstype.startswith(ASK_THEIR_SERVER)}
     while True:
         silent = {each for each in stats.silent() if types.get(each[0]) not in _OF_NODES}
         passed_over = remote | {mount_id for mount_id, _ in silent}
         found = [
-            (dev, Writer(int(process.name), _comm(process)))
+            (dev, Writer(int(process.name), _comm(process)), file)
             for process in processes
-            for dev in _written_by(process, passed_over, stats)
+            for dev, file in _written_by(process, passed_over, stats).items()
         ]
         if silent <= stats.silent():  # otherwise a mount was only slow, and its files count
             return found
 
 
-def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> set[DevNum]:
-    """Block devices that a process has open for writing.
+def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> dict[DevNum, _Descriptor]:
+    """Find the block devices that a process has open for writing, and a descriptor of each.
 
     ``fdinfo`` (flags in octal, mnt_id: fs/proc/fd.c) is read first; it touches no filesystem. Only then is
     the file itself looked at, and never on the mounts that are ``passed_over``.
     """
-    found: set[DevNum] = set()
+    found: dict[DevNum, _Descriptor] = {}
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         # A node may have a million open files, so this loop does without pathlib and buffered files.
         infos = _despite_shortage(os.open, process / "fdinfo", os.O_RDONLY | os.O_DIRECTORY)
@@ -271,11 +336,11 @@ def _written_by(process: Path, passed_over: Collection[int], stats: Stats) -> se
             except OSError:
                 continue
             if dev is not None:
-                found.add(dev)
+                found.setdefault(dev, _Descriptor(process, name, mount_id))
     return found
 
 
-def _mount_if_writable(infos: int, name: str) -> int | None:
+def _mount_if_writable(infos: int | None, name: str) -> int | None:
     """Read the mount's id from an entry of ``fdinfo``. None if the file is only read. Raises OSError."""
     info = os.open(name, os.O_RDONLY, dir_fd=infos)
     try:

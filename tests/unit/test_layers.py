@@ -23,7 +23,16 @@ MAY = {
     "": {"old_paths"},
     "old_paths": {"old_names"},
     "old_names": set(),
-    "_released": {"model", "audit", "history", "storage", "uses", "umount", "_next_boot"},  # and no part may import it
+    "_released": {
+        "model",
+        "audit",
+        "history",
+        "storage",
+        "uses",
+        "umount",
+        "_next_boot",
+        "workflow",
+    },  # no part imports it
     "client": set(),
     "linux": set(),
     "model": set(),
@@ -129,10 +138,11 @@ FOLDERS = {
         "sanlock": {"etcd"},  # how facts and times are written
     },
     "workflow": {
+        "_evidence": set(),
         "_outdated": {"disks"},
-        "disks": set(),
+        "disks": {"_evidence"},
         "inspection": set(),
-        "leasing": {"disks", "reservations"},
+        "leasing": {"_evidence", "disks", "reservations"},
         "pools": {"disks", "leasing"},
         "preparing": set(),
         "requests": {"_outdated", "disks", "leasing", "pools", "preparing", "reservations", "volumes"},

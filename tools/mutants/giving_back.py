@@ -12,9 +12,9 @@ MUTANTS = (
     Mutant(
         "counted-file-hides-older",
         "A writer from before the counting keeps its lease when the counted files beside it are closed.",
-        "enforcer/workflow/leasing/uncounted_uses.py",
-        "if not sentences.get(dev)}",
-        "if dev not in uncounted}",
+        "enforcer/workflow/_evidence/scans.py",
+        "                unclear.add(dev)",
+        "                record.not_found(dev, began_ns)",
         "tests/vm/uses/test_older_writers.py::test_a_database_keeps_its_lease_when_its_connections_end",
     ),
     Mutant(
@@ -29,7 +29,7 @@ MUTANTS = (
         "unreserved-at-the-start",
         "A free LUN is reserved while the first look still runs.",
         "enforcer/workflow/reservations/lease_reservations.py",
-        "if not member.known or member.role not in (None, Role.IDLE):",
+        "if not self._devices.unseen or not member.known or member.role not in (None, Role.IDLE):",
         "if True:",
         "tests/unit/workflow/test_reserving_at_start.py::test_a_free_lun_is_reserved_although_multipath_has_its_paths_open",
     ),

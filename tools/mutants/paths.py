@@ -49,8 +49,8 @@ MUTANTS = (
         "older-holder-counts-as-dirty",
         "The open of an md array from before the gate leaves no dirty pages.",
         "enforcer/workflow/disks/device_uses.py",
-        "if not (note.mount or _is_past_cache(used)):",
-        "if not note.mount:",
+        "not (use.found.mounted_at or _is_past_cache(use.found)):",
+        "not use.found.mounted_at:",
         f"{OLDER_USES}::test_an_older_mirror_moves_although_a_program_reads_its_dead_half",
     ),
     Mutant(

@@ -9,6 +9,7 @@ import errno
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from enforcer.model.resource import DevNum
@@ -20,7 +21,7 @@ from enforcer.storage.vetoes.medium import SgIo
 from tools.rig import disks
 from tools.rig.array import ScsiPath
 from tools.rig.machine import naa, page83
-from tools.simulation.block import Device
+from tools.simulation.block import Device, File
 from tools.simulation.kernel import Kernel
 from tools.simulation.scheduler import sleep, world
 
@@ -85,19 +86,27 @@ class Disks(disks.Disks):
         sleep(before_s)
         found = defaultdict[DevNum, Usage](Usage)
         for file in self._block.files:
-            mounts = [mount for each in self._kernel.superblocks if file in each.files for mount in each.mounts]
-            if mounts:
-                found[file.device.dev].mounted_at += [mount.target for mount in mounts]
-                found[file.device.dev].fstypes.add(file.holder)
-            elif file.holder.startswith(("dm-", "md")):
-                found[file.device.dev].holders += (file.holder,)
-            elif file.pid:
-                found[file.device.dev].writers.append(Writer(file.pid, "dd"))
-            elif file.exclusive:
-                found[file.device.dev].claimed = True
+            if self._add_use(file, Usage()).sentence():
+                self._add_use(file, found[file.device.dev])._sources.append(partial(self._read_again, file))
         self._kernel.conditions.cue("seen")
         sleep(takes_s - before_s)
         return dict(found)
+
+    def _read_again(self, file: File) -> Usage:
+        return self._add_use(file, Usage()) if file in self._block.files else Usage()
+
+    def _add_use(self, file: File, used: Usage) -> Usage:
+        mounts = [mount for each in self._kernel.superblocks if file in each.files for mount in each.mounts]
+        if mounts:
+            used.mounted_at += [mount.target for mount in mounts]
+            used.fstypes.add(file.holder)
+        elif file.holder.startswith(("dm-", "md")):
+            used.holders += (file.holder,)
+        elif file.pid:
+            used.writers.append(Writer(file.pid, "dd"))
+        elif file.exclusive:
+            used.claimed = True
+        return used
 
 
 class _Open(OpenDisk):

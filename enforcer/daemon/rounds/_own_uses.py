@@ -135,10 +135,8 @@ class OwnUses:
 
     def _writes(self, device: Device) -> bool:
         devices, dev = self._devices, device.dev
-        if dev in self._unguarded and device.in_use and not device.system:
-            devices.forget_ended_uses([dev])  # no other part looks for the end of such a use
         if dev not in self._system or device.system == SWAP:
-            if not (dev in self._system or devices.uses.noted(dev) or any(self._leases.uses.writing(dev))):
+            if not (dev in self._system or devices.uses.older.seen_since(dev) or any(self._leases.uses.writing(dev))):
                 return False
             if devices.uses.older.is_closed(dev) or self._is_only_mapped(device) or devices.table.of_metadata(device):
                 return False

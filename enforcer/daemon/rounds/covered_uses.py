@@ -13,12 +13,14 @@ from functools import partial
 
 from enforcer.cluster.store import Telling
 from enforcer.daemon.rounds._own_uses import OwnUses
+from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Guarantee, HeldLease, Standing
 from enforcer.model.pools import Pool, is_pool, pools_in
 from enforcer.model.resource import LOOK_LOCAL, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.policy.engine import guards
 from enforcer.storage.system import SWAP
+from enforcer.workflow._evidence.scans import Scans
 from enforcer.workflow.current_policy import CurrentPolicy
 from enforcer.workflow.disks._stack_names import StackNames
 from enforcer.workflow.disks.devices import Devices
@@ -50,6 +52,10 @@ class CoveredUses:
         self._consent, self._conflicts, self._notice = consent, conflicts, notice
         self._pools = pools
         self._writers = writers
+        self._older = devices.uses.older
+        self._scans = Scans(self._older, leases.uses, devices.use_of)
+        self._refused_ns: dict[DevNum, int] = {}  # the first refusal of each use that is still refused
+        self._unproved: set[DevNum] = set()  # of those, the older uses that have not been seen since
         self._suspects: set[DevNum] = set()
         self.uncovered: set[DevNum] | None = None  # the last round has failed to lease these; None before the first
         self.has_asked = False  # for a lease, in that round
@@ -90,7 +96,7 @@ class CoveredUses:
             if dev in readers:
                 continue  # it writes nothing, so without a lease it is no conflict
             uncounted = bool(known.device.in_use)
-            if self._leases.covered(known.device):
+            if self._leases.covered(known.device) and dev not in self._unproved:
                 self._conflicts.leased(dev)
                 if uncounted and not uses.permitted(dev):
                     self._leases.mark_uncounted(known.device)
@@ -107,6 +113,8 @@ class CoveredUses:
                 if not await self._take(known):
                     uncovered.add(dev)
         self._suspects, self.uncovered = suspects, uncovered
+        self._refused_ns = {dev: at_ns for dev, at_ns in self._refused_ns.items() if dev in uncovered}
+        self._unproved &= uncovered
         if self._pools is not None:
             await self._pools.cover(self._conflicts)
         return not uncovered
@@ -131,6 +139,8 @@ class CoveredUses:
             return True
         if self._has_ended(device.dev):  # the store may have taken long
             return True
+        if not await self._outlasts_refusal(device.dev):
+            return False
         if denied.standing is Standing.ELSEWHERE and denied.blocking:
             self._conflicts.found(device, denied)
         else:
@@ -138,8 +148,16 @@ class CoveredUses:
         return False
 
     def _has_ended(self, dev: DevNum) -> bool:
-        self._devices.forget_ended_uses([dev])
-        return not (self._devices.uses.any_noted([dev]) or self._leases.uses.seems_used(dev))
+        return not (self._older.seen_since(dev) or self._leases.uses.seems_used(dev))
+
+    async def _outlasts_refusal(self, dev: DevNum) -> bool:
+        """Tell whether a use was seen after it was first refused its lease. An earlier finding is no conflict yet."""
+        since_ns = self._refused_ns.setdefault(dev, boot_ns())
+        if self._leases.uses.seems_used(dev) or self._older.seen_since(dev, since_ns) or await self._scans.confirm(dev):
+            self._unproved.discard(dev)
+        else:
+            self._unproved.add(dev)  # asked about again even with a lease, because the cluster manager has objected
+        return dev not in self._unproved
 
     def used(self) -> frozenset[ResourceId]:
         """Whatever is held here and in use, as the kernel counts."""

@@ -112,7 +112,7 @@ class Reconciler:
             now = await self._neighbours.look()  # of two nodes that publish at once, one sees what the other did
         if await self._neighbours.learn(now):
             self._uncounted.look_again()
-        if not await self._covered.cover(self._uncounted.unconfirmed):
+        if not await self._covered.cover():
             self._uncounted.look_again()  # what the kernel did not count ends unseen
         if self._covered.has_asked:
             await self._neighbours.withdraw_uses()

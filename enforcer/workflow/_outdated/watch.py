@@ -130,9 +130,9 @@ class OutdatedWatch:
         return held is not None and grips[held].hold is Hold.LIVE and not grips[held].reads
 
     def _may_run(self, dev: DevNum) -> bool:
-        """Tell, without reading a file, whether a device or one below it may have a use that is no reader."""
+        """Tell, without reading a disk, whether a device or one below it may have a use that is no reader."""
         uses, device = self._devices.uses, self._devices.known[dev].device
-        used = any(each in uses.older.doubted or uses.in_use(each) for each in (dev, *device.below))
+        used = any(uses.older.may_write(each) or uses.in_use(each) for each in (dev, *device.below))
         return (used or bool(device.in_use)) and self._tables.readers.get(dev.to_kernel()) is None
 
     async def _running_on(self, suspects: Collection[DevNum]) -> tuple[list[tuple[DevNum, Running]], bool]:

@@ -63,6 +63,7 @@ class Classifier:
         self._loading: set[DevNum] = set()  # maps that are given another table
         self.withheld: dict[DevNum, list[Callable[[], bool]]] = {}  # see Scanner.withhold
         self._coming: dict[DevNum, dict[int, Device]] = {}  # maps, by request, as a permitted table will make them
+        uses.older.listeners.append(self._follow_use)
 
     @property
     def gone(self) -> frozenset[DevNum]:
@@ -173,6 +174,9 @@ class Classifier:
     def note_use(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
         """Remember a use that began before enforcement did ("mounted at /srv"), or that it ended ("")."""
         self._uses.note(dev, sentence, used)
+        self._follow_use(dev)
+
+    def _follow_use(self, dev: DevNum) -> None:
         known = self._catalogue.known.get(dev)
         if known is not None and not self._uses.is_current(known.device):
             self.judge_anew(dev)
@@ -227,6 +231,7 @@ class Classifier:
         if self._uses.in_use(dev):
             self._gone.add(dev)
             self._table.delete(dev)
+            self._follow_use(dev)
         else:
             self.drop(dev)
 

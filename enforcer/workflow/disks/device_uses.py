@@ -5,32 +5,32 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import NamedTuple
 
 from enforcer.kernel.tables import Present, Tables
+from enforcer.model.clock import boot_ns
 from enforcer.model.resource import Device, DevNum
 from enforcer.storage.identity import Identities
 from enforcer.storage.lvm.commands import is_command
 from enforcer.storage.usage import Usage
+from enforcer.workflow._evidence.older_uses import OlderUses, State, Use
 from enforcer.workflow.disks.catalogue import Catalogue
-from enforcer.workflow.disks.older_opens import OlderOpens
 
 
-class _Note(NamedTuple):
-    sentence: str = ""
-    mount: bool = False
-    read_only: bool = False
-    only_mount: bool = False
-
-
-def _note_of_released_caller(sentence: str) -> _Note:
+def _usage_of_released_caller(sentence: str) -> Usage:
     """Programs for 0.3.0 give no ``Usage``, but only its sentence in the words of that version."""
-    return _Note(sentence, sentence.startswith("mounted at "), sentence.endswith(" (read-only)"))
+    mounted_at = [sentence] if sentence.startswith("mounted at ") else []
+    return Usage(mounted_at, read_only=sentence.endswith(" (read-only)"))
 
 
-def _is_past_cache(used: Usage | None) -> bool:
+def _is_past_cache(used: Usage) -> bool:
     """Tell whether only swap or stacked drivers such as md use a device. They send their writes straight to it."""
-    return used is not None and bool(used.holders or used.swap) and not (used.writers or used.export)
+    return bool(used.holders or used.swap) and not (used.writers or used.export)
+
+
+def _fields(use: Use | None) -> tuple[str, bool, bool]:
+    """Return ``in_use``, ``used_by_mount`` and ``used_read_only`` of a device with this use."""
+    mount = use is not None and bool(use.found.mounted_at)
+    return (use.sentence, mount, mount and use.found.read_only) if use else ("", False, False)
 
 
 class DeviceUses:
@@ -40,61 +40,56 @@ class DeviceUses:
         self._catalogue = catalogue
         self._tables = tables
         self._identities = identities
-        self._adopted: dict[DevNum, _Note] = {}
-        self.unseen = False  # no look at all processes has ended, so each doubted device may be in use
-        self.older = OlderOpens(catalogue)
+        self.unseen = False  # the first scan of all processes has not ended
+        self.older = OlderUses(catalogue.known, catalogue.above)
+        self.older.listeners.append(self._note_unwritten)
 
     def note(self, dev: DevNum, sentence: str, used: Usage | None = None) -> None:
-        """Remember the uncounted use ``used``, or that it ended (""). The caller judges the device again."""
-        if not sentence:
-            self._adopted.pop(dev, None)
-            return
-        if used is None:
-            note = _note_of_released_caller(sentence)
+        """Take the caller's word for the uncounted use ``used``, or that it ended (""). It judges the device again."""
+        if sentence:
+            self.older.seen(dev, Use(sentence, used or _usage_of_released_caller(sentence), lasting=True), boot_ns())
         else:
-            mount = bool(used.mounted_at)
-            note = _Note(sentence, mount, mount and used.read_only, mount and not (used.writers or used.export))
-        self._adopted[dev] = note
-        if not (note.mount or _is_past_cache(used)):  # the kernel will not see what its close leaves in the cache
+            self.older.ended(dev)
+
+    def _note_unwritten(self, dev: DevNum) -> None:
+        """The kernel will not see what the close of an older use leaves in the cache."""
+        use = self.older.use(dev)
+        if use is not None and not (use.found.mounted_at or _is_past_cache(use.found)):
             self._tables.unwritten.put(dev.to_kernel(), Present())
 
     def noted(self, dev: DevNum) -> str:
         """The sentence that was noted for a device, or ""."""
-        return self._adopted[dev].sentence if dev in self._adopted else ""
+        return _fields(self.older.use(dev))[0]
 
     def is_only_mount(self, dev: DevNum) -> bool:
         """Tell whether the noted use is a mount and nothing else."""
-        return self._adopted.get(dev, _Note()).only_mount
+        use = self.older.use(dev)
+        return use is not None and bool(use.found.mounted_at) and not (use.found.writers or use.found.export)
 
     def with_note(self, device: Device) -> Device:
         """Return the device with the use that was noted for it, if there is one."""
-        note = self._adopted.get(device.dev)
-        if note is None:
-            return device
-        return replace(device, in_use=note.sentence, used_by_mount=note.mount, used_read_only=note.read_only)
+        sentence, mount, read_only = _fields(self.older.use(device.dev))
+        return replace(device, in_use=sentence, used_by_mount=mount, used_read_only=read_only) if sentence else device
 
     def is_current(self, device: Device) -> bool:
         """Tell whether the device has the use that is noted for it now, and no other."""
-        note = self._adopted.get(device.dev, _Note())
-        return (device.in_use, device.used_by_mount, device.used_read_only) == note[:3]
+        return (device.in_use, device.used_by_mount, device.used_read_only) == _fields(self.older.use(device.dev))
 
     def all_noted(self) -> set[DevNum]:
         """The devices that have a note, also those that are not known."""
-        return set(self._adopted)
+        return self.older.all_in(State.SEEN)
 
     def in_use(self, dev: DevNum) -> bool:
         """True if a use of the device was noted, or the kernel counts one."""
         counts = self._tables.ledger.get(dev.to_kernel())
-        return dev in self._adopted or (counts is not None and (counts.uses > 0 or counts.inflight > 0))
+        return self.older.use(dev) is not None or (counts is not None and (counts.uses > 0 or counts.inflight > 0))
 
     def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
-        """True if one of them was in use, uncounted, when the whole machine was last looked at, or may have been."""
+        """Tell whether one of them has an older use, or may have one by a user who has no counted file."""
         devices = list(devices)
         if self.unseen and not (devices and self.older.begun):
             return True  # the kernel cannot be asked
-        if self.unseen and any(map(self.older.may_be_used, devices)):
-            return True
-        return self.any_noted(devices)
+        return any(self.older.state(dev) in (State.UNKNOWN, State.SEEN) for dev in devices)
 
     def any_noted(self, devices: Iterable[DevNum]) -> bool:
         """Tell whether an uncounted use of one of them is known."""

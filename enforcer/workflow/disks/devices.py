@@ -162,9 +162,9 @@ class Devices:
         self.classifier.note_use(dev, sentence, used)
 
     def forget_ended_uses(self, devices: Iterable[DevNum]) -> None:
-        """Drop the note of each use whose device is closed by now. The look that has found it may be old."""
-        for dev in filter(self.uses.older.is_closed, filter(self.uses.noted, devices)):
-            self.note_use(dev, "")
+        """Drop the note of each use whose device is closed by now, as each question to the record does."""
+        for dev in tuple(devices):
+            self.uses.older.state(dev)
 
     def expect(self, request: int, coming: Device) -> None:
         self.classifier.expect(request, coming)

@@ -37,6 +37,7 @@ from enforcer.storage.pools import btrfs
 from enforcer.storage.stack import read_layer
 from enforcer.storage.sysfs import Unreadable
 from enforcer.storage.usage import Usage
+from enforcer.workflow._evidence.scans import Scans
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.known import Known
@@ -260,6 +261,7 @@ class Vacancy:
 
     def __init__(self, devices: Devices, uses: Uses, disks: DiskAccess) -> None:
         self._devices, self._uses, self._disks = devices, uses, disks
+        self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self.gone = GoneDisks(devices, uses, disks)
 
     def lost_in_use(self) -> bool:
@@ -269,7 +271,7 @@ class Vacancy:
     def lost(self) -> Kept | None:
         """Find such a map. Any lease of the daemon before this one may be for it."""
         for dev in self._devices.lost():
-            if self._uses.busy(dev) or self._devices.used_uncounted([dev]) or self._devices.uses.older.may_be_used(dev):
+            if self._uses.busy(dev) or self._may_write([dev]):
                 return Kept(Cause.UNKNOWN_LUN, f"{self._name(dev)} is in use, and nobody can tell its LUN")
         return None
 
@@ -285,23 +287,16 @@ class Vacancy:
         if self._devices.unseen:
             # An older use of the whole disk has no lease yet, and its reservation could not end.
             devices += [lower for dev in devices for lower in self._devices.known[dev].device.below]
-        return self._devices.used_uncounted(devices) or any(map(self._devices.uses.older.may_be_used, devices))
+        return self._may_write(devices)
+
+    def _may_write(self, devices: list[DevNum]) -> bool:
+        return any(map(self._devices.uses.older.may_write, devices)) or self._devices.used_uncounted(devices)
 
     async def used_uncounted(self, devices: Iterable[DevNum]) -> bool:
         """Tell whether a new look at the whole machine shows a use of one of them. That may take minutes."""
-        found: Seen = await self._disks.looks.fresh()
-        doubted = self._devices.uses.older.doubted
+        scan = await self._scans.run(self._disks, list(devices))
         self._devices.unseen &= self._devices.uses.older.begun  # that ends when the uses of all devices are noted
-        used = False
-        for dev in devices:
-            sentence = await asyncio.to_thread(self._devices.use_of, dev, found[dev]) if dev in found else ""
-            used |= bool(sentence)
-            if not sentence:
-                doubted.discard(dev)
-            hidden = dev in doubted and not self._uses.busy(dev)  # by counted files, until now
-            if not sentence or hidden or self._devices.uses.noted(dev):  # a remount changes the sentence
-                self._devices.note_use(dev, sentence, found.get(dev))
-        return used or await self.gone.may_still_write(found)
+        return bool(scan.used) or await self.gone.may_still_write(scan.found)
 
     async def sure(
         self, resource: ResourceId, devices: Iterable[DevNum], held: Container[ResourceId], wrote: bool

@@ -101,7 +101,7 @@ class UnleasedWriters:
             self._disks.written.add(device.dev)
             used = Usage(written=True)
             self._devices.note_use(device.dev, used.sentence(), used)
-        self._older.doubted.add(device.dev)
+        self._older.suspect(device.dev, written=True)
         self._uncounted.look_again()
 
     def _check_opens(self, resource: ResourceId) -> None:
@@ -110,4 +110,5 @@ class UnleasedWriters:
             device = self._devices.known[dev].device
             if not self._devices.table.covering(device) and self._older.is_open_for_itself(dev):
                 self._searched.add(dev)
+                self._older.suspect(dev, written=False)
                 self._uncounted.look_again()

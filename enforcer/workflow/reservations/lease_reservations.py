@@ -404,14 +404,14 @@ class Reservations:
         if any(map(self._used, lost)):
             return True
         numbers = [*lost, *(each.dev for each in devices)]
-        self._devices.forget_ended_uses([each.dev for each in devices if each.in_use])
         if not self._devices.used_uncounted(numbers):
-            return self._devices.uses.older.any_hidden(numbers)
-        if not member.known or member.role not in (None, Role.IDLE):
+            return False
+        if not self._devices.unseen or not member.known or member.role not in (None, Role.IDLE):
             return True
         # The first look may take minutes, and a use that begins without a reservation never gets one. This boot has
         # not written under a key here, so the kernel's own count of openers is enough.
-        return self._devices.uses.any_noted(numbers) or self._devices.uses.older.any_open(numbers)
+        older = self._devices.uses.older
+        return any(older.seen_since(dev) or (older.may_write(dev) and older.is_open_for_itself(dev)) for dev in numbers)
 
     def _names(self, lun: str) -> set[str]:
         """All names that the settings may have for it: a disk that an administrator has named has its WWN besides."""
@@ -445,8 +445,6 @@ async def _if_evicted(member: Membership, in_use: bool) -> Denied | None:
             entry = await _read_entry(member)
         except EnforcerError as error:
             return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
-        if in_use and not member.in_use():
-            return Denied(Standing.UNKNOWN, f"{lun}: its use has ended meanwhile", remedy="try again")
     if entry is not None and entry.deposed and member.in_use():
         return Denied(Standing.UNKNOWN, f"{lun}: {DEPOSED}", remedy=f"umount it here; enforcer uses {quote(lun)}")
     return None

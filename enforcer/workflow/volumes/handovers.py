@@ -220,7 +220,7 @@ class Handovers:
     def _counted(self, resources: Collection[ResourceId]) -> bool:
         """False if a use of these may have begun before the kernel counted."""
         devices = [dev for r in resources for dev in self._devices.counted_for(r)]
-        return not (self._devices.uses.older.any_hidden(devices) or self._devices.used_uncounted(devices))
+        return not self._devices.used_uncounted(devices)
 
     async def _writers(self, resources: Collection[ResourceId]) -> dict[DevNum, set[int]]:
         """Of these resources all; of others at least the counted ones. Raises TimeoutError."""

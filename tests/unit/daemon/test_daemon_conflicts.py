@@ -74,7 +74,7 @@ def closing_during_each_look(node: Node, monkeypatch: pytest.MonkeyPatch, *, end
     """A counted file of the disk is closed while the look goes on. ``ends``: it was the use that the look has seen."""
 
     def uses() -> dict:
-        found, key = dict(node.used), SECOND.to_kernel()
+        found, key = node.found(), SECOND.to_kernel()
         node.tables.ledger[key] = abi.Ledger(opened=node.leases.uses.closed(SECOND) + 1)
         if ends:
             node.used.clear()
@@ -98,7 +98,16 @@ def test_files_that_are_closed_all_the_time_hide_no_real_use(turn: Turn, monkeyp
     turn.node.store.hold(B)
     closing_during_each_look(turn.node, monkeypatch, ends=False)
     run(turn.go())
-    assert turn.node.devices.used_uncounted([SECOND]), "it would keep a lease from the first look on"
+    assert turn.kinds == ["conflict"]
+
+
+def test_a_use_that_cannot_be_read_again_is_a_conflict_once_a_later_scan_has_seen_it(turn: Turn, monkeypatch) -> None:
+    turn.view = Pacemaker()
+    turn.node.used[SECOND] = MOUNTED
+    turn.start()
+    monkeypatch.setattr(turn.node.disks, "uses", lambda: dict(turn.node.used))
+    run(turn.go())
+    assert B in turn.node.store.ours() and turn.kinds == []
     run(turn.go())
     assert turn.kinds == ["conflict"]
 
@@ -119,8 +128,8 @@ def test_a_second_use_that_only_the_cluster_manager_knows_of_is_told(
     """The store knows no holder of it, so there is nobody to tell through the board: here it is said all the same."""
 
     turn.view = Pacemaker()
-    turn.start()
     turn.node.used[SECOND] = MOUNTED
+    turn.start()
     run(turn.go(3))
     said = "sdb is mounted at /srv here, and Pacemaker runs fs on node-2"
     assert turn.notices == [("conflict", said)] and turn.conflicts.warnings == [said]
@@ -129,8 +138,8 @@ def test_a_second_use_that_only_the_cluster_manager_knows_of_is_told(
 
 def test_the_warning_of_a_use_without_a_lease_ends_with_that_use(turn: Turn) -> None:
     turn.view = Pacemaker()
-    turn.start()
     turn.node.used[SECOND] = MOUNTED
+    turn.start()
     run(turn.go(3))
     turn.node.used.clear()
     turn.uncounted.look_again()  # in the daemon, the release looks

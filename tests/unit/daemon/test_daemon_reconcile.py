@@ -101,8 +101,8 @@ def test_the_lease_of_a_disk_that_was_pulled_out_is_given_back_after_its_last_us
         assert B in node.store.ours()
         node.count(SECOND)
         node.used.clear()
+        node.leases.use_ended(SECOND)
         node.pass_s(20)
-        turn.uncounted.look_again()
         await turn.go()
         await node.leases.release_unused()
         assert not node.store.ours() and SECOND not in node.devices.known
@@ -245,10 +245,10 @@ def test_a_conflict_is_said_once(turn: Round) -> None:
 
 def test_a_conflict_reaches_whoever_shows_it(turn: Round) -> None:
     async def scenario() -> None:
+        turn.node.used[SECOND] = MOUNTED
         turn.start()
         shown = turn.conflicts.warnings  # as the verbs get it
         turn.node.store.hold(B)
-        turn.node.used[SECOND] = MOUNTED
         await turn.go()
         assert len(shown) == 1
 

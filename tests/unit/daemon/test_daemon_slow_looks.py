@@ -25,7 +25,7 @@ class SlowLooks:
         monkeypatch.setattr(node.disks, "uses", self.uses)
 
     def uses(self) -> dict[DevNum, Usage]:
-        found = dict(self.node.used)
+        found = self.node.found()
         self.begun += 1
         self.over.wait(HANG_S)
         return found
@@ -58,8 +58,8 @@ def test_leases_are_given_back_once_one_look_has_ended(turn: Round, looks: SlowL
     async def scenario() -> None:
         turn.node.openers[PART] = 1
         turn.start()
-        await slow_look(turn, looks)
         assert turn.node.devices.used_uncounted([PART]), "nobody knows yet"
+        await slow_look(turn, looks)
         await turn.uncounted.find()
         turn.uncounted.look_again()
         await slow_look(turn, looks)
@@ -72,9 +72,7 @@ def test_leases_are_given_back_once_one_look_has_ended(turn: Round, looks: SlowL
 def test_they_come_to_an_end(turn: Round, looks: SlowLooks) -> None:
     async def scenario() -> None:
         turn.node.used[SECOND] = MOUNTED
-        await slow_look(turn, looks)
-        await turn.uncounted.find()
-        assert turn.uncounted.wanted, "it may be over by now"
+        turn.start()
         await slow_look(turn, looks)
         await turn.uncounted.find()
         assert not turn.uncounted.wanted and turn.node.devices.used_uncounted([SECOND])
@@ -90,6 +88,7 @@ def test_a_mount_of_a_disk_that_went_during_a_look_is_no_use_of_the_next_disk_wi
     async def scenario() -> None:
         node, device = turn.node, turn.node.devices.known[SECOND].device
         node.used[SECOND] = MOUNTED
+        turn.start()
         await slow_look(turn, looks)
         del node.used[SECOND]
         node.devices.forget(SECOND)

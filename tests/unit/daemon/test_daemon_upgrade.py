@@ -111,6 +111,7 @@ def test_a_filesystem_that_is_mounted_during_the_upgrade_is_covered_at_every_mom
         node.store.seen = (other,)
         node.store.hold(OLD_SDA, ME)  # by the daemon of the released version
         node.used[SDA] = Usage(mounted_at=["/srv"])
+        turn.start()
         gaps = []
 
         async def look(call: str) -> None:
@@ -140,6 +141,7 @@ def test_a_drbd_volume_that_is_mounted_during_the_upgrade_stays_mounted_under_it
         below = ResourceId("scsi-ACME_DISK_DISK-1")
         turn.node.store.hold(below, ME)  # all that the released version leased for it
         turn.node.used[DRBD] = Usage(mounted_at=["/srv"])
+        turn.start()
         await turn.go()
         assert turn.node.store.ours().keys() == {below, ResourceId("drbd-r0_0")}
         assert turn.node.state(DRBD) is GuardState.LIVE and turn.conflicts.warnings == []

@@ -193,6 +193,40 @@ def test_an_open_for_writing_is_a_use_and_one_for_reading_is_not(san: Machine, m
     assert DevNum(8, 48) not in found, "on a filesystem that would ask its server"
 
 
+@pytest.mark.parametrize("change", ["closed", "only reads", "another disk", "another mount"])
+def test_a_finding_is_read_again_from_its_own_descriptor(
+    san: Machine, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    nodes_for(san, monkeypatch, sda="8:0", sdc="8:32")
+    one = process(san, 7, "1", line(30, "0:5", "/dev", "devtmpfs", "dev"), comm="dd")
+
+    def reopen(name: str, flags: str = "02", mount: int = 30) -> None:
+        (one / "fd/3").unlink(missing_ok=True)
+        (one / "fd/3").symlink_to(san.root / "dev" / name)
+        san.write(one / "fdinfo/3", f"flags:\t{flags}\nmnt_id:\t{mount}\n")
+
+    reopen("sda")
+    used = usage.scan(san.root)[DevNum(8, 0)]
+    assert list(usage.read_again(used)) == [used]
+    {
+        "closed": (one / "fdinfo/3").unlink,
+        "only reads": lambda: reopen("sda", flags="00"),
+        "another disk": lambda: reopen("sdc"),
+        "another mount": lambda: reopen("sda", mount=31),
+    }[change]()
+    assert list(usage.read_again(used)) == [usage.Usage()]
+
+
+def test_a_mount_whose_id_went_to_another_mount_is_not_found_again(san: Machine) -> None:
+    one = process(
+        san, 1, "1", line(120, "8:2", "/", "ext4", "/dev/sda2") + line(20, "8:1", "/srv", "ext4", "/dev/sda1")
+    )
+    used = usage.scan(san.root)[DevNum(8, 1)]
+    assert [each.sentence() for each in usage.read_again(used)] == ["mounted at /srv"]
+    san.write(one / "mountinfo", line(20, "0:40", "/srv", "tmpfs", "none"))
+    assert list(usage.read_again(used)) == [usage.Usage()]
+
+
 @pytest.mark.parametrize("good_calls", range(4))
 def test_a_shortage_of_descriptors_hides_no_writer(
     san: Machine, monkeypatch: pytest.MonkeyPatch, good_calls: int

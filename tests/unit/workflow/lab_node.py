@@ -220,7 +220,7 @@ class NodeDisks(LabDisks):
 
     def uses(self) -> dict[DevNum, Usage]:
         self.node.scans += 1
-        return dict(self.node.used)
+        return self.node.found()
 
 
 @dataclass
@@ -311,6 +311,13 @@ class Node:
         if hasattr(self, "devices"):
             self.devices.classify(device.dev)
         return device
+
+    def found(self) -> dict[DevNum, Usage]:
+        """Return the uses of this moment as a scan does, so that each can be read again."""
+        found = {dev: replace(used) for dev, used in self.used.items()}
+        for dev, used in found.items():
+            used._sources.append(lambda dev=dev: self.used.get(dev, Usage()))
+        return found
 
     def entry(self, dev: DevNum) -> Any:
         return self.tables.guard.get(dev.to_kernel())

@@ -144,13 +144,11 @@ class Machine:
         self.devices: Any = SimpleNamespace(
             on_lun=lambda _: self.all_devices(),
             beside_volumes=lambda _: self.all_devices(),
-            forget_ended_uses=lambda _: None,
             luns=lambda: frozenset({LUN.lun, "of-others"}),
             watched=lambda _: False,
             lost=list,
             unseen=False,
             used_uncounted=lambda _: False,
-            uses=SimpleNamespace(older=SimpleNamespace(any_hidden=lambda _: False)),
             others=SimpleNamespace(neighbours=self.neighbours),
             classifier=SimpleNamespace(is_loading=lambda _: False),
         )

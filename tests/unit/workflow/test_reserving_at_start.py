@@ -22,6 +22,7 @@ def looks_slowly(machine, opened):
     node.devices.uses.older.begin(lambda dev: dev in opened)
     node.devices.unseen = True
     machine.start()
+    machine.devices.unseen = True
     machine.devices.uses = node.devices.uses
     machine.devices.used_uncounted = node.devices.used_uncounted
 

@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: GPL-2.0-or-later
+"""Reports what scans of all processes find to the record of older uses, and reads single findings again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from typing import NamedTuple, Protocol
+
+from enforcer.model.clock import boot_ns
+from enforcer.model.resource import DevNum
+from enforcer.storage.disk_access import DiskAccess
+from enforcer.storage.usage import Usage, read_again
+from enforcer.workflow._evidence.older_uses import OlderUses, State, Use
+from enforcer.workflow.portions import in_portions
+
+
+class Counts(Protocol):
+    """The kernel's counts, as ``disks/use_counts.py`` reads them."""
+
+    def of(self, dev: DevNum) -> tuple[int, int]: ...
+
+    def permitted(self, dev: DevNum) -> int: ...
+
+    def closed(self, dev: DevNum) -> int: ...
+
+    def writers(self) -> dict[DevNum, set[int]]: ...
+
+
+class Scan(NamedTuple):
+    """The result of a scan, for the devices that it has reported."""
+
+    found: Mapping[DevNum, Usage]  # on the whole node
+    used: set[DevNum]  # also by counted files
+    unsettled: bool  # another scan may tell more
+
+
+class Scans:
+    """It keeps no state. ``use_of(dev, usage)`` describes what of a finding is a use, and is not for the loop."""
+
+    def __init__(self, record: OlderUses, counts: Counts, use_of: Callable[[DevNum, Usage], str]) -> None:
+        self._record = record
+        self._counts = counts
+        self._use_of = use_of
+
+    async def run(self, disks: DiskAccess, devices: Collection[DevNum] | None = None) -> Scan:
+        """Scan all processes, and report these devices, or all. That may take minutes."""
+        record, counted = self._record, tuple(self._record.known if devices is None else devices)
+        closed = await asyncio.to_thread(lambda: {dev: self._counts.closed(dev) for dev in counted})
+        began_ns = boot_ns()
+        found = await disks.looks.fresh()
+        if devices is None:  # the record of a disk that has gone must not wait for the next disk with that number
+            devices = record.all_in(State.UNKNOWN, State.HIDDEN, State.SEEN).union(found)
+        used, unclear, unsettled = set[DevNum](), set[DevNum](), False
+        async for dev in in_portions(devices):
+            sentence = await asyncio.to_thread(self._use_of, dev, found[dev]) if dev in found else ""
+            if not sentence:
+                record.not_found(dev, began_ns)
+                continue
+            used.add(dev)
+            if dev not in record.known and not disks.exists(dev):
+                continue  # a mount may outlast its disk
+            use, is_new = Use(sentence, found[dev], found[dev].written), record.use(dev) is None
+            if not self._may_be_counted(dev, use.found, closed.get(dev, 0)):
+                record.seen(dev, use, began_ns)
+                unsettled |= is_new and not await self.confirm(dev) and record.may_write(dev)
+            elif self._counts.permitted(dev):
+                unclear.add(dev)
+            elif record.state(dev) is not State.CLOSED and not await self._read_again(dev, use):
+                record.unclear(dev, began_ns, only_counted=False)
+                unsettled = True
+        writers = self._counts.writers() if unclear & record.all_in(State.UNKNOWN, State.HIDDEN) else {}
+        for dev in unclear:
+            record.unclear(dev, began_ns, only_counted=_users(found[dev]) <= writers.get(dev, set()))
+        return Scan(found, used, unsettled)
+
+    async def confirm(self, dev: DevNum) -> bool:
+        """Tell whether the use that was seen on a device goes on now, and note that. It needs no scan."""
+        use = self._record.use(dev) if self._record.seen_since(dev) else None
+        return use is not None and (use.lasting or await self._read_again(dev, use))
+
+    async def _read_again(self, dev: DevNum, use: Use) -> bool:
+        """Read the descriptors, mounts and holders of a finding. A miss proves nothing, because a use can move."""
+        began_ns, closed = boot_ns(), self._counts.closed(dev)
+
+        def first_left() -> Usage | None:
+            return next((now for now in read_again(use.found) if self._use_of(dev, now)), None)
+
+        left = await asyncio.to_thread(first_left)
+        if left is None or self._may_be_counted(dev, left, closed):
+            return False
+        self._record.seen(dev, use, began_ns)
+        return self._record.seen_since(dev, began_ns)
+
+    def _may_be_counted(self, dev: DevNum, used: Usage, closed_before: int) -> bool:
+        """Tell whether a counted file, which is open or has been closed meanwhile, may explain a finding."""
+        if used.export:
+            return False  # it may hold no claim, so nothing else would keep its lease after the counted files
+        waits = used.claimed and self._counts.of(dev)[0] > 0  # btrfs claims its members before it has a verdict
+        return waits or self._counts.permitted(dev) > 0 or self._counts.closed(dev) != closed_before
+
+
+def _users(used: Usage) -> set[int]:
+    """List the processes of a use, and 0 for the kernel, as ``Counts.writers`` does."""
+    in_kernel = used.mounted_at or used.swap or used.holders or used.claimed
+    return {writer.pid for writer in used.writers} | ({0} if in_kernel else set())
