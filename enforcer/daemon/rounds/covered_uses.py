@@ -16,7 +16,7 @@ from enforcer.daemon.rounds._own_uses import OwnUses
 from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Guarantee, HeldLease, Standing
 from enforcer.model.pools import Pool, is_pool, pools_in
-from enforcer.model.resource import LOOK_LOCAL, DevNum, ResourceId
+from enforcer.model.resource import LOOK_LOCAL, Device, DevNum, ResourceId
 from enforcer.model.volumes import is_change
 from enforcer.policy.engine import guards
 from enforcer.storage.system import SWAP
@@ -99,7 +99,7 @@ class CoveredUses:
             if self._leases.covered(known.device) and dev not in self._unproved:
                 self._conflicts.leased(dev)
                 if uncounted and not uses.permitted(dev):
-                    self._leases.mark_uncounted(known.device)
+                    await self._keep_for(known.device)
             elif uncounted or (uses.seems_used(dev) and not self._devices.table.of_metadata(known.device)):
                 suspects.add(dev)
                 uses.write_off_closed(dev)
@@ -122,6 +122,12 @@ class CoveredUses:
     async def settle(self, now: Telling) -> None:
         """After each look: tell the other nodes of conflicts, and hear of theirs. Raises StoreUnavailable."""
         await self._conflicts.settle({lease.resource for lease, _ in self._leases.held()}, now)
+
+    async def _keep_for(self, device: Device) -> None:
+        """Keep the leases of an older use. If they are not usable yet, read the use again, which may prove it."""
+        if any(held.stale for held in filter(None, map(self._leases.of, device.resources))):
+            await self._scans.writer_now(device.dev)
+        self._leases.mark_uncounted(device)
 
     async def _take(self, known: Known) -> bool:
         """True if it is leased now, or needs no lease any more."""

@@ -12,7 +12,10 @@ from enforcer.model.resource import DevNum
 from enforcer.storage.disk_access import DiskAccess
 from enforcer.storage.usage import Usage, read_again
 from enforcer.workflow._evidence.older_uses import OlderUses, State, Use
+from enforcer.workflow._evidence.proofs import InUse
 from enforcer.workflow.portions import in_portions
+
+_POLL_S = 0.25
 
 
 class Counts(Protocol):
@@ -21,6 +24,8 @@ class Counts(Protocol):
     def of(self, dev: DevNum) -> tuple[int, int]: ...
 
     def permitted(self, dev: DevNum) -> int: ...
+
+    def writing(self, dev: DevNum) -> tuple[int, int]: ...
 
     def closed(self, dev: DevNum) -> int: ...
 
@@ -78,6 +83,45 @@ class Scans:
         """Tell whether the use that was seen on a device goes on now, and note that. It needs no scan."""
         use = self._record.use(dev) if self._record.seen_since(dev) else None
         return use is not None and (use.lasting or await self._read_again(dev, use))
+
+    def writer(self, dev: DevNum) -> InUse:
+        """Tell when this node was last seen to use a device for writing.
+
+        A count of an open inside the kernel may be left over, and a reader may keep a device open after an unknown user
+        has gone. Neither proves anything, and a read-only mount leaves no mark.
+        """
+        if self._counts.writing(dev)[0]:
+            return InUse(boot_ns())
+        use = self._record.use(dev) if self._record.seen_since(dev) else None
+        if use is None or use.found.written or (use.found.read_only and not (use.found.writers or use.found.export)):
+            return InUse(None)
+        return InUse(self._record.seen_ns(dev))
+
+    async def writer_now(self, dev: DevNum) -> InUse:
+        """Do the same, after reading the last finding again."""
+        if self.writer(dev).at_ns is not None:
+            await self.confirm(dev)
+        return self.writer(dev)
+
+    async def finds_writer(self, disks: DiskAccess, devices: Collection[DevNum], within_s: float) -> bool:
+        """Tell whether this node writes to one of these devices. If an older use may, wait for a scan to tell.
+
+        The scan that is running may tell it before a new one has begun.
+        """
+        since_ns = boot_ns()
+        scan: asyncio.Task[Scan] | None = None
+        try:
+            while True:
+                is_last = scan is not None and scan.done()
+                if any([((await self.writer_now(dev)).at_ns or 0) >= since_ns for dev in devices]):
+                    return True
+                if is_last or boot_ns() >= since_ns + within_s * 1e9 or not any(map(self._record.may_write, devices)):
+                    return False
+                scan = scan or asyncio.create_task(self.run(disks, devices))
+                await asyncio.wait({scan}, timeout=_POLL_S)
+        finally:
+            if scan is not None and not scan.cancel():
+                scan.result()
 
     async def _read_again(self, dev: DevNum, use: Use) -> bool:
         """Read the descriptors, mounts and holders of a finding. A miss proves nothing, because a use can move."""

@@ -137,6 +137,8 @@ class GuardTable:
             entry.flags |= GuardFlag.BESIDE if beside else 0
         elif not wanted or known.device.problem or len(grips) < len(wanted) or any(g.stale or g.reads for g in grips):
             entry.state = GuardState.FREE
+            if known.device.in_use:  # the keeper cannot count it, and it may write before its lease is usable
+                entry.token = max((g.token for g in grips if g.hold is Hold.LIVE and not g.reads), default=0)
         elif any(grip.hold is Hold.CLOSING for grip in grips):
             entry.state = GuardState.CLOSING
         elif (not for_lvm and self.double(known.device)) or (self._outdated and self._outdated.under(known.device)):

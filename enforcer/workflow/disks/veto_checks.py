@@ -39,6 +39,7 @@ from enforcer.storage.vetoes import local, lvm, marks, medium, ocfs2, recovery, 
 from enforcer.storage.vetoes.local import Local
 from enforcer.storage.vetoes.look import look
 from enforcer.storage.vetoes.marks import Mark, MarkOwners, Objection, Silence
+from enforcer.workflow._evidence.scans import Scans
 from enforcer.workflow.disks._excuses import ANYBODY, Asker, Excuses, Sighting, sighting
 from enforcer.workflow.disks._owner_facts import EVICTED, OwnerFacts, Told, latest
 from enforcer.workflow.disks.clean_releases import CleanReleases
@@ -55,6 +56,7 @@ _RELEASE_S = 6.0  # a lease may outlive the close of its device for 5 s
 _RELEASE_POLL_S = 0.25
 _KEPT_FOR_ANSWER_S = 2.0  # of the caller's time, when it waits for that
 _CLEARED_S = 600.0  # the owner of a cleared mark may come back
+_AFTER_THE_SCAN = "if a program on this node uses the disk, try again when the scan of all processes has ended"
 UNREADABLE = "unreadable"  # stands in for the layer
 
 _NOBODY_CAN = frozenset({errno.ENOENT, errno.ENXIO, errno.ENODEV, errno.ENOMEDIUM})  # whoever opens it fails as well
@@ -90,6 +92,7 @@ class Vetoes:
     def __init__(self, store: LeaseStore, devices: Devices, uses: Uses, node: str, disks: DiskAccess) -> None:
         self._devices, self._uses, self._node, self._disks = devices, uses, node, disks
         self._owner_facts = OwnerFacts(store, node)
+        self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self._let_go: dict[str, dict[ResourceId, dict[str, Silence]]] = {}  # by LUN
         self._first_seen_s: dict[Sighting, float] = {}  # of the marks that must stand still
         self._cleared_until_s: dict[Sighting, float] = {}
@@ -148,8 +151,9 @@ class Vetoes:
         shared: bool = False,
         joined: bool = False,
         asker: Asker = ANYBODY,
+        beside_own: bool = False,
     ) -> Denied | None:
-        """Why ``wanted``, whose leases are ours and which nobody uses here, cannot be used. Raises nothing.
+        """Why ``wanted``, whose leases are ours, cannot be used. Raises nothing.
 
         ``answers``: what the disks have answered to the questions of ``look``, since the leases are ours.
 
@@ -157,6 +161,7 @@ class Vetoes:
         would be no objection otherwise. A mark that must stand still needs more looks.
         ``shared``: for a cluster filesystem, whose slot map is its stack's affair.
         ``joined``: the storage has just taken this node as a writer, whether it names its initiators or not.
+        ``beside_own``: this node's own mark may move, if a use here is seen to write there.
         """
         theirs = frozenset({ocfs2.LAYER}) if shared else frozenset[str]()
         theirs |= {reservation.LAYER} if joined else set()
@@ -172,13 +177,15 @@ class Vetoes:
             facts = await self._after_releases(before, await self._facts(wanted, look, before, asker))
             self._judge(before, facts)
             if any(mark.pulse for found in before.values() for mark in found):
-                await self._watch(look, before, facts, theirs)
+                await self._watch(look, before, facts, theirs, facts.owners.own if beside_own else ())
         except _Refused as refused:
             return refused.denied()
         return None
 
-    async def _watch(self, look: Look, before: Looked, facts: Excuses, theirs: Collection[str]) -> None:
-        """Look again until no mark can have a living owner. Raises _Refused."""
+    async def _watch(
+        self, look: Look, before: Looked, facts: Excuses, theirs: Collection[str], own: Collection[str]
+    ) -> None:
+        """Look again until no mark can have a living owner, but a use on this node. Raises _Refused."""
         pause_s = WATCH_S
         while pause_s > 0:
             await asyncio.sleep(pause_s)
@@ -187,8 +194,22 @@ class Vetoes:
             self._judge(after, facts)
             for device, found in after.items():
                 for objection in marks.moved(before.get(device, ()), found):
-                    raise _Refused(device, objection)
+                    if objection.owner not in own:
+                        raise _Refused(device, objection)
+                    await self._must_write_here(device, objection)
             pause_s = min(WATCH_S, self._unwatched_s(after, facts, asked_s, within_s=left_s() - _LAST_LOOK_S))
+            if time.monotonic() - asked_s > _FRESH_S:
+                pause_s = max(pause_s, _LAST_LOOK_S)  # the other marks have grown old during a scan
+
+    async def _must_write_here(self, device: Device, objection: Objection) -> None:
+        """Raise _Refused unless a use on this node explains a mark with its name. A clone may have that name too."""
+        met = {dev for resource in device.resources for dev in self._devices.meeting(resource)}
+        finds = self._scans.finds_writer(self._disks, met, left_s() - _KEPT_FOR_ANSWER_S)
+        if await during(("a scan of all processes for the use of {}", device.dev), finds):
+            return
+        if self._devices.unseen and self._devices.used_uncounted(met):
+            objection = replace(objection, remedy=_AFTER_THE_SCAN)
+        raise _Refused(device, objection)
 
     def _unwatched_s(self, looked: Looked, facts: Excuses, asked_s: float, *, within_s: float) -> float:
         """Note the marks that no fact about their owner excuses, and tell how much longer they must stand still.

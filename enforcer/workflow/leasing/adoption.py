@@ -6,13 +6,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from enforcer.model import lifecycle
+from enforcer.model.clock import boot_ns
 from enforcer.model.lease import Lease
 from enforcer.model.lease_names import is_name
 from enforcer.model.pools import is_pool
-from enforcer.model.resource import ResourceId
+from enforcer.model.resource import Mode, ResourceId
 from enforcer.model.volumes import WISHES
+from enforcer.workflow._evidence.proofs import InUse, NoBlocks
 from enforcer.workflow.disks.path_checks import PathChecks
 from enforcer.workflow.disks.use_counts import Uses
+from enforcer.workflow.leasing._usable import make_usable
 from enforcer.workflow.leasing.ledger import Ledger
 from enforcer.workflow.portions import in_portions
 
@@ -52,8 +55,10 @@ def _take_up(ledger: Ledger, uses: Uses, told: list[Lease]) -> list[Lease]:
     for held in (holdings[lease.resource] for lease in leases):
         held.uncounted = held.readopted = True  # perhaps: what an earlier daemon knew of that is gone with it
     for resource in (lease.resource for lease in new):
-        if is_pool(resource.lun) or any(uses.seems_used(dev) for dev in ledger.devices.counted_for(resource)):
-            holdings.happened(resource, lifecycle.Freshened())  # it never was out of our hands
+        devices = ledger.devices.counted_for(resource)
+        reads = holdings[resource].lease.mode is Mode.PR
+        used = any(uses.permitted(dev) if reads else uses.writing(dev)[0] for dev in devices)
+        make_usable(ledger, resource, NoBlocks() if is_pool(resource.lun) else InUse(boot_ns() if used else None))
     ledger.publish()
     return new
 

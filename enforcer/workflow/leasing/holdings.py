@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
+from enforcer.model.clock import boot_ns
 from enforcer.model.extents import union, within
 from enforcer.model.index import Index
 from enforcer.model.kept import Kept
@@ -37,6 +38,7 @@ class Held:
     forfeit: bool = False  # this node has heard of its fencing or eviction, so another node may take the lease
     after_handover: bool = False  # blocks may still be cached from a time in which another node could write too
     release_sent: bool = False  # the store was told to release it, and it has not been live since
+    _granted_ns: int = field(default=0, init=False, compare=False)
 
     @property
     def for_one_process(self) -> bool:
@@ -81,6 +83,7 @@ class Holdings(dict[ResourceId, Held]):
         """Take note of an event; what has to be done now. ``lease``: as the store told it with the event."""
         held = self.get(resource)
         life, actions = step(held.life if held else State(highest=self._highest.get(resource, 0)), event)
+        anew = held is None or life.token != held.life.token or (life.stale and not held.stale)
         self._highest[resource] = life.highest
         self.unranked.add(resource)
         self.changed.add(resource)
@@ -105,6 +108,8 @@ class Holdings(dict[ResourceId, Held]):
             self[resource] = Held(lease, life)
             self._inside.put(resource, resource.wholes())
             self.pools.update([resource] if is_pool(resource.lun) else [])
+        if anew and resource in self:
+            self[resource]._granted_ns = boot_ns()
         facts = self[resource].lease.facts if resource in self and not is_pool(resource.lun) else {}
         self._by_pool.put(resource, (pool.resource for pool in pools_in(facts)))
         return actions
@@ -205,6 +210,11 @@ class Unbroken:
     def __contains__(self, resource: object) -> bool:
         held = self.holdings.get(resource) if isinstance(resource, ResourceId) else None
         return held is not None and held.hold is Hold.LIVE and not held.stale
+
+
+def granted_ns(held: Held) -> int:
+    """Return the boot clock at which this daemon learnt of the lease's last grant."""
+    return held._granted_ns
 
 
 def grows(before: Lease, after: Lease) -> bool:

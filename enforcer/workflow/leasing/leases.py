@@ -16,10 +16,11 @@ from dataclasses import replace
 from enforcer.cluster.store import Telling
 from enforcer.model import lifecycle
 from enforcer.model.clock import boot_ns
-from enforcer.model.lease import Claim, Denied, Granted, Guarantee, HeldLease, Lease, Standing
+from enforcer.model.lease import Claim, Denied, Granted, HeldLease, Lease, Standing
 from enforcer.model.pools import Pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId
 from enforcer.storage.disk_access import DiskAccess
+from enforcer.workflow._evidence.scans import Scans
 from enforcer.workflow.disks.devices import Devices
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import Hold, most_specific
@@ -32,6 +33,7 @@ from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing import taking
 from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing._grant_checks import GrantChecks
+from enforcer.workflow.leasing._usable import make_usable
 from enforcer.workflow.leasing.adoption import Adoption, adopt, take_up
 from enforcer.workflow.leasing.holdings import Held
 from enforcer.workflow.leasing.idle_luns import IdleLuns
@@ -82,6 +84,7 @@ class Leases:
         self._freshness = Freshness(devices, uses, self._partitions, disks)
         self._vetoes = Vetoes(client.store, devices, uses, client.me.node, disks)
         self._vacancy = Vacancy(devices, uses, disks)
+        self._scans = Scans(devices.uses.older, uses, devices.use_of)
         self.gone = self._vacancy.gone
         self.cleans = self._vetoes.cleans
         self._releases = Releases(ledger, uses, self._partitions, self._vacancy, self.cleans)
@@ -99,6 +102,7 @@ class Leases:
             freshness=self._freshness,
             binding=binding,
             checks=checks,
+            scans=self._scans,
         )
 
     @property
@@ -255,7 +259,10 @@ class Leases:
             self.permit_over(_NOBODY)
 
     async def take_in_use(self, device: Device, *, budget_s: float, vouched: bool = False) -> Denied | None:
-        """Lease a device that was in use before anybody asked. The refusal, if any."""
+        """Lease a device that was in use before anybody asked. The refusal, if any.
+
+        The lease admits further writers only if that use is seen after the grant.
+        """
         want, facts = await self.want_in_use(device), {"use": device.in_use or "open"}
         want = replace(want, handover=self.as_held(device).handover)
         outcome = await self._taking.take(Need(device, None, facts, want, vouched), budget_s)
@@ -307,20 +314,14 @@ class Leases:
         return self._others.meeting(device)
 
     def mark_uncounted(self, device: Device) -> None:
-        """The device is in use by something that the kernel's counts do not know."""
+        """Keep the leases of a device that has an older use. They become usable if it was seen after their grant."""
         for resource in device.resources:
             held = most_specific(self._held, resource)
             if held is not None:
                 self._held[held].uncounted, self._held[held].refused = True, False
-            if held == resource and not self._is_unready(resource):  # in use all the time, so never out of our hands
-                self._held.happened(resource, lifecycle.Freshened())
+            if held == resource and self._held[held].stale:
+                make_usable(self._ledger, resource, self._scans.writer(device.dev))
         self._ledger.publish()
-
-    def _is_unready(self, resource: ResourceId) -> bool:
-        """Tell whether a new lease still lacks its checks or its reservation. A use that was found may be long over."""
-        held = self._held[resource]
-        needs_key = held.lease.guarantee is Guarantee.RESERVATION and not held.readopted
-        return bool(held.permits) or (needs_key and not self._ledger.reservations.writes(resource.lun))
 
     async def refresh(self, now: Telling | None = None) -> tuple[HeldLease, ...]:
         """Learn what others hold, for the guard table and for ``who``. Raises StoreUnavailable.

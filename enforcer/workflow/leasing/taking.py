@@ -20,6 +20,8 @@ from enforcer.model.pools import is_pool
 from enforcer.model.resource import Device, DevNum, Mode, ResourceId, UseKind
 from enforcer.model.steps import STORE
 from enforcer.model.volumes import CHANGE
+from enforcer.workflow._evidence.proofs import Checked, InUse, NoBlocks
+from enforcer.workflow._evidence.scans import Scans
 from enforcer.workflow.disks.freshness import Freshness
 from enforcer.workflow.disks.grips import most_specific
 from enforcer.workflow.disks.partitions import Misplaced
@@ -28,6 +30,7 @@ from enforcer.workflow.disks.readers import Readers
 from enforcer.workflow.disks.veto_checks import Vetoes
 from enforcer.workflow.leasing._binding import Binding
 from enforcer.workflow.leasing._grant_checks import GrantChecks
+from enforcer.workflow.leasing._usable import make_usable
 from enforcer.workflow.leasing.foresight import foreseen
 from enforcer.workflow.leasing.holdings import Unbroken, forgetful, grows
 from enforcer.workflow.leasing.lease_client import LeaseClient
@@ -41,6 +44,7 @@ from enforcer.workflow.reservations import pool_evictions
 PERMIT_NS = 10_000_000_000  # how long a permitted caller may take to reach its device before the permit is forgotten
 MOST_POOLS = 8  # among the facts of one lease, of which a store keeps 16
 _ENDED = Denied(Standing.UNKNOWN, "its use has ended meanwhile", remedy="try again")  # a lease would hinder its peers
+_CHANGED = Denied(Standing.UNKNOWN, "its lease or its reservation has changed meanwhile", remedy="try again")
 
 
 class Taking:
@@ -60,7 +64,9 @@ class Taking:
         freshness: Freshness,
         binding: Binding | None = None,
         checks: GrantChecks | None = None,
+        scans: Scans | None = None,
     ) -> None:
+        self._scans = scans
         self._checks = checks
         self._binding = binding
         self._client = client
@@ -130,8 +136,8 @@ class Taking:
             self._ledger.publish()
             return denied
         self._permit(outcome.leases, need)
-        for pool in pools:  # it has no blocks, and the permit keeps its lease
-            self._held.happened(pool, lifecycle.Freshened())
+        for pool in pools:  # the permit keeps its lease
+            make_usable(self._ledger, pool, NoBlocks())
         await pool_turn.aclose()
         denied = (
             await self._client.session.until_live(budget_s)
@@ -139,7 +145,7 @@ class Taking:
             or await self._reserve(disks, need)
             or await self._check_map(need)
             or (None if need.in_use else await self.drop_after_handover(granted))
-            or await self._freshen(granted, need)
+            or await self._freshen(disks, need)
             or await self._client.session.until_live(budget_s)  # the disks may have taken long
             or self._lost_pool(pools)
         )
@@ -288,14 +294,22 @@ class Taking:
             anew = alone or (want.check is not None and before is not None and grows(before.lease, lease))
             idle = before is None or anew or self._releases.idle(lease.resource, before)
             reserves = lease.guarantee is Guarantee.RESERVATION
-            event = lifecycle.Granted(lease.token, outcome.fresh or anew, idle, reserves)
+            event = lifecycle.Granted(lease.token, outcome.fresh or anew or before is None, idle, reserves)
             actions.update(self._held.happened(lease.resource, event, lease))
         return forgetful(outcome) if Action.REFUSE in actions else late
 
     async def _reserve(self, disks: list[Lease], need: Need) -> Denied | None:
         """Have the storage refuse other nodes, where the leases promise that."""
         request_clock.step(("the reservation of {}", need.device.dev))
-        return await self._ledger.reservations.take(disks)
+        return await self._ledger.reservations.take(disks, lowered=self._lower)
+
+    def _lower(self, lun: str) -> None:
+        """Follow the store, in which a join has withdrawn the promise of a reservation."""
+        for lease in (self._held[resource].lease for resource in self._held.on(lun)):
+            if lease.guarantee is Guarantee.RESERVATION:
+                self._held.happened(
+                    lease.resource, lifecycle.Stored(lease.token), replace(lease, guarantee=Guarantee.NONE)
+                )
 
     async def _check_map(self, need: Need) -> Denied | None:
         """Run the caller's own check, which counts only under the lease."""
@@ -313,13 +327,18 @@ class Taking:
             held.after_handover = False
         return None
 
-    async def _freshen(self, granted: set[ResourceId], need: Need) -> Denied | None:
-        """Drop cached blocks, and then look at the marks. The last writer may have been another node."""
+    async def _freshen(self, disks: list[Lease], need: Need) -> Denied | None:
+        """Drop cached blocks, and then look at the marks. The last writer may have been another node.
+
+        A use that has begun passes no check, so it must be seen again instead.
+        """
+        tokens = {lease.resource: lease.token for lease in disks}
+        granted = set(tokens)
         want = need.want
         in_use = need.in_use or want.handover is not None
         self._vetoes.granted([r for r in granted if self._others.meet(r)], self._others.on)
-        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):  # it has no blocks
-            self._held.happened(resource, lifecycle.Freshened())
+        for resource in (r for r in granted if r.path[-1:] == (CHANGE,)):
+            make_usable(self._ledger, resource, NoBlocks())
         stale = {r for r in granted if self._held[r].stale}
         luns = {r.lun for r in stale}
         # what is in use here already has marks of our own, and a refusal would prevent nothing
@@ -334,12 +353,18 @@ class Taking:
                 return Denied(Standing.UNKNOWN, str(trouble), remedy=f"end what has the device open, then {then}")
         shared, joined = want.mode is Mode.CW, all(map(self._ledger.reservations.writes, luns))
         looks = stale and not in_use and not want.raw
-        against = partial(self._vetoes.against, shared=shared, joined=joined, asker=want.asker)
+        against = partial(self._vetoes.against, shared=shared, joined=joined, asker=want.asker, beside_own=True)
         denied = await against(stale, look, marks) if looks else None
         denied = await self._vetoes.cleans.confirm([self._held[r].lease for r in stale if r in self._held]) or denied
-        for resource in () if denied else stale:
-            self._held.happened(resource, lifecycle.Freshened())
-        return denied
+        if denied:
+            return denied
+        if need.in_use:
+            seen = await self._scans.writer_now(need.device.dev) if stale and self._scans else InUse(None)
+            for resource in stale:
+                make_usable(self._ledger, resource, replace(seen, has_turn=True))
+            return None
+        usable = [make_usable(self._ledger, resource, Checked(tokens[resource])) for resource in stale]
+        return None if all(usable) else _CHANGED
 
     def _lost_pool(self, pools: set[ResourceId]) -> Denied | None:
         if all(pool in Unbroken(self._held) for pool in pools):

@@ -42,9 +42,11 @@ class UncountedUses:
     def look_for_hidden(self) -> None:
         """Want a look if the counted files have gone that may have hidden an older use. A release looks by itself."""
         self.wanted |= not self._looked
-        for dev in self._older.all_in(State.UNKNOWN, State.HIDDEN) if self._looked else ():
+        for dev in self._older.all_in(State.UNKNOWN, State.HIDDEN):
             known = self._devices.known.get(dev)
-            if known is None:
+            if not self._looked:
+                self._older.state(dev)  # once it is closed, the slow scan cannot report a use that has ended
+            elif known is None:
                 self._older.not_found(dev, boot_ns())
             elif known.may_be_lost or (known.guarding.guarded and not self._devices.table.covering(known.device)):
                 self.wanted |= not self._counts.busy(dev) and self._older.may_write(dev)

@@ -170,10 +170,13 @@ class Reservations:
                     return Denied(Standing.UNKNOWN, str(error), remedy=error.hint)
         return None
 
-    async def take(self, leases: Iterable[Lease], *, counted: int = 0) -> Denied | None:
+    async def take(
+        self, leases: Iterable[Lease], *, counted: int = 0, lowered: Callable[[str], None] = lambda _: None
+    ) -> Denied | None:
         """Join the LUNs of these leases, before their first use. Why they cannot be used, or None. Raises nothing.
 
         ``counted``: files of the asker's own that ``uses`` counts as open already.
+        ``lowered`` hears of each LUN whose leases promise no reservation in the store any more.
         """
         on_luns: dict[str, list[Lease]] = {}
         writing = [lease for lease in leases if lease.mode is not Mode.PR] if self.wanted else []
@@ -183,7 +186,7 @@ class Reservations:
         self._counted = counted
         try:
             for lun, ours in sorted(on_luns.items()):
-                if trouble := await self._join(self.member(lun), ours):
+                if trouble := await self._join(self.member(lun), ours, lowered):
                     reason = f"the storage does not reserve {ours[0].resource} for this node: {trouble}"
                     return Denied(Standing.UNKNOWN, reason, remedy=shows(lun))
         finally:
@@ -332,7 +335,7 @@ class Reservations:
                 return use
         return ""
 
-    async def _join(self, member: Membership, leases: list[Lease]) -> str:
+    async def _join(self, member: Membership, leases: list[Lease], lowered: Callable[[str], None]) -> str:
         alone = any(not lease.resource.path and lease.mode is Mode.EX for lease in leases)
         tokens = frozenset((lease.resource, lease.token) for lease in leases)
         goal = Goal(member.newcomer(), member.ports.kind(shared=not alone), tokens, alone, nvme=member.ports.nvme)
@@ -340,7 +343,7 @@ class Reservations:
             async with member.lock:
                 step = await member.pursue(goal, self._bystanders)
                 if step.end is End.UNFIT:
-                    await self._do_without(member, step)
+                    await self._do_without(member, step, lowered)
         except EnforcerError as error:
             return why(error)
         trouble = step.why if step.end is End.REFUSED else await self.paths.after_join(member)
@@ -349,7 +352,7 @@ class Reservations:
             await self._devices.look_at(loading)
         return trouble
 
-    async def _do_without(self, member: Membership, step: Step) -> None:
+    async def _do_without(self, member: Membership, step: Step, lowered: Callable[[str], None]) -> None:
         """The use goes on, so its lease must not promise a reservation. Raises StoreUnavailable."""
         if isinstance(step, BesideBystander):
             self._beside[member.lun] = step.why
@@ -357,6 +360,7 @@ class Reservations:
             self._troubled(member.lun, step.why, passes=isinstance(step, joining.BesideUnreserved))
         if member.role is not Role.WRITER:
             await member.change(partial(_lowered, member.me))
+            lowered(member.lun)
             await member.leave()
 
     async def _leave(self, member: Membership) -> tuple[Roster, Report | None]:

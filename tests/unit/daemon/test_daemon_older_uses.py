@@ -6,10 +6,11 @@ from __future__ import annotations
 import threading
 
 import pytest
-from lab_node import DISK, PART, SAN, SECOND, A, B, run
+from lab_node import DISK, ME, PART, SAN, SECOND, A, B, run
 from lab_reconciling import Round
 from lab_waiting import HANG_S
 
+from enforcer.kernel.abi import GuardState
 from enforcer.storage.disk_access import Patience
 from enforcer.storage.usage import Usage, Writer
 from enforcer.workflow.leasing import uncounted_uses
@@ -96,5 +97,35 @@ def test_a_slow_first_look_keeps_only_the_leases_of_open_disks(node, turn, monke
             assert {resource.lun for resource in await leased_later(turn)} == {A.lun}
         finally:
             ends.set()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("older", "usable"),
+    [(DATABASE, True), (Usage(mounted_at=["/srv"], read_only=True), False), (Usage(written=True), False)],
+    ids=["a writer", "a read-only mount", "an unknown user who may have gone"],
+)
+def test_only_a_use_that_writes_now_spares_later_callers_the_checks(node, turn, older, usable):
+    async def scenario():
+        node.used[SECOND] = older
+        await turn.go(3)
+        assert set(node.store.ours()) == {B}
+        assert (node.state(SECOND) is GuardState.LIVE) == usable
+        await node.take(node.devices.known[SECOND].device)
+        assert node.state(SECOND) is GuardState.LIVE
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("adopted", [False, True])
+def test_a_left_over_count_beside_a_reader_makes_no_lease_usable(node, turn, adopted):
+    async def scenario():
+        if adopted:
+            node.store.hold(B, ME)
+        node.count(SECOND, inflight=1)
+        node.openers[SECOND] = 1
+        await turn.go(3)
+        assert set(node.store.ours()) == {B} and node.state(SECOND) is GuardState.FREE
 
     run(scenario())

@@ -152,7 +152,8 @@ def test_a_counted_use_must_be_seen_twice(turn: Round, counts: dict[str, int]) -
         await turn.go()
         assert turn.node.store.ours() == {}
         await turn.go()
-        assert set(turn.node.store.ours()) == {B} and turn.node.state(SECOND) is GuardState.LIVE
+        assert set(turn.node.store.ours()) == {B}
+        assert (turn.node.state(SECOND) is GuardState.LIVE) == ("uses" in counts), "the other may be left over"
 
     run(scenario())
 

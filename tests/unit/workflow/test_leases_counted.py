@@ -101,9 +101,9 @@ def test_a_count_that_goes_down_during_the_look_is_not_written_off(node: Node) -
 
 def test_uses_that_nobody_counted_are_looked_for(node: Node) -> None:
     async def scenario() -> None:
-        in_use = replace(node.there[SECOND], in_use="mounted at /srv")
         node.used[SECOND] = Usage(mounted_at=["/srv"])
-        assert await node.leases.take_in_use(in_use, budget_s=LONG_S) is None
+        node.devices.note_use(SECOND, "mounted at /srv")
+        assert await node.leases.take_in_use(node.devices.known[SECOND].device, budget_s=LONG_S) is None
         for _ in range(3):
             await node.leases.release_unused()
             node.pass_s(2)

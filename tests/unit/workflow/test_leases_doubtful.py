@@ -48,11 +48,12 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
     async def give_up(_lease: Lease, _others: object) -> None:
         raise TimeoutError
 
-    async def take(_leases: Iterable[Lease]) -> Denied | None:
+    async def take(_leases: Iterable[Lease], **_: object) -> Denied | None:
         return answers.pop()
 
     async def scenario() -> None:
         monkeypatch.setattr(node.leases._ledger.reservations, "take", take)
+        monkeypatch.setattr(node.leases._ledger.reservations, "writes", lambda _: True)
         monkeypatch.setattr(node.leases._ledger.reservations, "give_up", give_up)
         node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
         token = (await node.hold(node.there[SECOND])).token
@@ -66,6 +67,17 @@ def test_what_could_not_be_reserved_again_is_asked_about_again(node: Node, monke
 
     denied = Denied(Standing.UNKNOWN, "no answer")
     answers = [None, denied, denied, None]
+    run(scenario())
+
+
+def test_a_lease_that_promises_a_reservation_is_not_usable_without_one(node: Node) -> None:
+    async def scenario() -> None:
+        node.store.records[B, ME.node] = replace(node.store.hold(B, ME), guarantee=Guarantee.RESERVATION)
+        assert "its reservation" in (await node.refused(node.there[SECOND])).reason
+        node.devices.note_use(SECOND, "mounted at /srv")
+        node.leases.mark_uncounted(node.devices.known[SECOND].device)
+        assert node.state(SECOND) is GuardState.FREE
+
     run(scenario())
 
 

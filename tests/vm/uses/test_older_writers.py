@@ -45,6 +45,36 @@ from enforcer.ways_out.claims import is_claimed
 pins, number = Path("/sys/fs/bpf/enforcer"), os.stat(path).st_rdev
 result = [used(open_pinned(pins)), is_claimed(DiskAccess(), pins, DevNum(os.major(number), os.minor(number)))]
 """
+READS_AGAIN = """
+import os, subprocess, sys
+sys.path.insert(0, checkout)
+from enforcer.model.resource import DevNum
+from enforcer.storage import usage
+def left(path):
+    number = os.stat(path).st_rdev
+    return [each.sentence() for each in usage.read_again(found[DevNum(os.major(number), os.minor(number))])]
+with open(opened, "r+b"):
+    found = usage.scan()
+    result = [left(mounted), left(opened)]
+subprocess.run(["umount", mounted], check=True)
+result += [left(mounted), left(opened)]
+"""
+
+
+def test_an_older_mount_with_mmp_admits_the_next_program_and_its_finding_ends_with_it(story, cluster, one, two):
+    mounted, opened = one.device(cluster.ext4), one.device(cluster.xfs)
+    story.works(one, GATE_DOWN, 120)
+    story.works(one, f"mkfs.ext4 -qFF -O mmp {mounted} && mkdir -p /run/older && mount {mounted} /run/older", 120)
+    cluster.ready(one, 300, cluster.start_daemon(one))
+    story.works(one, f": 3<>{mounted}")
+    assert not two.run(f": 3<>{two.device(cluster.ext4)}").ok
+    mount, file, *ended = one.py(READS_AGAIN, 120, mounted=mounted, opened=opened, checkout=str(CHECKOUT))
+    assert mount == ["mounted at /run/older"] and file[0].startswith("open for writing by python")
+    assert ended == [[""], [""]]
+    cluster.wait_free(two, two.device(cluster.ext4))
+    story.works(one, f"mkfs.ext4 -qFF {mounted}", 120)
+    for disk in (cluster.ext4, cluster.xfs):
+        cluster.wait_free(two, two.device(disk))
 
 
 def test_a_check_of_the_permission_leaves_no_count_for_the_keeper_or_the_ways_out(cluster, one):
