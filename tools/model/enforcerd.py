@@ -32,6 +32,7 @@ from enforcer.model.lifecycle import (
     step,
 )
 from enforcer.model.resource import Mode
+from enforcer.workflow._evidence.proofs import InUse, is_enough
 from enforcer.workflow.leasing.holdings import mode_known
 from enforcer.workflow.leasing.sharing import covers
 from tools.model.machines import Next, stop_ns
@@ -42,6 +43,8 @@ from tools.model.store import AT_ONCE, noted, request, ruled, sent
 def daemon(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
     """What enforcerd can do next."""
     node = world.nodes[n]
+    if node.daemon and scenario.scans:
+        yield from _scan(world, n, scenario)
     if not node.daemon:
         yield "enforcerd starts", started(world, n)
     elif node.doing == "close":
@@ -202,6 +205,21 @@ def _permitted(world: World, n: int) -> World:
         others = any(g.node != n and g.mode is Mode.CW for g in world.disk.granted)
         node = _step(node._replace(old=others), Freshened())[0]
     return world.having(n, _published(node._replace(use=max(node.use, 1), permit=node.use < 2)))
+
+
+def _scan(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
+    """A scan runs beside all else. Tokens stand for the times of the grant and of the scan's beginning."""
+    node = world.nodes[n]
+    if not node.scan:
+        if node.use == 2 and node.life.token:
+            yield "a scan sees the use", world.having(n, node._replace(scan=node.life.token))
+        return
+    granted = 0 if "old-finding" in scenario.breaks else node.life.token
+    if node.life.stale and is_enough(
+        InUse(node.scan), token=node.life.token, granted_ns=granted, requested=node.permit
+    ):
+        node = _step(node, Freshened())[0]
+    yield "the scan ends", world.having(n, node._replace(scan=0))
 
 
 # ---- giving back

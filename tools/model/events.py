@@ -25,6 +25,7 @@ BREAKS = {
     "session-ended-early": "the store may end a session before its time, while its lease promises a cut",
     "cut-fails": "what has the device open goes on to write after the deadline",
     "open-is-its-own-use": "an open that waits for its verdict counts as the use for which the deadline is waived",
+    "old-finding": "a use that a scan has seen before a grant makes that lease usable",
 }
 _ENDS = ("a further open passes", "a further open is refused", "its last close ends")
 

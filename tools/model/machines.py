@@ -92,7 +92,7 @@ def faults(world: World, n: int, scenario: Scenario) -> Iterator[Next]:
         dead = node._replace(
             daemon=False, life=State(), sure=0, told=0, permit=False, doing="", answer=None, absent=(), adopted=False
         )
-        yield "enforcerd dies", less.having(n, dead)
+        yield "enforcerd dies", less.having(n, dead._replace(scan=0))
     if node.keeper:
         yield "the keeper dies", less.having(n, node._replace(keeper=0, renewal=None))
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from enforcer.model.lease import Claim, Guarantee
 from enforcer.model.resource import Mode, ResourceId
-from tools.model.state import Scenario, World, forgotten, free, held, pathless, shared, unmounted
+from tools.model.state import Scenario, World, forgotten, free, held, pathless, scanning, shared, unmounted
 
 WHOLE, PART = ResourceId("wwn-a"), ResourceId("wwn-a", ("p1",))
 EX, CW, PR = (Claim(WHOLE, mode) for mode in (Mode.EX, Mode.CW, Mode.PR))
@@ -33,8 +33,9 @@ def _plan(
     wants: tuple[tuple[Claim, ...], tuple[Claim, ...]] = ((EX,), (Claim(PART),)),
     steady: frozenset[int] = frozenset(),
     reopens: bool = False,
+    scans: bool = False,
 ) -> Plan:
-    return Plan(Scenario(name, start, guarantee, wants, steady, reopens=reopens), depth, quick)
+    return Plan(Scenario(name, start, guarantee, wants, steady, reopens=reopens, scans=scans), depth, quick)
 
 
 PLANS = (
@@ -48,6 +49,7 @@ PLANS = (
     _plan("node-1 promises a cut, late messages only", held(0), 18, 12, guarantee=Guarantee.CUT, steady=STEADY),
     _plan("node-1 opens it again", held(1), 12, 7, steady=STEADY, reopens=True),
     _plan("node-1 promises a cut and reopens", held(0), 16, 14, guarantee=Guarantee.CUT, steady=STEADY, reopens=True),
+    _plan("a scan of node-1 ends late", scanning(1), 10, 6, steady=STEADY, scans=True),
     _plan("the store was restored from a copy", forgotten(0), 13, 9, wants=((EX,), ())),
     _plan("both want it shared", free(1), 9, 6, wants=((CW,), (CW,))),
     _plan("both have it shared, each may want it alone", shared(1), 9, 6, wants=((CW, EX), (CW, EX))),
@@ -66,6 +68,7 @@ BROKEN = {
     "session-ended-early": ("node-1 promises a cut and fails, node-2 does not", 7),
     "cut-fails": ("node-1 promises a cut and fails, node-2 does not", 9),
     "open-is-its-own-use": ("node-1 opens it again", 7),
+    "old-finding": ("a scan of node-1 ends late", 6),
 }
 
 

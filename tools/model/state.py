@@ -129,6 +129,7 @@ class Node(NamedTuple):
     sure: int = 0
     told: int = 0
     permit: bool = False
+    scan: int = 0  # a scan of all processes has seen a use, and has not ended: the token of that moment
     doing: str = ""  # see tools/model/enforcerd.py; put, delete: waits for the store
     asked: Mode = Mode.EX  # what for
     answer: Answer | None = None
@@ -156,7 +157,8 @@ class World(NamedTuple):
 class Scenario:
     """Where a search begins. ``wants``: what each node asks for, each on one resource, in one mode or in several;
     ``steady``: nodes of which nothing fails and whose renewals are answered every second; ``breaks``: assumptions that
-    do not hold in it; ``reopens``: a node may open the device again while it has it open.
+    do not hold in it; ``reopens``: a node may open the device again while it has it open;
+    ``scans``: a node may scan its processes, for any time.
     """
 
     name: str
@@ -166,6 +168,7 @@ class Scenario:
     steady: frozenset[int] = frozenset()
     breaks: frozenset[str] = frozenset()
     reopens: bool = False
+    scans: bool = False
 
     def resource(self, n: int) -> ResourceId:
         """What the node's lease is of."""
@@ -204,7 +207,7 @@ def canonical(world: World) -> World:
         if record is not None:
             used.update((record.token, record.revision))
     for node in nodes:
-        used.update((node.session, node.life.token, node.life.highest, node.sure, node.told))
+        used.update((node.session, node.life.token, node.life.highest, node.sure, node.told, node.scan))
         if node.answer is not None:
             used.add(node.answer.token)
         if node.renewal is not None:
@@ -248,6 +251,7 @@ def _ranked(node: Node, rank: dict[int, int]) -> Node:
         session=rank[node.session],
         sure=rank[node.sure],
         told=rank[node.told],
+        scan=rank[node.scan],
         life=State(life.phase, rank[life.token], rank[life.highest], life.stale, life.doubt),
         answer=node.answer and node.answer._replace(token=rank[node.answer.token]),
         renewal=node.renewal and (node.renewal[0], rank[node.renewal[1]]),
@@ -266,6 +270,12 @@ def forgotten(faults: int) -> World:
     world = free(faults)
     one = world.nodes[0]._replace(life=State(highest=AHEAD))
     return canonical(world.having(0, one)._replace(disk=Disk(highest=AHEAD)))
+
+
+def scanning(faults: int) -> World:
+    """A scan on the first node has seen a use. That has ended, and the second node has had the disk since."""
+    world = free(faults)
+    return world.having(0, world.nodes[0]._replace(old=True, scan=world.store.revision))
 
 
 def held(faults: int, mode: Mode = Mode.EX) -> World:
