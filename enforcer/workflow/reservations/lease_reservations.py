@@ -310,8 +310,9 @@ class Reservations:
         return [each.dev for each in self._devices.on_lun(lun) if self._used(each.dev) or each.in_use]
 
     def awaits_scan(self, lun: str) -> bool:
-        """Tell whether a LUN counts as used only because the first scan of all processes has not ended."""
-        return self._devices.unseen and not self.used_on(lun) and self._in_use(lun)
+        """Tell whether a LUN counts as used only by a doubt, which a scan of all processes will settle."""
+        seen = any(self._used(dev) or self._devices.uses.older.seen_since(dev) for dev in self._devices.lost())
+        return not (seen or self.used_on(lun)) and self._in_use(lun)
 
     async def _try(self, member: Membership, *, shared: bool) -> str:
         """Note whether a LUN can be reserved. Says why it cannot be used at all, or "". Raises StoreUnavailable."""
