@@ -136,7 +136,8 @@ def test_the_mark_of_an_older_use_refuses_no_other_program_on_its_node(scans, sc
 
 def test_a_live_mark_with_this_nodes_name_refuses_if_no_scan_finds_its_writer_here(scans):
     def story(site):
-        world.wrong = lambda *_: None  # the judges take each mark with a node's name for that node's
+        wrong = world.wrong  # that judge takes each mark with a node's name for that node's
+        world.wrong = lambda judge, text: judge == "false-veto" or wrong(judge, text)
         begin(site, Step("read", for_s=1000))
         with site.luns[0].marked(0, "node-0"):  # by a clone
             sleep(7)

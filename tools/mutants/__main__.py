@@ -57,6 +57,7 @@ from tools.mutants import (
     shared_block,
     story,
     stress,
+    usable,
     volumes,
 )
 from tools.mutants.fit import MutantError, broken, check, misfits
@@ -68,6 +69,7 @@ TABLES = (
     _failover,
     _terms,
     beliefs,
+    usable,
     *(drivers, gone, giving_back, neighbours, findings, in_force, shared_block, model, cluster, chaos, lint),
 )
 MUTANTS = tuple(mutant for table in TABLES for mutant in table.MUTANTS)
